@@ -112,8 +112,9 @@ fn deploy(setup: Setup) -> Cost {
         World::new(1).without_faults().topic("topic", PARTITIONS as u32).process("writer", write);
     for number in 0..MEMBERS {
         let seen = seen.clone();
-        world = world
-            .process(&format!("member {number}"), move |process| member(process, number, setup, seen.clone()));
+        world = world.process(&format!("member {number}"), move |process| {
+            member(process, number, setup, seen.clone())
+        });
     }
     world
         .run_until(|| seen.borrow().values().last().is_some_and(|at| at[0] > end))
@@ -136,7 +137,9 @@ fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
         parts.insert(*part);
         // Ignore the time before the first restart, while the group is forming.
         pauses.extend(
-            after[0].checked_sub(before[0]).filter(|pause| after[0] > FIRST_RESTART && *pause > MIN_PAUSE),
+            after[0]
+                .checked_sub(before[0])
+                .filter(|pause| after[0] > FIRST_RESTART && *pause > MIN_PAUSE),
         );
     }
     assert_eq!(parts.len(), PARTITIONS);

@@ -381,7 +381,7 @@ impl Plan {
         ));
         if controllers > 0 && roles.random_bool(0.5) {
             faults = fault::with_wipes(faults, &mut roles);
-            topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
         } else {
             // Only without wipes: the corrupt replica must not be the last one.
             faults = fault::with_rot(
@@ -401,7 +401,7 @@ impl Plan {
         }
         if controllers == 0 && !voter_wipes.is_empty() {
             fault::remove_bit_flips(&mut faults);
-            topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
         }
         faults.extend(voter_wipes);
         let moves_dirs = self.move_dirs.is_some() && self.durability == Durability::Fsync;
@@ -410,17 +410,18 @@ impl Plan {
                 faults,
                 &mut rng::stream(self.seed, "lost second disks"),
             );
-            topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
         }
         // One machine loses its unflushed data, so everything that it acknowledged must also be on
         // another one.
         let loses_one = self.durability == Durability::PageCache
             && rng::stream(self.seed, "loss").random_bool(0.5);
         if loses_one {
-            faults = triggered_crash::losing_one(faults, &mut rng::stream(self.seed, "loss"));
-            topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+            faults =
+                triggered_crash::with_one_power_loss(faults, &mut rng::stream(self.seed, "loss"));
+            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
             topics.iter_mut().for_each(|topic| topic.min_isr = 2);
-            triggered_crash::as_it_joins(
+            triggered_crash::with_reboot_in_proposal(
                 &mut faults,
                 &topics,
                 &mut rng::stream(self.seed, "reboot in proposal"),

@@ -702,7 +702,10 @@ fn at_starts(
 }
 
 /// In a quarter of the runs, files beside the logs are corrupted or removed.
-pub(super) fn with_corrupt_files(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_corrupt_files(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     use Spoilt as S;
     let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
     if rng.random_ratio(1, 4) {

@@ -45,7 +45,7 @@ impl Plan {
             let age_max = if rng.random_ratio(2, 3) { SECOND } else { 8 * SECOND };
             Fault::OldCopy { age: rng.random_range(10 * MS..age_max), down, all }
         };
-        self.topics.iter_mut().for_each(TopicKnobs::survive_a_wipe);
+        self.topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
         if matches!(fault, Fault::EmptyVoters { .. }) && self.controllers == 0 {
             let nodes = i16::try_from(self.nodes).expect("few nodes");
             self.topics.iter_mut().for_each(|topic| topic.replication = nodes.min(5));

@@ -26,7 +26,7 @@ impl Default for TopicKnobs {
 impl TopicKnobs {
     /// Ensures that acknowledged records are on a second eligible replica, so that a node may lose
     /// its disk. A topic that allows unclean elections has no such guarantee.
-    pub(super) fn survive_a_wipe(&mut self) {
+    pub(super) fn tolerate_disk_loss(&mut self) {
         self.replication = self.replication.max(2);
         if !self.unclean {
             self.min_isr = 2;

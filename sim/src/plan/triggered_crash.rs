@@ -35,7 +35,10 @@ pub(super) fn with(
 /// In page-cache mode, one machine loses power and no other fault destroys a replica (KIP-966:
 /// fewer than `min.insync.replicas` replicas lose data). In half of these runs all processes are
 /// killed just before.
-pub(super) fn losing_one(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(u64, Fault)> {
+pub(super) fn with_one_power_loss(
+    mut faults: Vec<(u64, Fault)>,
+    rng: &mut Rng,
+) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.takes_a_disk());
     let (at, after, down) = (
         rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
@@ -59,7 +62,11 @@ pub(super) fn loses_power_after_kills(faults: &[(u64, Fault)]) -> bool {
 /// an ISR. This needs a topic whose ISR is large enough without the broker. Otherwise the broker
 /// would be in the ELR and leave it at its next registration, which invalidates the proposal
 /// whatever broker epoch it contains.
-pub(super) fn as_it_joins(faults: &mut [(u64, Fault)], topics: &[TopicKnobs], rng: &mut Rng) {
+pub(super) fn with_reboot_in_proposal(
+    faults: &mut [(u64, Fault)],
+    topics: &[TopicKnobs],
+    rng: &mut Rng,
+) {
     let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
     if loses_power_after_kills(faults) || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
         return;
@@ -86,7 +93,7 @@ mod tests {
     use klamm_config::Durability;
 
     #[test]
-    fn the_machine_that_loses_its_power_as_it_joins_is_the_only_one_that_loses_anything() {
+    fn a_reboot_in_a_proposal_is_the_only_loss_of_data() {
         let is_meant = |fault: &Fault| matches!(fault, Fault::RebootInProposal { .. });
         let plans = (0..400).map(|seed| Plan::general(seed).on(3));
         let meant: Vec<Plan> =

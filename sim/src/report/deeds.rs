@@ -16,7 +16,7 @@ pub(super) struct Touched {
 
 /// One operation.
 #[derive(Clone, Debug)]
-pub(super) struct Deed {
+pub(super) struct Operation {
     pub(super) lane: usize,
     pub(super) process: u32,
     pub(super) from: u64,
@@ -32,42 +32,42 @@ pub(super) struct Deed {
 
 /// All operations of a run, and the names of their lanes.
 #[derive(Debug, Default)]
-pub(super) struct Deeds {
+pub(super) struct Operations {
     pub(super) lanes: Vec<String>,
-    pub(super) all: Vec<Deed>,
+    pub(super) all: Vec<Operation>,
 }
 
-impl Deeds {
+impl Operations {
     /// `histories` are those of the idempotent clients and of the clients whose sends may be lost
     /// or duplicated. `members` are the processes that consume in groups.
     pub(super) fn of(histories: &[History], members: &BTreeSet<Process>) -> Self {
-        let mut deeds = Self::default();
+        let mut operations = Self::default();
         for (number, history) in histories.iter().enumerate() {
-            let deeds_of = paired(history);
+            let of_history = paired(history);
             let mut kinds: SortedMap<u32, &'static str> = SortedMap::new();
-            for deed in &deeds_of {
-                let kind = match deed.what.as_str() {
-                    _ if members.contains(&Process::Client(deed.process)) => "group member",
+            for operation in &of_history {
+                let kind = match operation.what.as_str() {
+                    _ if members.contains(&Process::Client(operation.process)) => "group member",
                     "send" if number == 0 => "producer",
                     "send" => "producer, acks 0/1",
                     _ if number == 0 => "reader",
                     _ => "reader, acks 0/1",
                 };
-                kinds.entry(deed.process).or_insert(kind);
+                kinds.entry(operation.process).or_insert(kind);
             }
-            deeds.add(deeds_of, &kinds);
+            operations.add(of_history, &kinds);
         }
-        deeds.all.shared_sort_by_key(|deed| deed.from);
-        deeds
+        operations.all.shared_sort_by_key(|operation| operation.from);
+        operations
     }
 
     /// Assigns lanes. A process gets a new number after an unknown outcome, so a process that
     /// starts after another has ended reuses its lane.
-    fn add(&mut self, deeds: Vec<Deed>, kinds: &SortedMap<u32, &'static str>) {
+    fn add(&mut self, operations: Vec<Operation>, kinds: &SortedMap<u32, &'static str>) {
         let mut spans: SortedMap<u32, (u64, u64)> = SortedMap::new();
-        for deed in &deeds {
-            let span = spans.entry(deed.process).or_insert((deed.from, deed.from));
-            span.1 = span.1.max(deed.until.unwrap_or(deed.from));
+        for operation in &operations {
+            let span = spans.entry(operation.process).or_insert((operation.from, operation.from));
+            span.1 = span.1.max(operation.until.unwrap_or(operation.from));
         }
         let mut by_time: Vec<(u64, u64, u32)> =
             spans.into_iter().map(|(process, (from, until))| (from, until, process)).collect();
@@ -86,13 +86,17 @@ impl Deeds {
             lanes[at].1 = until.max(from + 1);
             lane_of.insert(process, lanes[at].0);
         }
-        self.all
-            .extend(deeds.into_iter().map(|deed| Deed { lane: lane_of[&deed.process], ..deed }));
+        self.all.extend(
+            operations
+                .into_iter()
+                .map(|operation| Operation { lane: lane_of[&operation.process], ..operation }),
+        );
     }
 }
 
-fn paired(history: &History) -> Vec<Deed> {
-    let (mut all, mut open): (Vec<Deed>, SortedMap<u32, usize>) = (Vec::new(), SortedMap::new());
+fn paired(history: &History) -> Vec<Operation> {
+    let (mut all, mut open): (Vec<Operation>, SortedMap<u32, usize>) =
+        (Vec::new(), SortedMap::new());
     for op in history.ops() {
         let Process::Client(process) = op.process else { continue };
         if op.stage == Stage::Invoke {
@@ -105,9 +109,9 @@ fn paired(history: &History) -> Vec<Deed> {
     all
 }
 
-fn begun(process: u32, op: &Op) -> Deed {
+fn begun(process: u32, op: &Op) -> Operation {
     let (touched, text) = touched_by(&op.action);
-    Deed {
+    Operation {
         lane: 0,
         process,
         from: op.time,
@@ -119,7 +123,7 @@ fn begun(process: u32, op: &Op) -> Deed {
     }
 }
 
-impl Deed {
+impl Operation {
     fn end(&mut self, op: &Op) {
         (self.until, self.stage) = (Some(op.time), Some(op.stage));
         (self.touched, self.text) = touched_by(&op.action);
@@ -176,11 +180,11 @@ fn touched_by(action: &Action) -> (Vec<Touched>, String) {
 
 #[cfg(test)]
 mod tests {
-    use super::Deeds;
+    use super::Operations;
     use klamm_checker::history::{Action, Completion, Key, Offset, Process, Recorder, Value};
 
     #[test]
-    fn a_process_whose_outcome_is_unknown_hands_its_lane_on() {
+    fn a_lane_is_reused_after_an_unknown_outcome() {
         let mut recorder = Recorder::default();
         let [one, two, three] = [0, 1, 2].map(Process::Client);
         recorder.invoke(1, one, Action::send(Key(0), Value(1)));
@@ -188,13 +192,17 @@ mod tests {
         recorder.complete(3, one, Completion::info("timed out"));
         recorder.invoke(4, three, Action::send(Key(0), Value(3)));
         recorder.complete(5, three, Completion::ok(Action::sent(Key(0), Offset(7), Value(3))));
-        let deeds = Deeds::of(&[recorder.finish()], &[].into());
-        assert_eq!(deeds.lanes, ["producer 1", "producer 2"]);
+        let operations = Operations::of(&[recorder.finish()], &[].into());
+        assert_eq!(operations.lanes, ["producer 1", "producer 2"]);
         let lanes: Vec<(u32, usize)> =
-            deeds.all.iter().map(|deed| (deed.process, deed.lane)).collect();
+            operations.all.iter().map(|operation| (operation.process, operation.lane)).collect();
         assert_eq!(lanes, [(0, 0), (1, 1), (2, 0)]);
-        assert_eq!((deeds.all[1].stage, deeds.all[1].until), (None, None), "it is still open");
-        assert_eq!(deeds.all[2].touched[0].first, 7);
-        assert_eq!(deeds.all[0].text, "value 1: timed out");
+        assert_eq!(
+            (operations.all[1].stage, operations.all[1].until),
+            (None, None),
+            "it is still open"
+        );
+        assert_eq!(operations.all[2].touched[0].first, 7);
+        assert_eq!(operations.all[0].text, "value 1: timed out");
     }
 }

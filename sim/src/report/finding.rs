@@ -33,11 +33,11 @@ impl Finding {
     pub(super) fn of(recording: &Recording, told: &Told) -> Option<Self> {
         // A violation that the runner or the oracle detects ends the run, but a client may have
         // detected one earlier.
-        if let Some((at, what)) = recording.complaint.clone() {
+        if let Some((at, what)) = recording.client_violation.clone() {
             return Some(Self {
                 at,
                 partition: track_in(recording, &what),
-                node: number_behind(&what, "node "),
+                node: number_after(&what, "node "),
                 what,
             });
         }
@@ -51,7 +51,7 @@ impl Finding {
         Some(Self {
             at: shown.unwrap_or(recording.now.max(told.virtual_ns)),
             partition,
-            node: number_behind(&what, "node "),
+            node: number_after(&what, "node "),
             what,
         })
     }
@@ -99,7 +99,7 @@ pub(super) fn names(text: &str, name: &str) -> bool {
     place_of(text, name).is_some()
 }
 
-fn number_behind(text: &str, word: &str) -> Option<u32> {
+fn number_after(text: &str, word: &str) -> Option<u32> {
     let at = text.find(word)? + word.len();
     let digits: String = text[at..].chars().take_while(char::is_ascii_digit).collect();
     digits.parse().ok()
@@ -107,14 +107,14 @@ fn number_behind(text: &str, word: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::{names, number_behind};
+    use super::{names, number_after};
 
     #[test]
     fn a_name_is_a_word_of_its_own() {
         assert!(names("invariant: node 2: t1-0: the high watermark goes back", "t1-0"));
         assert!(!names("t1-01 and at1-0 and t1-0-x", "t1-0"));
-        assert_eq!(number_behind("invariant: node 12: t1-0", "node "), Some(12));
-        assert_eq!(number_behind("key 3: a gap", "key "), Some(3));
-        assert_eq!(number_behind("no node there", "node "), None);
+        assert_eq!(number_after("invariant: node 12: t1-0", "node "), Some(12));
+        assert_eq!(number_after("key 3: a gap", "key "), Some(3));
+        assert_eq!(number_after("no node there", "node "), None);
     }
 }

@@ -18,10 +18,10 @@ use klamm_protocol::{Request, Response};
 impl Recording {
     /// Describes a group request. Empty for other requests.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
-    pub(super) fn said_to_group(&self, body: &Request) -> String {
+    pub(super) fn describe_group_request(&self, body: &Request) -> String {
         match body {
-            Request::JoinGroup(join) => joins(join),
-            Request::SyncGroup(sync) => syncs(sync),
+            Request::JoinGroup(join) => describe_join(join),
+            Request::SyncGroup(sync) => describe_sync(sync),
             Request::Heartbeat(beat) => format!(
                 "{}: heartbeat from {}, generation {}",
                 beat.group_id, beat.member_id, beat.generation_id
@@ -35,25 +35,29 @@ impl Recording {
                     Some(&*leave.member_id).filter(|id| !id.is_empty()).into_iter().chain(members);
                 format!("{}: {} leaving", leave.group_id, named.collect::<Vec<_>>().join(" "))
             }
-            Request::ConsumerGroupHeartbeat(beat) => self.beats(beat),
-            Request::OffsetCommit(commit) => commits(commit),
+            Request::ConsumerGroupHeartbeat(beat) => self.describe_heartbeat(beat),
+            Request::OffsetCommit(commit) => describe_commit(commit),
             _ => String::new(),
         }
     }
 
     /// Describes a group response. Empty for other responses.
     #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
-    pub(super) fn told_by_group(&self, body: &Response) -> String {
+    pub(super) fn describe_group_response(&self, body: &Response) -> String {
         match body {
-            Response::JoinGroup(joined) => is_in(joined),
-            Response::SyncGroup(synced) => is_to_read(synced),
-            Response::Heartbeat(beaten) => beaten.error_code.name().to_owned(),
-            Response::ConsumerGroupHeartbeat(beaten) => self.beaten(beaten),
+            Response::JoinGroup(joined) => describe_join_response(joined),
+            Response::SyncGroup(synced) => describe_sync_response(synced),
+            Response::Heartbeat(heartbeat_response) => {
+                heartbeat_response.error_code.name().to_owned()
+            }
+            Response::ConsumerGroupHeartbeat(heartbeat_response) => {
+                self.heartbeat_response(heartbeat_response)
+            }
             _ => String::new(),
         }
     }
 
-    fn beats(&self, beat: &ConsumerGroupHeartbeatRequest) -> String {
+    fn describe_heartbeat(&self, beat: &ConsumerGroupHeartbeatRequest) -> String {
         let who = beat.instance_id.as_deref().unwrap_or(&beat.member_id);
         let does = match beat.member_epoch {
             0 => "joins".to_owned(),
@@ -68,16 +72,20 @@ impl Recording {
         format!("{}: {who} {does}{has}", beat.group_id)
     }
 
-    fn beaten(&self, beaten: &ConsumerGroupHeartbeatResponse) -> String {
-        if !beaten.error_code.is_none() {
-            return beaten.error_code.name().to_owned();
+    fn heartbeat_response(&self, heartbeat_response: &ConsumerGroupHeartbeatResponse) -> String {
+        if !heartbeat_response.error_code.is_none() {
+            return heartbeat_response.error_code.name().to_owned();
         }
-        let reads = beaten
+        let reads = heartbeat_response
             .assignment
             .as_ref()
             .map(|assignment| format!(", assigned {}", self.named(&assignment.topic_partitions)));
-        let who = beaten.member_id.as_deref().unwrap_or_default();
-        format!("{who} is in epoch {}{}", beaten.member_epoch, reads.unwrap_or_default())
+        let who = heartbeat_response.member_id.as_deref().unwrap_or_default();
+        format!(
+            "{who} is in epoch {}{}",
+            heartbeat_response.member_epoch,
+            reads.unwrap_or_default()
+        )
     }
 
     fn named(&self, topics: &[TopicPartitions]) -> String {
@@ -91,7 +99,7 @@ impl Recording {
     }
 }
 
-fn joins(join: &JoinGroupRequest) -> String {
+fn describe_join(join: &JoinGroupRequest) -> String {
     let who = join
         .group_instance_id
         .iter()
@@ -109,7 +117,7 @@ fn joins(join: &JoinGroupRequest) -> String {
     format!("{}: {who} joins{}", join.group_id, has.unwrap_or_default())
 }
 
-fn is_in(joined: &JoinGroupResponse) -> String {
+fn describe_join_response(joined: &JoinGroupResponse) -> String {
     let id = &joined.member_id;
     if !joined.error_code.is_none() {
         return format!("{} {id}", joined.error_code.name());
@@ -126,7 +134,7 @@ fn is_in(joined: &JoinGroupResponse) -> String {
     )
 }
 
-fn syncs(sync: &SyncGroupRequest) -> String {
+fn describe_sync(sync: &SyncGroupRequest) -> String {
     let share = |(member, assignment): (&String, &bytes::Bytes)| {
         let parts = ConsumerProtocolAssignment::decode(assignment.clone())
             .map(|read| flat(&read.assigned_partitions));
@@ -144,7 +152,7 @@ fn syncs(sync: &SyncGroupRequest) -> String {
     )
 }
 
-fn is_to_read(synced: &SyncGroupResponse) -> String {
+fn describe_sync_response(synced: &SyncGroupResponse) -> String {
     match ConsumerProtocolAssignment::decode(synced.assignment.clone()) {
         _ if synced.error_code != ErrorCode::NONE => synced.error_code.name().to_owned(),
         Ok(assignment) => format!("assigned {}", flat(&assignment.assigned_partitions)),
@@ -152,7 +160,7 @@ fn is_to_read(synced: &SyncGroupResponse) -> String {
     }
 }
 
-fn commits(commit: &OffsetCommitRequest) -> String {
+fn describe_commit(commit: &OffsetCommitRequest) -> String {
     let offsets = commit.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |part| {
             format!("{}-{} at {}", topic.name, part.partition_index, part.committed_offset)

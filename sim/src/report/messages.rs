@@ -48,7 +48,7 @@ pub(super) struct Messages {
     /// The number of dropped messages.
     pub(super) forgotten: u64,
     /// The numbers of the messages in flight, in order, by connection and direction.
-    under_way: SortedMap<(LinkId, bool), VecDeque<u64>>,
+    in_flight: SortedMap<(LinkId, bool), VecDeque<u64>>,
 }
 
 impl Messages {
@@ -59,11 +59,11 @@ impl Messages {
         }
         self.kept.push_back(message);
         let number = self.forgotten + self.kept.len() as u64 - 1;
-        self.under_way.entry(way).or_default().push_back(number);
+        self.in_flight.entry(way).or_default().push_back(number);
     }
 
     fn come(&mut self, at: u64, way: (LinkId, bool)) {
-        let number = self.under_way.get_mut(&way).and_then(VecDeque::pop_front);
+        let number = self.in_flight.get_mut(&way).and_then(VecDeque::pop_front);
         let place = number.and_then(|number| number.checked_sub(self.forgotten));
         if let Some(message) = place.and_then(|place| self.kept.get_mut(place as usize)) {
             message.came = Some(at);
@@ -72,8 +72,8 @@ impl Messages {
 
     /// Discards the messages in flight on a closed connection.
     fn lose(&mut self, link: LinkId) {
-        self.under_way.remove(&(link, true));
-        self.under_way.remove(&(link, false));
+        self.in_flight.remove(&(link, true));
+        self.in_flight.remove(&(link, false));
     }
 }
 
@@ -87,7 +87,7 @@ impl Recording {
         header: &RequestHeader,
         body: &Request,
     ) {
-        let (parts, text) = self.words_of_request(body);
+        let (parts, text) = self.describe_request(body);
         let api = header.api.name();
         self.messages.send(
             (link, true),
@@ -104,7 +104,7 @@ impl Recording {
         version: Option<i16>,
         body: &Response,
     ) {
-        let (parts, text) = self.words_of_response(version, body);
+        let (parts, text) = self.describe_response(version, body);
         let api = body.api().name();
         self.messages.send(
             (link, false),
@@ -126,7 +126,7 @@ impl Recording {
         clippy::wildcard_enum_match_arm,
         reason = "of all APIs, those that say something of replication"
     )]
-    fn words_of_request(&self, body: &Request) -> (Vec<(u16, String)>, String) {
+    fn describe_request(&self, body: &Request) -> (Vec<(u16, String)>, String) {
         match body {
             Request::Fetch(fetch) => (self.fetch(fetch), String::new()),
             Request::Produce(produce) => (self.produce(produce), format!("acks={}", produce.acks)),
@@ -160,7 +160,7 @@ impl Recording {
                 let wants = if beat.want_fence { ", asks to be fenced" } else { "" };
                 (Vec::new(), format!("metadata offset {}{wants}", beat.current_metadata_offset))
             }
-            other => (Vec::new(), self.said_to_group(other)),
+            other => (Vec::new(), self.describe_group_request(other)),
         }
     }
 
@@ -168,7 +168,7 @@ impl Recording {
         clippy::wildcard_enum_match_arm,
         reason = "of all APIs, those that say something of replication"
     )]
-    fn words_of_response(
+    fn describe_response(
         &self,
         version: Option<i16>,
         body: &Response,
@@ -195,7 +195,7 @@ impl Recording {
                 let error = || version.map(|version| of_code(first_error(version, other)));
                 (
                     Vec::new(),
-                    Some(self.told_by_group(other))
+                    Some(self.describe_group_response(other))
                         .filter(|text| !text.is_empty())
                         .or_else(error)
                         .unwrap_or_default(),

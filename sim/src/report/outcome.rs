@@ -113,9 +113,9 @@ impl Outcome {
                 is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Without the final read, the log start offsets are unknown too.
             allow.extend((is_unread && book.gone.may_delete()).then_some(check::Kind::LostWrite));
-            let judged = without_gone(&history, &book.gone);
-            let mut found = judge(&judged, &book.group_processes, allow);
-            found.extend(judge_reads(&side.recorder.finish(), may_lose_unsynced));
+            let judged = without_deleted(&history, &book.gone);
+            let mut found = check_history(&judged, &book.group_processes, allow);
+            found.extend(check_reads(&side.recorder.finish(), may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());
             violations.extend(found.into_iter().map(|(what, _)| what));
         }
@@ -195,7 +195,7 @@ fn probes() -> BTreeMap<&'static str, u64> {
 
 /// Changes the sends of legitimately deleted records to an unknown outcome, because those records
 /// need not have been read.
-fn without_gone(history: &History, gone: &Gone) -> History {
+fn without_deleted(history: &History, gone: &Gone) -> History {
     let is_gone = |op: &Op| {
         let sent = |mop: &Mop| matches!(mop, Mop::Send { key, offset: Some(offset), .. } if offset.0 < gone.start(*key));
         op.stage == Stage::Ok && op.action.mops().iter().any(sent)
@@ -232,7 +232,7 @@ type Found = (String, Witness);
 
 /// Checks a history. Clients outside groups are also checked separately, so that no rebalance can
 /// excuse their anomalies.
-fn judge(
+fn check_history(
     history: &History,
     members: &BTreeSet<Process>,
     allow: BTreeSet<check::Kind>,
@@ -259,9 +259,9 @@ fn judge(
 /// Checks records that may be lost or duplicated when produced: once they are read, all readers
 /// must see the same. If they `may_be_lost` after the acknowledgement, their offsets can be reused,
 /// so only the reads count.
-fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
+fn check_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
     let report = if may_be_lost {
-        check::check(&without_places(history), &check::Options::default())
+        check::check(&without_offsets(history), &check::Options::default())
     } else {
         check::check(history, &check::Options::default())
     };
@@ -275,7 +275,7 @@ fn judge_reads(history: &History, may_be_lost: bool) -> Vec<Found> {
 }
 
 /// The history without the offsets of sends.
-fn without_places(history: &History) -> History {
+fn without_offsets(history: &History) -> History {
     let mut ops = history.ops().to_vec();
     for op in &mut ops {
         let Action::Micro { mops, .. } = &mut op.action else { continue };
@@ -313,7 +313,7 @@ fn words(history: &History, report: &Report) -> Vec<Found> {
 
 #[cfg(test)]
 mod tests {
-    use super::judge_reads;
+    use super::check_reads;
     use super::rule_of;
     use klamm_checker::history::{
         Action, Completion, History, Key, Offset, Polled, Process, Record, Recorder, Value,
@@ -350,20 +350,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_stays_whoever_leads() {
-        assert!(judge_reads(&history(Some(1), &[1, 1]), true).is_empty());
-        assert_eq!(judge_reads(&history(None, &[1, 2]), true).len(), 1);
-        assert_eq!(judge_reads(&history(None, &[1, 2]), false).len(), 1);
+    fn reads_must_agree_across_leader_changes() {
+        assert!(check_reads(&history(Some(1), &[1, 1]), true).is_empty());
+        assert_eq!(check_reads(&history(None, &[1, 2]), true).len(), 1);
+        assert_eq!(check_reads(&history(None, &[1, 2]), false).len(), 1);
     }
 
     #[test]
-    fn what_was_acknowledged_before_it_was_synced_may_be_lost_only_where_something_was() {
-        assert!(judge_reads(&history(Some(1), &[2, 2]), true).is_empty());
-        assert_eq!(judge_reads(&history(Some(1), &[2, 2]), false).len(), 1);
+    fn an_unsynced_record_may_be_lost_only_if_the_run_allows_it() {
+        assert!(check_reads(&history(Some(1), &[2, 2]), true).is_empty());
+        assert_eq!(check_reads(&history(Some(1), &[2, 2]), false).len(), 1);
     }
 
     #[test]
-    fn a_rule_is_the_same_whoever_breaks_it_and_wherever() {
+    fn a_rule_ignores_numbers_ids_and_lists() {
         let one = rule_of("t0-1: BwcHBwcHBwcHBwcHBwcHBw is at 7 (ISR [1, {2}]), and not at 9");
         assert_eq!(one, "t#-#: # is at # (ISR []), and not at #");
         assert_eq!(one, rule_of("t12-0: CQkJCQ_JCQk-CQkJ9QkJCQ is at 7000 (ISR []), and not at 1"));

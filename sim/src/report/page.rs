@@ -3,9 +3,9 @@
 use super::sheet::Sheet;
 
 const FRAME: &str = include_str!("page/frame.html");
-const LOOKS: &str = include_str!("page/looks.css");
+const STYLES: &str = include_str!("page/looks.css");
 /// The scripts, in dependency order.
-const DRAWS: [&str; 4] = [
+const SCRIPTS: [&str; 4] = [
     include_str!("page/view.js"),
     include_str!("page/chart.js"),
     include_str!("page/point.js"),
@@ -20,8 +20,8 @@ pub fn page(sheet: &Sheet) -> String {
     let (before, behind) =
         FRAME.split_once("/*DATA*/").expect("the frame has a place for the data");
     let title = format!("seed {}", sheet.seed);
-    let before = before.replace("/*LOOKS*/", LOOKS).replace("/*TITLE*/", &title);
-    format!("{before}{}{}", safe(&data), behind.replace("/*DRAWS*/", &DRAWS.concat()))
+    let before = before.replace("/*LOOKS*/", STYLES).replace("/*TITLE*/", &title);
+    format!("{before}{}{}", safe(&data), behind.replace("/*DRAWS*/", &SCRIPTS.concat()))
 }
 
 /// Escapes JSON for a script element, so that it cannot end the element or begin a comment.

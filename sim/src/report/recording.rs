@@ -33,7 +33,7 @@ pub(crate) enum State {
 
 /// A change of a node's state.
 #[derive(Clone, Debug)]
-pub(super) struct Turn {
+pub(super) struct StateChange {
     pub(super) at: u64,
     pub(super) node: u32,
     pub(super) state: State,
@@ -114,7 +114,7 @@ pub(super) struct Track {
 pub(crate) struct Recording {
     /// The time of the latest event.
     pub(super) now: u64,
-    pub(super) turns: Vec<Turn>,
+    pub(super) turns: Vec<StateChange>,
     pub(super) bands: Vec<Band>,
     pub(super) notes: Vec<Note>,
     pub(super) tracks: Vec<Track>,
@@ -126,7 +126,7 @@ pub(crate) struct Recording {
     books: Vec<Book>,
     pub(super) histories: Vec<History>,
     /// The first violation that a client found, and its time. It does not end the run.
-    pub(super) complaint: Option<(u64, String)>,
+    pub(super) client_violation: Option<(u64, String)>,
     pub(super) members: BTreeSet<Process>,
     /// The topics with partitions beyond `TRACKS_MAX`.
     pub(super) tracks_left_out: SortedSet<Uuid>,
@@ -140,10 +140,10 @@ impl Recording {
 
     /// Called after each event, to record when a client first reports a violation.
     pub(crate) fn hear(&mut self, at: u64) {
-        if self.complaint.is_none() {
+        if self.client_violation.is_none() {
             let first =
                 self.books.iter().find_map(|book| book.borrow().violations.first().cloned());
-            self.complaint = first.map(|what| (at, what));
+            self.client_violation = first.map(|what| (at, what));
         }
     }
 
@@ -157,7 +157,7 @@ impl Recording {
     /// Records a change of a node's state.
     pub(crate) fn turn(&mut self, at: u64, node: u32, state: State, why: impl Into<String>) {
         self.now = self.now.max(at);
-        self.turns.push(Turn { at, node, state, why: why.into() });
+        self.turns.push(StateChange { at, node, state, why: why.into() });
         if matches!(state, State::Down | State::Closing) {
             let known = self.tracks.iter_mut().filter_map(|track| track.replicas.get_mut(&node));
             for points in

@@ -1,7 +1,7 @@
 //! The data of a report, reduced to fit a page, with a list of what was omitted. Times are in ns
 //! since the start of the run.
 
-use super::deeds::{Deed, Deeds};
+use super::deeds::{Operation, Operations};
 use super::finding::{Finding, Witness, track_of_key};
 use super::messages::{End, Message};
 use super::recording::{Band, Part, Point, Recording, State, Track};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The maximum number of points per replica, for the affected partition and for the others.
 const POINTS_MAX: (usize, usize) = (3_000, 400);
 /// The maximum number of client operations.
-const DEEDS_MAX: usize = 20_000;
+const OPERATIONS_MAX: usize = 20_000;
 /// The maximum number of messages.
 const MESSAGES_MAX: usize = 25_000;
 /// The maximum number of log lines.
@@ -70,7 +70,8 @@ type DecidedLine = (u64, i32, i32, Vec<i32>, Vec<i32>, Vec<i32>);
 type InSyncLine = (u64, u32, Vec<i32>, Option<Vec<i32>>);
 /// Lane, process, start, end (−1: never), name, stage, partitions (key, first offset, last offset,
 /// count), text.
-type DeedLine = (usize, u32, u64, i64, String, &'static str, Vec<(u32, i64, i64, usize)>, String);
+type OperationLine =
+    (usize, u32, u64, i64, String, &'static str, Vec<(u32, i64, i64, usize)>, String);
 /// Send time, receive time (−1: never), sender and receiver (negative: a client), API index,
 /// whether it is a response, partitions with descriptions, text.
 type MessageLine = (u64, i64, i64, i64, usize, u8, Vec<(u16, String)>, String);
@@ -101,7 +102,7 @@ pub struct Sheet {
     pub(super) keys: BTreeMap<u32, usize>,
     /// Names of the clients' lanes.
     pub(super) lanes: Vec<String>,
-    pub(super) deeds: Vec<DeedLine>,
+    pub(super) deeds: Vec<OperationLine>,
     pub(super) apis: Vec<&'static str>,
     pub(super) messages: Vec<MessageLine>,
     /// Descriptions of what was omitted.
@@ -148,7 +149,7 @@ impl Sheet {
         } else {
             recording.histories.clone()
         };
-        let deeds = Deeds::of(&histories, &recording.members);
+        let deeds = Operations::of(&histories, &recording.members);
         let story = found
             .as_ref()
             .map(|found| story(&recording, found, told.witness.as_ref()))
@@ -164,8 +165,12 @@ impl Sheet {
             sheet
         });
         let partitions = partitions.collect();
-        say(&mut left_out, points_left_out, "intermediate points of the offset curves");
-        say(&mut left_out, recording.tracks_left_out.len(), "topics over the report's limit");
+        note_omitted(&mut left_out, points_left_out, "intermediate points of the offset curves");
+        note_omitted(
+            &mut left_out,
+            recording.tracks_left_out.len(),
+            "topics over the report's limit",
+        );
         let keys = histories.iter().flat_map(History::ops).flat_map(|op| op.action.mops().to_vec());
         let keys = keys
             .filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(key) } else { None })
@@ -174,8 +179,8 @@ impl Sheet {
             .into_iter()
             .filter_map(|key| Some((key.0, track_of_key(&recording, key)?)))
             .collect();
-        let (all_deeds, without) = deed_lines(&deeds.all, focus);
-        say(
+        let (all_operations, without) = operation_lines(&deeds.all, focus);
+        note_omitted(
             &mut left_out,
             without,
             "client operations: empty polls and those furthest from the violation",
@@ -183,7 +188,7 @@ impl Sheet {
         let moments: Vec<u64> = [Some(focus), told.look_at].into_iter().flatten().collect();
         let (apis, messages, without) = message_lines(&recording.messages.kept, &moments);
         let forgotten = recording.messages.forgotten as usize;
-        say(
+        note_omitted(
             &mut left_out,
             without + forgotten,
             "messages: the most frequent types furthest from the violation; use `--look-at \
@@ -203,9 +208,13 @@ impl Sheet {
         };
         let without = notes.len().saturating_sub(NOTES_MAX);
         notes.drain(..without);
-        say(&mut left_out, without, "oldest log lines");
+        note_omitted(&mut left_out, without, "oldest log lines");
         let mut violations = told.violations;
-        say(&mut left_out, violations.len().saturating_sub(VIOLATIONS_MAX), "later violations");
+        note_omitted(
+            &mut left_out,
+            violations.len().saturating_sub(VIOLATIONS_MAX),
+            "later violations",
+        );
         violations.truncate(VIOLATIONS_MAX);
         Self {
             seed: told.seed,
@@ -257,7 +266,7 @@ impl Sheet {
             partitions,
             keys,
             lanes: deeds.lanes,
-            deeds: all_deeds,
+            deeds: all_operations,
             apis,
             messages,
             left_out,
@@ -265,7 +274,7 @@ impl Sheet {
     }
 }
 
-fn say(left_out: &mut Vec<String>, count: usize, what: &str) {
+fn note_omitted(left_out: &mut Vec<String>, count: usize, what: &str) {
     if count > 0 {
         left_out.push(format!("{count} {what}"));
     }
@@ -329,30 +338,33 @@ fn point_line(point: &Point) -> PointLine {
     (point.at, part, point.epoch, point.leader, point.start, point.end, point.durable, point.high)
 }
 
-fn deed_lines(deeds: &[Deed], focus: u64) -> (Vec<DeedLine>, usize) {
-    let mut kept: Vec<&Deed> = deeds.iter().filter(|deed| !deed.is_empty()).collect();
-    if kept.len() > DEEDS_MAX {
-        kept.shared_sort_by_key(|deed| (deed.stage == Some(Stage::Ok), deed.from.abs_diff(focus)));
-        kept.truncate(DEEDS_MAX);
-        kept.shared_sort_by_key(|deed| deed.from);
+fn operation_lines(deeds: &[Operation], focus: u64) -> (Vec<OperationLine>, usize) {
+    let mut kept: Vec<&Operation> =
+        deeds.iter().filter(|operation| !operation.is_empty()).collect();
+    if kept.len() > OPERATIONS_MAX {
+        kept.shared_sort_by_key(|operation| {
+            (operation.stage == Some(Stage::Ok), operation.from.abs_diff(focus))
+        });
+        kept.truncate(OPERATIONS_MAX);
+        kept.shared_sort_by_key(|operation| operation.from);
     }
-    let line = |deed: &&Deed| -> DeedLine {
-        let touched = deed
+    let line = |operation: &&Operation| -> OperationLine {
+        let touched = operation
             .touched
             .iter()
             .map(|touched| (touched.key, touched.first, touched.last, touched.count))
             .collect();
-        let until = deed.until.map_or(-1, |until| until as i64);
-        let stage = deed.stage.map_or("open", Stage::name);
+        let until = operation.until.map_or(-1, |until| until as i64);
+        let stage = operation.stage.map_or("open", Stage::name);
         (
-            deed.lane,
-            deed.process,
-            deed.from,
+            operation.lane,
+            operation.process,
+            operation.from,
             until,
-            deed.what.clone(),
+            operation.what.clone(),
             stage,
             touched,
-            deed.text.clone(),
+            operation.text.clone(),
         )
     };
     (kept.iter().map(line).collect(), deeds.len() - kept.len())

@@ -22,7 +22,7 @@ const ACKNOWLEDGED_SHOWN: usize = 4;
 const ELECTIONS_SHOWN: usize = 4;
 
 /// The number of lines kept after the acknowledgement of a lost record.
-const BEHIND_LOSS: usize = 8;
+const AFTER_LOSS: usize = 8;
 
 /// One line of the history.
 #[derive(Clone, Debug)]
@@ -33,16 +33,16 @@ pub(super) struct Line {
     pub(super) kind: &'static str,
     pub(super) text: String,
     /// Whether it is kept regardless of `BEFORE_MAX`.
-    stays: bool,
+    is_pinned: bool,
 }
 
 impl Line {
     fn new(at: u64, node: Option<u32>, kind: &'static str, text: impl Into<String>) -> Self {
-        Self { at, node, kind, text: text.into(), stays: false }
+        Self { at, node, kind, text: text.into(), is_pinned: false }
     }
 
-    fn staying(self) -> Self {
-        Self { stays: true, ..self }
+    fn pinned(self) -> Self {
+        Self { is_pinned: true, ..self }
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn story(
         track
             .replicas
             .iter()
-            .for_each(|(node, points)| lines.extend(turns_of_replica(*node, points)));
+            .for_each(|(node, points)| lines.extend(replica_transitions(*node, points)));
         let name = track.name.split(' ').next().unwrap_or_default();
         let notes = recording.notes.iter().filter(|note| finding::names(&note.text, name));
         lines.extend(
@@ -82,7 +82,7 @@ pub(super) fn story(
     let bands = recording.bands.iter().filter(|band| concerns(band.node) && band.name != "paused");
     lines
         .extend(bands.map(|band| Line::new(band.from, Some(band.node), "fault", fault_text(band))));
-    lines.extend(witness.into_iter().flat_map(told_by_clients));
+    lines.extend(witness.into_iter().flat_map(witness_lines));
     // No metadata changes while the quorum has no leader.
     if finding.what.starts_with("liveness") {
         lines.extend(elections(recording));
@@ -93,26 +93,30 @@ pub(super) fn story(
     }
     lines.retain(|line| line.at <= finding.at);
     lines.shared_sort_by_key(|line| line.at);
-    keep_behind_loss(&mut lines);
-    let others = lines.iter().filter(|line| !line.stays).count();
+    pin_after_loss(&mut lines);
+    let others = lines.iter().filter(|line| !line.is_pinned).count();
     let mut to_skip = others.saturating_sub(BEFORE_MAX);
     lines.retain(|line| {
-        let skips = to_skip > 0 && !line.stays;
+        let skips = to_skip > 0 && !line.is_pinned;
         to_skip -= usize::from(skips);
         !skips
     });
-    lines.extend(track.into_iter().flat_map(|track| stands(track, finding.at)));
-    lines.push(Line::new(finding.at, finding.node, "found", finding.what.clone()).staying());
+    lines.extend(track.into_iter().flat_map(|track| replica_states(track, finding.at)));
+    lines.push(Line::new(finding.at, finding.node, "found", finding.what.clone()).pinned());
     lines
 }
 
 /// Pins the lines after the acknowledgement of a lost record, which show how it was lost.
-fn keep_behind_loss(lines: &mut [Line]) {
-    let Some(lost) = lines.iter().rposition(|line| line.kind == "loss" && line.stays) else {
+fn pin_after_loss(lines: &mut [Line]) {
+    let Some(lost) = lines.iter().rposition(|line| line.kind == "loss" && line.is_pinned) else {
         return;
     };
-    let matters = |line: &&mut Line| !line.stays && line.kind != "fault" && line.kind != "note";
-    lines[lost..].iter_mut().filter(matters).take(BEHIND_LOSS).for_each(|line| line.stays = true);
+    let matters = |line: &&mut Line| !line.is_pinned && line.kind != "fault" && line.kind != "note";
+    lines[lost..]
+        .iter_mut()
+        .filter(matters)
+        .take(AFTER_LOSS)
+        .for_each(|line| line.is_pinned = true);
 }
 
 fn fault_text(band: &Band) -> String {
@@ -148,7 +152,7 @@ fn elections(recording: &Recording) -> Vec<Line> {
             .then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
     };
     let mut lines: Vec<Line> = asked.filter_map(line).collect();
-    lines.iter_mut().rev().take(ELECTIONS_SHOWN).for_each(|line| line.stays = true);
+    lines.iter_mut().rev().take(ELECTIONS_SHOWN).for_each(|line| line.is_pinned = true);
     lines
 }
 
@@ -199,7 +203,7 @@ fn change(before: Option<&Decided>, now: &Decided) -> String {
 
 /// The points at which a replica changes its role, its node stops, or its log end offset or high
 /// watermark decreases.
-fn turns_of_replica(node: u32, points: &[Point]) -> Vec<Line> {
+fn replica_transitions(node: u32, points: &[Point]) -> Vec<Line> {
     let mut lines = Vec::new();
     // The last state in which its log was open.
     let mut last: Option<Point> = None;
@@ -208,7 +212,7 @@ fn turns_of_replica(node: u32, points: &[Point]) -> Vec<Line> {
         if is_open(&before) {
             last = Some(before);
         }
-        if thin::is_turn(&before, &now) {
+        if thin::is_transition(&before, &now) {
             lines.extend(
                 turn(last.as_ref(), &before, &now)
                     .map(|(kind, text)| Line::new(now.at, Some(node), kind, text)),
@@ -226,7 +230,7 @@ fn bounds(point: &Point) -> String {
     format!("log {}..{}, high watermark {}", point.start, point.end, point.high)
 }
 
-fn does(point: &Point) -> String {
+fn describe_role(point: &Point) -> String {
     match point.part {
         Part::Absent | Part::Closed => "log not open".to_owned(),
         Part::Leads => format!("leader in epoch {}", point.epoch),
@@ -242,7 +246,7 @@ fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static s
     match now.part {
         Part::Absent if is_open(before) => Some((
             "replica",
-            format!("replica stopped; last state: {}, {}", does(before), bounds(before)),
+            format!("replica stopped; last state: {}, {}", describe_role(before), bounds(before)),
         )),
         Part::Absent | Part::Closed => None,
         Part::Follows | Part::Leads => {
@@ -252,31 +256,38 @@ fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static s
                     format!("high watermark fell from {} to {}", before.high, now.high)
                 }
                 None if is_same => return None,
-                None => return Some(("replica", format!("{}: {}", does(now), bounds(now)))),
+                None => {
+                    return Some(("replica", format!("{}: {}", describe_role(now), bounds(now))));
+                }
             };
-            Some(("loss", format!("{text}: {}, {}", does(now), bounds(now))))
+            Some(("loss", format!("{text}: {}, {}", describe_role(now), bounds(now))))
         }
     }
 }
 
 /// The state of all replicas at time `at`.
-fn stands(track: &Track, at: u64) -> Vec<Line> {
+fn replica_states(track: &Track, at: u64) -> Vec<Line> {
     let of = |(node, points): (&u32, &Vec<Point>)| {
         let point = points[..points.partition_point(|point| point.at <= at)].last()?;
         let text = match point.part {
             Part::Absent => "is down".to_owned(),
-            Part::Closed => does(point),
+            Part::Closed => describe_role(point),
             Part::Follows | Part::Leads => {
-                format!("{}: {}, durable up to {}", does(point), bounds(point), point.durable)
+                format!(
+                    "{}: {}, durable up to {}",
+                    describe_role(point),
+                    bounds(point),
+                    point.durable
+                )
             }
         };
         Some(Line::new(at, Some(*node), "stands", text))
     };
-    track.replicas.iter().filter_map(of).map(Line::staying).collect()
+    track.replicas.iter().filter_map(of).map(Line::pinned).collect()
 }
 
 /// The operations that reveal the violation.
-fn told_by_clients(witness: &Witness) -> Vec<Line> {
+fn witness_lines(witness: &Witness) -> Vec<Line> {
     let lines = witness.ops.iter().map(|op| {
         let stage = match op.stage {
             Stage::Invoke => "started",
@@ -293,7 +304,7 @@ fn told_by_clients(witness: &Witness) -> Vec<Line> {
             op.action.name(),
             mops.concat()
         );
-        Line::new(op.time, None, "client", text).staying()
+        Line::new(op.time, None, "client", text).pinned()
     });
     lines.collect()
 }
@@ -317,9 +328,9 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
                         || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
                 };
                 let meant: Vec<String> =
-                    records.iter().filter(is_meant).take(8).map(record_words).collect();
+                    records.iter().filter(is_meant).take(8).map(describe_record).collect();
                 let ends = [records.first(), records.last()]
-                    .map(|record| record.map(record_words).unwrap_or_default());
+                    .map(|record| record.map(describe_record).unwrap_or_default());
                 let _ = write!(
                     text,
                     "of key {}: {} records, {} to {}",
@@ -343,7 +354,7 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
     }
 }
 
-fn record_words(record: &klamm_checker::history::Record) -> String {
+fn describe_record(record: &klamm_checker::history::Record) -> String {
     format!(
         "value {}{}",
         record.value.0,
@@ -388,7 +399,7 @@ fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
                 if offset >= end { "loss" } else { "client" },
                 text,
             )
-            .staying(),
+            .pinned(),
         ));
     }
     let last = |all: Vec<Line>| all[all.len().saturating_sub(ACKNOWLEDGED_SHOWN)..].to_vec();

@@ -5,7 +5,7 @@ use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 
 /// The maximum number of messages shown per group.
-const SAID_MAX: usize = 80;
+const GROUP_MESSAGES_MAX: usize = 80;
 
 /// Renders the report.
 #[must_use]
@@ -22,7 +22,7 @@ pub fn text(sheet: &Sheet) -> String {
         for group in groups_in(&found.what) {
             let _ =
                 writeln!(text, "\nRequests and responses of group {group} before the violation");
-            said_in_group(sheet, group, found.at, &mut text);
+            write_group_messages(sheet, group, found.at, &mut text);
         }
     }
     text.push_str("\nTimeline\n");
@@ -47,8 +47,8 @@ pub fn text(sheet: &Sheet) -> String {
     let ends = sheet
         .deeds
         .iter()
-        .filter(|deed| deed.5 != "ok")
-        .map(|deed| (deed.2, -1, deed.5, deed.7.as_str()));
+        .filter(|operation| operation.5 != "ok")
+        .map(|operation| (operation.2, -1, operation.5, operation.7.as_str()));
     all.extend(ends);
     all.shared_sort_by_key(|(at, ..)| *at);
     for (at, node, kind, what) in all {
@@ -76,7 +76,7 @@ fn groups_in(what: &str) -> Vec<&str> {
 
 /// Writes a group's last messages before the violation, with the client of each. Repeated messages
 /// are shown once.
-fn said_in_group(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
+fn write_group_messages(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
     let prefix = format!("{group}: ");
     let apis = ["JoinGroup", "SyncGroup", "LeaveGroup", "ConsumerGroupHeartbeat"];
     let is_meant = |api: usize| apis.contains(&sheet.apis[api]);
@@ -104,7 +104,7 @@ fn said_in_group(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
             ));
         }
     }
-    for (at, line) in lines.iter().skip(lines.len().saturating_sub(SAID_MAX)) {
+    for (at, line) in lines.iter().skip(lines.len().saturating_sub(GROUP_MESSAGES_MAX)) {
         let _ = writeln!(text, "{:12.6}s {line}", *at as f64 / 1e9);
     }
 }

@@ -4,7 +4,7 @@ use super::recording::Point;
 
 /// Whether the step from `last` to `point` must be shown: the role, epoch or leader changed, or an
 /// offset decreased.
-pub(super) fn is_turn(last: &Point, point: &Point) -> bool {
+pub(super) fn is_transition(last: &Point, point: &Point) -> bool {
     (last.part, last.epoch, last.leader) != (point.part, point.epoch, point.leader)
         || point.end < last.end
         || point.high < last.high
@@ -15,7 +15,7 @@ pub(super) fn halve(points: &mut Vec<Point>) {
     let mut last: Option<Point> = None;
     let mut is_second = false;
     points.retain(|point| {
-        let turns = last.replace(*point).is_none_or(|last| is_turn(&last, point));
+        let turns = last.replace(*point).is_none_or(|last| is_transition(&last, point));
         is_second = !is_second;
         turns || is_second
     });
@@ -35,8 +35,8 @@ pub(super) fn thinned(points: &[Point], max: usize, near: (u64, u64)) -> Vec<Poi
     let mut kept = Vec::with_capacity(max);
     for (number, point) in points.iter().enumerate() {
         let (before, next) = (number.checked_sub(1).map(|at| &points[at]), points.get(number + 1));
-        let turns = before.is_none_or(|before| is_turn(before, point))
-            || next.is_none_or(|next| is_turn(point, next));
+        let turns = before.is_none_or(|before| is_transition(before, point))
+            || next.is_none_or(|next| is_transition(point, next));
         let is_near = (near.0..=near.1).contains(&point.at) && number.is_multiple_of(step_near);
         let ends_stretch = next.is_some_and(|next| next.at / stretch != point.at / stretch);
         if turns || is_near || ends_stretch {
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_seen_however_much_is_left_out() {
+    fn downsampling_keeps_a_truncation() {
         let mut points = rising(10_000);
         points[5_000].end = 17;
         let mut kept = thinned(&points, 100, (9_000, 9_010));

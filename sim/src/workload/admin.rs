@@ -56,7 +56,7 @@ impl AdminActor {
         }
     }
 
-    fn ask(&mut self) {
+    fn send_request(&mut self) {
         self.calls += 1;
         let config = |(name, value): &(&str, String)| CreatableTopicConfig {
             name: (*name).to_owned(),
@@ -130,7 +130,7 @@ impl Actor for AdminActor {
                 });
             }
             ToClient::Tick => {}
-            ToClient::Connected { .. } => self.ask(),
+            ToClient::Connected { .. } => self.send_request(),
             ToClient::Closed { conn } if conn == self.conn && !self.topics.is_empty() => {
                 self.again = Some(now.at.after(RETRY))
             }

@@ -12,7 +12,7 @@ use crate::workload::ends::Ends;
 use crate::workload::gone::{Gone, Retention};
 use crate::workload::group::holdings::Holdings;
 use crate::workload::group::member::{MemberActor, Options as MemberOptions};
-use crate::workload::group::onlooker::Onlooker;
+use crate::workload::group::onlooker::OffsetMonitor;
 use crate::workload::minimum::Minimum;
 use crate::workload::moves::Moves;
 use crate::workload::nearby::Racks;
@@ -52,7 +52,7 @@ pub(crate) const IDLE_PHASES: u32 = 899;
 /// The first client id of the scenarios.
 pub(crate) const SCENARIOS: u32 = 840;
 /// How often group members with a rack ask the leader again for a preferred read replica.
-const NEAR_FOR: Duration = Duration::from_secs(5);
+const RACK_METADATA_MAX_AGE: Duration = Duration::from_secs(5);
 /// At most this many brokers get clients of their own.
 const BROKERS_WITH_CLIENTS: u32 = 20;
 /// A producer's average interval between records under light traffic.
@@ -69,7 +69,7 @@ pub(crate) fn initial(
 ) -> Vec<(ClientId, BoxedActor)> {
     for book in [book, side] {
         let book = &mut *book.borrow_mut();
-        (book.gone, book.misdates) = (gone(plan), is_misdating(plan));
+        (book.gone, book.may_reject_timestamps) = (gone(plan), may_reject_timestamps(plan));
     }
     side.borrow_mut().uploaded = book.borrow().uploaded.clone();
     let at = at.to_vec();
@@ -131,7 +131,7 @@ pub(crate) fn initial(
     ));
     all.extend(task_clients(plan, &at, book));
     all.extend(dir_movers(plan, &at, book));
-    all.extend(of_compacted(plan, &at, book));
+    all.extend(compacted_clients(plan, &at, book));
     all.extend(transactions::clients(plan, &at, book));
     all.extend(share::clients(plan, book));
     all.extend(streams::clients(plan, book));
@@ -149,7 +149,7 @@ pub(crate) fn initial(
         all.extend(canary::clients(plan, book, canary::DURING_LOAD));
     }
     if plan.nodes > 1 {
-        all.extend(questioners(plan, &at, book));
+        all.extend(end_offset_checkers(plan, &at, book));
     }
     for number in groups_with_members(plan) {
         let (knobs, first) = (&plan.groups[number], members(plan, number).start);
@@ -336,7 +336,7 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
 
 /// Whether a majority of clocks may fall so far behind that the cluster rejects timestamps as too
 /// far in the future.
-fn is_misdating(plan: &Plan) -> bool {
+fn may_reject_timestamps(plan: &Plan) -> bool {
     const AHEAD_MAX_MS: i64 = 3_600_000;
     let spread = plan.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
     spread + plan.believed_clock_error_ms() >= AHEAD_MAX_MS
@@ -356,23 +356,25 @@ fn gone(plan: &Plan) -> Gone {
 
 /// The guaranteed retention of the compacted topic. One node may set a tombstone's delete horizon
 /// and another one apply it, so the drift counts twice.
-pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Kept {
+pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::GuaranteedRetention {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
     let drifted = if drifts { 2 * drifted(plan) } else { 0 };
-    let kept =
-        compacted::Kept::new(knobs, plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted);
+    let kept = compacted::GuaranteedRetention::new(
+        knobs,
+        plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted,
+    );
     // Kafka does not report how far it has compacted, so a consumer can read a value from it after
     // another replica has removed the tombstone.
     let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
     if has_kafka && knobs.has_short_retention() {
-        compacted::Kept { tombstones_ms: 0, ..kept }
+        compacted::GuaranteedRetention { tombstones_ms: 0, ..kept }
     } else {
         kept
     }
 }
 
 /// The writers and continuous readers of the compacted topic.
-fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn compacted_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
     let (knobs, slower) = if plan.is_light {
         (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8)
@@ -395,7 +397,7 @@ fn of_compacted(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
 }
 
 /// One client per broker that checks its end offsets.
-fn questioners(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn end_offset_checkers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
@@ -440,7 +442,7 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
     if !groups.is_empty() {
         all.push((
             ClientId(609),
-            client(at, Onlooker::new(groups, keys(plan), think, book.clone(), plan.seed)),
+            client(at, OffsetMonitor::new(groups, keys(plan), think, book.clone(), plan.seed)),
         ));
     }
     if let Some(every) = plan.trim.and_then(|trim| trim.every) {
@@ -546,7 +548,7 @@ fn member_options(
     };
     MemberOptions {
         common: if rack.is_some() {
-            Common { metadata_max_age: NEAR_FOR, ..common }
+            Common { metadata_max_age: RACK_METADATA_MAX_AGE, ..common }
         } else {
             common
         },

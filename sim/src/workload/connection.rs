@@ -18,14 +18,14 @@ enum State {
     Idle { until: Instant },
     Connecting { since: Instant },
     Ready,
-    Asked { call: CallId, since: Instant },
+    InFlight { call: CallId, since: Instant },
     Closed,
 }
 
 /// Whether a request that failed with `error` may succeed on another node, or later on the same
 /// one.
 #[must_use]
-pub(crate) fn is_elsewhere(error: ErrorCode) -> bool {
+pub(crate) fn should_try_next_node(error: ErrorCode) -> bool {
     [
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -42,7 +42,7 @@ pub(crate) fn is_elsewhere(error: ErrorCode) -> bool {
 
 /// The result of handling an input.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum ConnectionEvent {
     /// Nothing to act on.
     Nothing,
     /// The connection is ready for a request.
@@ -55,7 +55,7 @@ pub(crate) enum Heard {
 
 /// A connection to one of several nodes.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct Connection {
     nodes: Vec<Address>,
     /// The index of the current node.
     at: usize,
@@ -65,7 +65,7 @@ pub(crate) struct Line {
     out: VecDeque<FromClient>,
 }
 
-impl Line {
+impl Connection {
     /// Connects to the first of `nodes` on the first tick.
     #[must_use]
     pub(crate) fn new(nodes: Vec<Address>) -> Self {
@@ -86,11 +86,11 @@ impl Line {
     }
 
     /// Sends a request. The connection must be ready.
-    pub(crate) fn ask(&mut self, now: Now, version: i16, request: Request) {
+    pub(crate) fn send_request(&mut self, now: Now, version: i16, request: Request) {
         assert!(self.is_ready(), "one question at a time");
         self.calls += 1;
         let call = CallId(self.calls);
-        self.state = State::Asked { call, since: now.at };
+        self.state = State::InFlight { call, since: now.at };
         self.out.push_back(FromClient::Send {
             conn: self.conn,
             call,
@@ -102,10 +102,10 @@ impl Line {
 
     /// Reconnects to the next node, because this one is not the leader or coordinator. Does nothing
     /// if there is only one node.
-    pub(crate) fn elsewhere(&mut self, now: Now) {
+    pub(crate) fn try_next_node(&mut self, now: Now) {
         if self.nodes.len() > 1 && self.is_ready() {
             self.out.push_back(FromClient::Close { conn: self.conn });
-            self.lose(now);
+            self.on_disconnect(now);
         }
     }
 
@@ -121,7 +121,7 @@ impl Line {
         self.state = State::Closed;
     }
 
-    pub(crate) fn handle(&mut self, now: Now, input: ToClient) -> Heard {
+    pub(crate) fn handle(&mut self, now: Now, input: ToClient) -> ConnectionEvent {
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => {
                 self.conn = ConnId(self.conn.0 + 1);
@@ -130,44 +130,44 @@ impl Line {
                     conn: self.conn,
                     to: self.nodes[self.at].clone(),
                 });
-                Heard::Nothing
+                ConnectionEvent::Nothing
             }
             (State::Connecting { .. }, ToClient::Connected { conn }) if conn == self.conn => {
                 self.state = State::Ready;
-                Heard::Ready
+                ConnectionEvent::Ready
             }
-            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick)
+            (State::Connecting { since } | State::InFlight { since, .. }, ToClient::Tick)
                 if since.after(TIMEOUT) <= now.at =>
             {
                 self.out.push_back(FromClient::Close { conn: self.conn });
-                self.lose(now)
+                self.on_disconnect(now)
             }
             (
-                State::Connecting { .. } | State::Ready | State::Asked { .. },
+                State::Connecting { .. } | State::Ready | State::InFlight { .. },
                 ToClient::Closed { conn },
-            ) if conn == self.conn => self.lose(now),
-            (State::Asked { call, .. }, ToClient::Answer { call: answered, response })
+            ) if conn == self.conn => self.on_disconnect(now),
+            (State::InFlight { call, .. }, ToClient::Answer { call: answered, response })
                 if call == answered =>
             {
                 self.state = State::Ready;
-                Heard::Answer(response)
+                ConnectionEvent::Answer(response)
             }
             (
                 State::Idle { .. }
                 | State::Connecting { .. }
                 | State::Ready
-                | State::Asked { .. }
+                | State::InFlight { .. }
                 | State::Closed,
                 _,
-            ) => Heard::Nothing,
+            ) => ConnectionEvent::Nothing,
         }
     }
 
-    fn lose(&mut self, now: Now) -> Heard {
-        let was_asked = matches!(self.state, State::Asked { .. });
+    fn on_disconnect(&mut self, now: Now) -> ConnectionEvent {
+        let had_request = matches!(self.state, State::InFlight { .. });
         self.state = State::Idle { until: now.at.after(BACKOFF) };
         self.at = (self.at + 1) % self.nodes.len();
-        if was_asked { Heard::Broken } else { Heard::Nothing }
+        if had_request { ConnectionEvent::Broken } else { ConnectionEvent::Nothing }
     }
 
     /// Takes the next output.
@@ -180,7 +180,9 @@ impl Line {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::Idle { until } => Some(until),
-            State::Connecting { since } | State::Asked { since, .. } => Some(since.after(TIMEOUT)),
+            State::Connecting { since } | State::InFlight { since, .. } => {
+                Some(since.after(TIMEOUT))
+            }
             State::Ready | State::Closed => None,
         }
     }

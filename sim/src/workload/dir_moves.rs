@@ -7,7 +7,7 @@ use crate::plan::LOG_DIRS;
 use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -63,7 +63,7 @@ impl DirMoves {
         }
     }
 
-    fn continue_burst(&mut self, now: Now, line: &mut Line) {
+    fn continue_burst(&mut self, now: Now, connection: &mut Connection) {
         self.burst -= 1;
         self.next = now.at.after(Duration::from_millis(self.companion_rng.random_range(20..300)));
         let whole = |name: &&str| AlterReplicaLogDirTopic {
@@ -74,7 +74,7 @@ impl DirMoves {
             LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned(),
             self.companions.iter().map(whole).collect(),
         );
-        line.ask(
+        connection.send_request(
             now,
             2,
             Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest {
@@ -108,7 +108,7 @@ impl Task for DirMoves {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         let is_late = self.book.borrow().calm_from.is_some();
         if !self.book.borrow().topics_made || is_late {
@@ -118,10 +118,10 @@ impl Task for DirMoves {
             self.burst = self.companion_rng.random_range(4..16);
         }
         if self.burst > 0 {
-            return self.continue_burst(now, line);
+            return self.continue_burst(now, connection);
         }
         if self.rng.random_ratio(1, 4) {
-            return line.ask(
+            return connection.send_request(
                 now,
                 4,
                 Request::DescribeLogDirs(DescribeLogDirsRequest { topics: None }),
@@ -139,10 +139,14 @@ impl Task for DirMoves {
             topics.push(AlterReplicaLogDirTopic { name: (*name).to_owned(), partitions });
         }
         let dirs = vec![AlterReplicaLogDir { path, topics }];
-        line.ask(now, 2, Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest { dirs }));
+        connection.send_request(
+            now,
+            2,
+            Request::AlterReplicaLogDirs(AlterReplicaLogDirsRequest { dirs }),
+        );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         if let Response::DescribeLogDirs(response) = response {
             self.look(response);
         }

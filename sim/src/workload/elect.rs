@@ -1,7 +1,7 @@
 //! An operator that requests unclean elections (KIP-460) for partitions in which no replica is
 //! known to be complete.
 
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
@@ -35,14 +35,14 @@ impl Task for Elect {
         self.next
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = Some(now.at.after(PAUSE));
         let named = |(topic, index): &(String, PartitionIndex)| TopicPartitions {
             topic: topic.clone(),
             partitions: vec![*index],
         };
         let topic_partitions = Some(self.partitions.iter().map(named).collect());
-        line.ask(
+        connection.send_request(
             now,
             2,
             Request::ElectLeaders(ElectLeadersRequest {
@@ -53,7 +53,7 @@ impl Task for Elect {
         );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::ElectLeaders(response) = response else { return };
         if have_leaders(self.partitions.len(), response) {
             self.next = None;
@@ -61,12 +61,12 @@ impl Task for Elect {
     }
 }
 
-fn have_leaders(asked: usize, response: &ElectLeadersResponse) -> bool {
+fn have_leaders(in_flight: usize, response: &ElectLeadersResponse) -> bool {
     let mut all =
         response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
     let has_leader =
         |code: ErrorCode| [ErrorCode::NONE, ErrorCode::ELECTION_NOT_NEEDED].contains(&code);
     response.error_code.is_none()
-        && all.clone().count() == asked
+        && all.clone().count() == in_flight
         && all.all(|result| has_leader(result.error_code))
 }

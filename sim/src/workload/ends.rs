@@ -5,7 +5,7 @@
 use super::partition_name;
 use super::{Book, key_of, place};
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_checker::history::Key;
 use klamm_protocol::collections::SortedMap;
@@ -32,14 +32,14 @@ const LATEST: i64 = -1;
 
 /// A request in flight, and what was known when it was sent.
 #[derive(Clone, Debug)]
-struct Asked {
+struct InFlight {
     key: Key,
     /// The current leader epoch in the request, or −1.
-    named: LeaderEpoch,
+    current_epoch: LeaderEpoch,
     /// The older epoch whose end offset is requested, if any.
     past: Option<LeaderEpoch>,
     /// The end offsets reported so far, by leader epoch.
-    told: BTreeMap<LeaderEpoch, i64>,
+    reported: BTreeMap<LeaderEpoch, i64>,
 }
 
 /// Requests and checks end offsets.
@@ -51,7 +51,7 @@ pub struct Ends {
     next: Instant,
     /// The leader epochs in this node's metadata.
     epochs: SortedMap<Key, LeaderEpoch>,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
 }
 
 impl Ends {
@@ -65,14 +65,18 @@ impl Ends {
             rng,
             next: Instant::default(),
             epochs: SortedMap::new(),
-            asked: None,
+            in_flight: None,
         }
     }
 
     /// Picks no epoch, the newest one that any node has reported, or this node's.
     fn some_epoch(&mut self, key: Key) -> LeaderEpoch {
-        let newest =
-            self.book.borrow().ends.get(&key).and_then(|told| told.keys().next_back().copied());
+        let newest = self
+            .book
+            .borrow()
+            .ends
+            .get(&key)
+            .and_then(|reported| reported.keys().next_back().copied());
         let own = self.epochs.get(&key).copied();
         match self.rng.random_range(0..3) {
             0 => newest.max(own),
@@ -97,19 +101,25 @@ impl Ends {
         }
     }
 
-    fn answered(&self, asked: &Asked, answer: &ListOffsetsPartitionResponse) -> Result<(), String> {
+    fn answered(
+        &self,
+        in_flight: &InFlight,
+        answer: &ListOffsetsPartitionResponse,
+    ) -> Result<(), String> {
         if answer.error_code != ErrorCode::NONE {
             return Ok(());
         }
-        let (key, epoch, end) = (asked.key, answer.leader_epoch, answer.offset.0);
-        if asked.named.0 >= 0 && asked.named != epoch {
+        let (key, epoch, end) = (in_flight.key, answer.leader_epoch, answer.offset.0);
+        if in_flight.current_epoch.0 >= 0 && in_flight.current_epoch != epoch {
             return Err(format!(
                 "{}: ListOffsets for leader epoch {} was answered in epoch {epoch}",
                 partition_name(key),
-                asked.named
+                in_flight.current_epoch
             ));
         }
-        if let Some((before, told)) = asked.told.range(..=epoch).find(|(_, told)| **told > end) {
+        if let Some((before, told)) =
+            in_flight.reported.range(..=epoch).find(|(_, reported)| **reported > end)
+        {
             return Err(format!(
                 "{}: the end offset went back to {end} in epoch {epoch} from {told} in epoch \
                  {before}",
@@ -117,8 +127,8 @@ impl Ends {
             ));
         }
         let mut book = self.book.borrow_mut();
-        let told = book.ends.entry(key).or_default().entry(epoch).or_insert(end);
-        *told = end.max(*told);
+        let reported = book.ends.entry(key).or_default().entry(epoch).or_insert(end);
+        *reported = end.max(*reported);
         Ok(())
     }
 }
@@ -128,7 +138,7 @@ impl Task for Ends {
         Some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
         let key = self.keys[self.rng.random_range(0..self.keys.len())];
         let (name, partition) = place(key);
@@ -139,18 +149,19 @@ impl Task for Ends {
                 allow_auto_topic_creation: false,
                 ..Default::default()
             };
-            return line.ask(now, 9, Request::Metadata(request));
+            return connection.send_request(now, 9, Request::Metadata(request));
         }
-        let named = self.some_epoch(key);
-        let told = self.book.borrow().ends.get(&key).cloned().unwrap_or_default();
+        let current_epoch = self.some_epoch(key);
+        let reported = self.book.borrow().ends.get(&key).cloned().unwrap_or_default();
         // The leader of the newest epoch looks up the end of an older one in its log.
-        let newest = told.keys().next_back().copied();
+        let newest = reported.keys().next_back().copied();
         let past =
-            newest.and_then(|newest| told.range(..newest).next_back().map(|(epoch, _)| *epoch));
+            newest.and_then(|newest| reported.range(..newest).next_back().map(|(epoch, _)| *epoch));
         if let Some((newest, past)) = newest.zip(past)
             && self.rng.random_ratio(1, 4)
         {
-            self.asked = Some(Asked { key, named: newest, past: Some(past), told });
+            self.in_flight =
+                Some(InFlight { key, current_epoch: newest, past: Some(past), reported });
             let partition = PartitionIndex(partition);
             let wanted = OffsetForLeaderPartition {
                 partition,
@@ -168,37 +179,37 @@ impl Task for Ends {
                 topics,
                 ..Default::default()
             };
-            return line.ask(now, 4, Request::OffsetForLeaderEpoch(request));
+            return connection.send_request(now, 4, Request::OffsetForLeaderEpoch(request));
         }
-        self.asked = Some(Asked { key, named, past: None, told });
+        self.in_flight = Some(InFlight { key, current_epoch, past: None, reported });
         let wanted = ListOffsetsPartition {
             partition_index: PartitionIndex(partition),
-            current_leader_epoch: named,
+            current_leader_epoch: current_epoch,
             timestamp: Timestamp(LATEST),
             ..Default::default()
         };
         let topics =
             vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        line.ask(now, 7, Request::ListOffsets(request));
+        connection.send_request(now, 7, Request::ListOffsets(request));
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
-        let asked = self.asked.take();
-        match (response, asked) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
+        let in_flight = self.in_flight.take();
+        match (response, in_flight) {
             (Response::Metadata(response), None) => self.learn(response),
-            (Response::ListOffsets(response), Some(asked)) => {
+            (Response::ListOffsets(response), Some(in_flight)) => {
                 for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                    if let Err(what) = self.answered(&asked, answer) {
+                    if let Err(what) = self.answered(&in_flight, answer) {
                         self.book.borrow_mut().violations.push(what);
                     }
                 }
             }
             (
                 Response::OffsetForLeaderEpoch(response),
-                Some(Asked { key, past: Some(past), told, .. }),
+                Some(InFlight { key, past: Some(past), reported, .. }),
             ) => {
-                let least = told.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
+                let least = reported.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
                 for answer in response
                     .topics
                     .iter()
@@ -220,7 +231,7 @@ impl Task for Ends {
         }
     }
 
-    fn lost(&mut self) {
-        self.asked = None;
+    fn on_request_lost(&mut self) {
+        self.in_flight = None;
     }
 }

@@ -104,7 +104,7 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
 
 /// The number of records that the final readers have received.
 pub(crate) fn shown(book: &Book, side: &Book) -> usize {
-    let records = |book: &Book| book.borrow().in_the_end.values().map(Vec::len).sum::<usize>();
+    let records = |book: &Book| book.borrow().final_offsets.values().map(Vec::len).sum::<usize>();
     records(book) + records(side) + book.borrow().transactions.read
 }
 
@@ -114,15 +114,15 @@ pub(crate) fn unsettled(book: &Book) -> Vec<String> {
     if !book.groups_settled {
         return vec![format!(
             "liveness: groups did not stabilize and commit all offsets after all faults ended {}",
-            show::list(book.last_of_groups.iter().map(|(group, last)| format!("{group}: {last}")))
+            show::list(book.group_statuses.iter().map(|(group, last)| format!("{group}: {last}")))
         )];
     }
     let mut found = Vec::new();
     for (group, ledger) in &book.groups {
-        for (key, offsets) in &book.in_the_end {
+        for (key, offsets) in &book.final_offsets {
             let (topic, partition) = place(*key);
             let part = TopicPartition::new(topic, partition);
-            let must = offsets.iter().copied().filter(|offset| !book.may_be_gone(*key, *offset));
+            let must = offsets.iter().copied().filter(|offset| !book.may_be_deleted(*key, *offset));
             if let Some(offset) = ledger.unprocessed(&part, must) {
                 found.push(format!(
                     "group {group}: offset {offset} of {part} is below the committed offset, but \

@@ -15,7 +15,7 @@ pub struct Gone {
     skew_ms: i64,
     wall: Timestamp,
     /// The highest offset in a DeleteRecords request, by key.
-    asked: SortedMap<Key, i64>,
+    requested: SortedMap<Key, i64>,
     /// An upper bound on the bytes sent, by key.
     sent: SortedMap<Key, u64>,
     /// The log start offsets that the final reader saw.
@@ -35,7 +35,7 @@ impl Gone {
     /// Whether any record may have been deleted.
     #[must_use]
     pub fn may_delete(&self) -> bool {
-        self.retention.is_some() || !self.asked.is_empty()
+        self.retention.is_some() || !self.requested.is_empty()
     }
 
     /// Advances the clients' wall clock.
@@ -44,9 +44,9 @@ impl Gone {
     }
 
     /// Records a request to delete all records below `offset`.
-    pub fn ask(&mut self, key: Key, offset: i64) {
-        let asked = self.asked.entry(key).or_default();
-        *asked = offset.max(*asked);
+    pub fn on_delete_records(&mut self, key: Key, offset: i64) {
+        let requested = self.requested.entry(key).or_default();
+        *requested = offset.max(*requested);
     }
 
     /// Records that a record of this size was sent.
@@ -69,7 +69,7 @@ impl Gone {
             }
             Some(Retention::Bytes(keep)) => self.sent.get(&key).is_some_and(|sent| *sent >= keep),
         };
-        by_retention || self.asked.get(&key).is_some_and(|asked| offset < *asked)
+        by_retention || self.requested.get(&key).is_some_and(|requested| offset < *requested)
     }
 
     /// Records the log start offset that the final reader saw.
@@ -90,9 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_asked_for_or_has_aged_may_be_gone() {
+    fn only_deleted_or_expired_records_may_be_missing() {
         let mut gone = Gone::default();
-        gone.ask(Key(0), 5);
+        gone.on_delete_records(Key(0), 5);
         assert!(
             gone.may(Key(0), 4, None) && !gone.may(Key(0), 5, None) && !gone.may(Key(1), 0, None)
         );

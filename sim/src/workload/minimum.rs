@@ -8,7 +8,7 @@ use super::Book;
 use crate::plan::TopicKnobs;
 use crate::plan::current::{Fault, Plan};
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
@@ -35,7 +35,7 @@ pub struct Minimum {
     next: Instant,
     /// When to set all topics at once, and how far below the replication factor. The next change is
     /// last.
-    tides: Vec<(Instant, i16)>,
+    scheduled_changes: Vec<(Instant, i16)>,
 }
 
 impl Minimum {
@@ -68,26 +68,27 @@ impl Minimum {
         let fall = |(at, fault): &(u64, Fault)| {
             matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1))
         };
-        let mut tides: Vec<(Instant, i16)> = plan
+        let mut scheduled_changes: Vec<(Instant, i16)> = plan
             .faults
             .iter()
             .filter_map(&mut rise)
             .chain(plan.faults.iter().filter_map(fall))
             .collect();
-        tides.shared_sort_by(|one, other| other.cmp(one));
-        Self { topics, every, book, rng, next, tides }
+        scheduled_changes.shared_sort_by(|one, other| other.cmp(one));
+        Self { topics, every, book, rng, next, scheduled_changes }
     }
 }
 
 impl Task for Minimum {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining)
-            .then_some(self.tides.last().map_or(self.next, |(at, _)| self.next.min(*at)))
+        (!self.book.borrow().draining).then_some(
+            self.scheduled_changes.last().map_or(self.next, |(at, _)| self.next.min(*at)),
+        )
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
-        let tide = self.tides.pop_if(|(at, _)| *at <= now.at);
-        if tide.is_none() {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
+        let scheduled = self.scheduled_changes.pop_if(|(at, _)| *at <= now.at);
+        if scheduled.is_none() {
             self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         }
         if !self.book.borrow().topics_made {
@@ -101,7 +102,7 @@ impl Task for Minimum {
             }];
             AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
         };
-        let resources = if let Some((_, less)) = tide {
+        let resources = if let Some((_, less)) = scheduled {
             self.topics
                 .iter()
                 .map(|(topic, range)| set(topic, (range.end() - less).max(*range.start())))
@@ -110,7 +111,7 @@ impl Task for Minimum {
             let (topic, range) = &self.topics[self.rng.random_range(0..self.topics.len())];
             vec![set(topic, self.rng.random_range(range.clone()))]
         };
-        line.ask(
+        connection.send_request(
             now,
             1,
             Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest {
@@ -120,7 +121,7 @@ impl Task for Minimum {
         );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
         let refused = response.responses.iter().find(|answer| {
             matches!(

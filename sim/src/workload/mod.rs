@@ -91,9 +91,9 @@ pub struct Shared {
     /// An additional pause between a producer's sends.
     pub rest: Duration,
     /// Whether a node's clock may be so wrong that it correctly rejects timestamps.
-    pub misdates: bool,
+    pub may_reject_timestamps: bool,
     /// The offsets that the final reader saw, by key.
-    pub in_the_end: BTreeMap<Key, Vec<i64>>,
+    pub final_offsets: BTreeMap<Key, Vec<i64>>,
     /// The known contents of each partition of the compacted topic.
     pub compacted: BTreeMap<i32, compacted::Ledger>,
     pub(crate) transactions: transactions::Ledger,
@@ -123,7 +123,7 @@ pub struct Shared {
     /// What the cluster is missing, according to the last response.
     pub missing: Vec<String>,
     /// The last status of each group, reported if it does not settle.
-    pub last_of_groups: BTreeMap<String, String>,
+    pub group_statuses: BTreeMap<String, String>,
 }
 
 /// Shared by the clients of one run, which all run on one thread.
@@ -159,7 +159,7 @@ impl Shared {
 
     /// Whether DeleteRecords or retention may have deleted the record by now.
     #[must_use]
-    pub(crate) fn may_be_gone(&self, key: Key, offset: i64) -> bool {
+    pub(crate) fn may_be_deleted(&self, key: Key, offset: i64) -> bool {
         let time = self.times.get(&key).and_then(|times| times.get(&offset)).copied();
         self.gone.may(key, offset, time)
     }
@@ -173,8 +173,12 @@ impl Shared {
     /// Whether the node on this connection may be a deposed leader that does not know it yet. Such
     /// a leader may wrongly reject a batch, but cannot acknowledge one.
     #[must_use]
-    pub(crate) fn may_be_stale_leader(&self, line: &connection::Line, now: Instant) -> bool {
-        line.nodes() > 1 && !self.is_calm(now)
+    pub(crate) fn may_be_stale_leader(
+        &self,
+        connection: &connection::Connection,
+        now: Instant,
+    ) -> bool {
+        connection.nodes() > 1 && !self.is_calm(now)
     }
 
     /// The keys for which values have been allocated.

@@ -4,7 +4,7 @@
 use super::{Book, PARTITIONS, compacted, sequence};
 use crate::plan::current::Plan;
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
@@ -119,7 +119,7 @@ impl Task for Moves {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         // Once the cluster is healed, let the ongoing reassignments finish.
         let is_late = self.book.borrow().calm_from.is_some();
@@ -144,17 +144,17 @@ impl Task for Moves {
                     topics,
                     ..Default::default()
                 };
-                line.ask(now, 1, Request::AlterPartitionReassignments(request));
+                connection.send_request(now, 1, Request::AlterPartitionReassignments(request));
             }
             5 | 8.. => {
                 let request = ListPartitionReassignmentsRequest { timeout_ms: 5_000, topics: None };
-                line.ask(now, 0, Request::ListPartitionReassignments(request));
+                connection.send_request(now, 0, Request::ListPartitionReassignments(request));
             }
             act => {
-                let asked =
+                let in_flight =
                     vec![TopicPartitions { topic: name, partitions: vec![partition_index] }];
-                let topic_partitions = (act == 6).then_some(asked);
-                line.ask(
+                let topic_partitions = (act == 6).then_some(in_flight);
+                connection.send_request(
                     now,
                     2,
                     Request::ElectLeaders(ElectLeadersRequest {
@@ -167,7 +167,7 @@ impl Task for Moves {
         }
     }
 
-    fn hear(&mut self, now: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, _: &mut Connection, response: &Response) {
         if let Response::ListPartitionReassignments(response) = response {
             let moving = response.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(move |partition| (&topic.name, partition))

@@ -73,7 +73,7 @@ impl Nearby {
     }
 
     /// Updates the leader from a metadata response, unless that is stale.
-    pub fn told(&mut self, response: &MetadataResponse) {
+    pub fn on_metadata(&mut self, response: &MetadataResponse) {
         let Some((leader, epoch)) = leader_in(response, self.key) else { return };
         if epoch >= self.epoch && self.address_of(leader).is_some() {
             (self.leader, self.epoch) = (Some(leader), epoch);
@@ -126,7 +126,7 @@ impl Nearby {
 }
 
 /// A metadata request for the topic of `key`.
-pub(super) fn who_leads(key: Key) -> MetadataRequest {
+pub(super) fn leader_request(key: Key) -> MetadataRequest {
     let topic = MetadataRequestTopic { name: Some(place(key).0), ..Default::default() };
     MetadataRequest {
         topics: Some(vec![topic]),
@@ -174,7 +174,7 @@ mod tests {
     fn it_goes_to_the_leader_then_to_the_replica_and_back() {
         let mut nearby = nearby();
         assert_eq!((nearby.is_lost(), nearby.address()), (true, None));
-        nearby.told(&led_by(2, 5));
+        nearby.on_metadata(&led_by(2, 5));
         assert_eq!((nearby.address(), nearby.epoch()), (Some(1), LeaderEpoch(5)));
         let now = Instant::default();
         nearby.sent_to(now, BrokerId(3)).unwrap();
@@ -194,22 +194,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_what_it_knows_does_not_count() {
+    fn stale_metadata_is_ignored() {
         let mut nearby = nearby();
-        nearby.told(&led_by(2, 5));
+        nearby.on_metadata(&led_by(2, 5));
         nearby.failed();
-        nearby.told(&led_by(1, 4));
+        nearby.on_metadata(&led_by(1, 4));
         assert!(nearby.is_lost());
-        nearby.told(&led_by(-1, 6));
+        nearby.on_metadata(&led_by(-1, 6));
         assert!(nearby.is_lost());
-        nearby.told(&led_by(3, 6));
+        nearby.on_metadata(&led_by(3, 6));
         assert_eq!((nearby.address(), nearby.epoch()), (Some(2), LeaderEpoch(6)));
     }
 
     #[test]
-    fn nobody_is_sent_to_another_rack_nor_on_by_a_follower() {
+    fn a_preferred_replica_in_another_rack_or_from_a_follower_is_invalid() {
         let mut nearby = nearby();
-        nearby.told(&led_by(1, 5));
+        nearby.on_metadata(&led_by(1, 5));
         nearby.sent_to(Instant::default(), BrokerId(2)).unwrap_err();
         nearby.sent_to(Instant::default(), BrokerId(1)).unwrap_err();
         nearby.sent_to(Instant::default(), BrokerId(9)).unwrap_err();

@@ -3,7 +3,7 @@
 
 use super::{Book, PARTITIONS};
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
@@ -36,7 +36,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
 ];
 
 #[derive(Clone, Debug)]
-enum Asked {
+enum InFlight {
     Change { topic: String, name: &'static str, value: &'static str },
     Look { name: &'static str, value: &'static str },
     Grow { count: i32 },
@@ -49,7 +49,7 @@ pub struct Operator {
     book: Book,
     rng: Rng,
     next: Instant,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
     /// A lower bound on the first topic's partition count.
     count: i32,
 }
@@ -60,15 +60,15 @@ impl Operator {
     pub fn new(topics: Vec<String>, every: Duration, book: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, "operator actor");
         let next = Instant::default().after(every);
-        Self { topics, every, book, rng, next, asked: None, count: PARTITIONS as i32 }
+        Self { topics, every, book, rng, next, in_flight: None, count: PARTITIONS as i32 }
     }
 
-    fn grow(&mut self, now: Now, line: &mut Line) {
+    fn grow(&mut self, now: Now, connection: &mut Connection) {
         let count = self.count + 1;
         let topics =
             vec![CreatePartitionsTopic { name: self.topics[0].clone(), count, assignments: None }];
-        self.asked = Some(Asked::Grow { count });
-        line.ask(
+        self.in_flight = Some(InFlight::Grow { count });
+        connection.send_request(
             now,
             3,
             Request::CreatePartitions(CreatePartitionsRequest {
@@ -80,9 +80,9 @@ impl Operator {
     }
 
     /// Sets or removes a cluster default, which every replica must apply. It is often the only one.
-    fn change_default(&mut self, now: Now, line: &mut Line, value: Option<&str>) {
-        self.asked = None;
-        line.ask(now, 1, alter((BROKER, ""), DEFAULT, value));
+    fn change_default(&mut self, now: Now, connection: &mut Connection, value: Option<&str>) {
+        self.in_flight = None;
+        connection.send_request(now, 1, alter((BROKER, ""), DEFAULT, value));
     }
 
     /// Reads back a config that was just set. Only a single node must show it immediately, because
@@ -90,7 +90,7 @@ impl Operator {
     fn look(
         &mut self,
         now: Now,
-        line: &mut Line,
+        connection: &mut Connection,
         topic: String,
         name: &'static str,
         value: &'static str,
@@ -101,8 +101,8 @@ impl Operator {
             resource_name: topic,
             configuration_keys,
         }];
-        self.asked = Some(Asked::Look { name, value });
-        line.ask(
+        self.in_flight = Some(InFlight::Look { name, value });
+        connection.send_request(
             now,
             4,
             Request::DescribeConfigs(DescribeConfigsRequest { resources, ..Default::default() }),
@@ -148,36 +148,36 @@ impl Task for Operator {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.5..1.5)));
         if !self.book.borrow().topics_made {
             return;
         }
         if self.rng.random_ratio(1, 5) && self.count < PARTITIONS_MAX {
-            return self.grow(now, line);
+            return self.grow(now, connection);
         }
         if self.rng.random_ratio(1, 3) {
             let value = self.rng.random_bool(0.5).then_some("2048");
-            return self.change_default(now, line, value);
+            return self.change_default(now, connection, value);
         }
         let topic = self.topics[self.rng.random_range(0..self.topics.len())].clone();
         let (name, values) = SETTINGS[self.rng.random_range(0..SETTINGS.len())];
         let value = values.get(self.rng.random_range(0..=values.len())).copied();
-        line.ask(now, 1, alter((TOPIC, &topic), name, value));
-        self.asked = value.map(|value| Asked::Change { topic, name, value });
+        connection.send_request(now, 1, alter((TOPIC, &topic), name, value));
+        self.in_flight = value.map(|value| InFlight::Change { topic, name, value });
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        match (self.asked.take(), response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
+        match (self.in_flight.take(), response) {
             (
-                Some(Asked::Change { topic, name, value }),
+                Some(InFlight::Change { topic, name, value }),
                 Response::IncrementalAlterConfigs(response),
             ) => {
                 let code =
                     response.responses.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
                 match code {
-                    ErrorCode::NONE if line.nodes() == 1 => {
-                        self.look(now, line, topic, name, value)
+                    ErrorCode::NONE if connection.nodes() == 1 => {
+                        self.look(now, connection, topic, name, value)
                     }
                     ErrorCode::INVALID_CONFIG
                     | ErrorCode::INVALID_REQUEST
@@ -189,10 +189,10 @@ impl Task for Operator {
                     _ => {}
                 }
             }
-            (Some(Asked::Look { name, value }), Response::DescribeConfigs(response)) => {
+            (Some(InFlight::Look { name, value }), Response::DescribeConfigs(response)) => {
                 self.looked(name, value, response)
             }
-            (Some(Asked::Grow { count }), Response::CreatePartitions(response)) => {
+            (Some(InFlight::Grow { count }), Response::CreatePartitions(response)) => {
                 let code =
                     response.results.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
                 // A request whose response was lost may have created them.
@@ -204,7 +204,7 @@ impl Task for Operator {
         }
     }
 
-    fn lost(&mut self) {
-        self.asked = None;
+    fn on_request_lost(&mut self) {
+        self.in_flight = None;
     }
 }

@@ -220,7 +220,7 @@ impl ProducerActor {
     /// Reports a violation if a send with acks=all began after the cluster was healed.
     fn must_not_fail(&self, sending: Sending, failure: &Failure) {
         let mut book = self.book.borrow_mut();
-        if book.misdates && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
+        if book.may_reject_timestamps && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
             return;
         }
         if self.options.config.acks == Acks::All

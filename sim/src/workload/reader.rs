@@ -1,7 +1,7 @@
 //! Readers that use the wire protocol directly, so that the checks do not depend on the client
 //! state machines. Each reads its keys in order from the beginning, and validates every response.
 
-use super::nearby::{Nearby, Racks, leader_in, who_leads};
+use super::nearby::{Nearby, Racks, leader_in, leader_request};
 use super::partition_name;
 use super::{Book, decode, place};
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 const VERSION: i16 = 12;
 /// A Fetch version that only the leader serves. KIP-392 came with version 11.
-const OF_LEADERS: i16 = 10;
+const LEADER_ONLY_VERSION: i16 = 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(200);
 
@@ -59,7 +59,7 @@ enum State {
     Idle { until: Instant },
     Connecting { since: Instant },
     Ready { from: Instant },
-    Asked { call: CallId, since: Instant },
+    InFlight { call: CallId, since: Instant },
     Finished,
 }
 
@@ -87,10 +87,10 @@ pub struct ReaderActor {
     positions: SortedMap<Key, Position>,
     /// Keys whose position is out of range, so that their log start offset must be requested.
     lost: SortedSet<Key>,
-    /// The newest known leader epoch of its key, if it [sends one](Self::names_epoch).
+    /// The newest known leader epoch of its key, if it [sends one](Self::sends_epoch).
     newest: Option<LeaderEpoch>,
     /// Whether the epoch has yet to be requested from the current node.
-    is_new_here: bool,
+    needs_epoch: bool,
     started: bool,
     /// Whether the last request was a fetch.
     is_polling: bool,
@@ -117,7 +117,7 @@ impl ReaderActor {
             positions,
             lost: SortedSet::new(),
             newest: None,
-            is_new_here: false,
+            needs_epoch: false,
             started: false,
             is_polling: false,
             out: VecDeque::new(),
@@ -145,7 +145,7 @@ impl ReaderActor {
             // range is reported again.
             self.lost.clear();
         }
-        self.is_new_here = self.names_epoch();
+        self.needs_epoch = self.sends_epoch();
         self.state = State::Connecting { since: now.at };
         self.out.push_back(FromClient::Connect {
             conn: self.conn,
@@ -153,18 +153,18 @@ impl ReaderActor {
         });
     }
 
-    fn ask(&mut self, now: Now) {
+    fn send_request(&mut self, now: Now) {
         if self.nearby.as_mut().is_some_and(|nearby| nearby.ends_lease(now.at)) {
-            return self.go_where_it_reads(now);
+            return self.go_to_selected_replica(now);
         }
         self.calls += 1;
         let call = CallId(self.calls);
-        self.state = State::Asked { call, since: now.at };
+        self.state = State::InFlight { call, since: now.at };
         self.is_polling = false;
-        if std::mem::take(&mut self.is_new_here)
+        if std::mem::take(&mut self.needs_epoch)
             || self.nearby.as_ref().is_some_and(Nearby::is_lost)
         {
-            let request = Box::new(Request::Metadata(who_leads(self.options.keys[0])));
+            let request = Box::new(Request::Metadata(leader_request(self.options.keys[0])));
             return self.out.push_back(FromClient::Send {
                 conn: self.conn,
                 call,
@@ -186,7 +186,7 @@ impl ReaderActor {
         }
         self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
         // One batch is returned however small the limit is (KIP-74).
-        let is_frugal =
+        let is_minimal =
             self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
         let mut topics: Vec<FetchTopic> = Vec::new();
         for (key, position) in &self.positions {
@@ -198,7 +198,7 @@ impl ReaderActor {
                 partition: PartitionIndex(partition),
                 current_leader_epoch: self.epoch(),
                 fetch_offset: Offset(position.next),
-                partition_max_bytes: if is_frugal { 1 } else { 1 << 20 },
+                partition_max_bytes: if is_minimal { 1 } else { 1 << 20 },
                 ..Default::default()
             });
         }
@@ -217,8 +217,11 @@ impl ReaderActor {
             ..Default::default()
         };
         let request = Box::new(Request::Fetch(request));
-        let version =
-            if self.options.from_followers || self.nearby.is_some() { VERSION } else { OF_LEADERS };
+        let version = if self.options.from_followers || self.nearby.is_some() {
+            VERSION
+        } else {
+            LEADER_ONLY_VERSION
+        };
         self.out.push_back(FromClient::Send {
             conn: self.conn,
             call,
@@ -229,7 +232,7 @@ impl ReaderActor {
     }
 
     fn give_up(&mut self, now: Now, why: &str) {
-        if matches!(self.state, State::Asked { .. }) && self.is_polling {
+        if matches!(self.state, State::InFlight { .. }) && self.is_polling {
             self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::fail(why));
         }
         self.out.push_back(FromClient::Close { conn: self.conn });
@@ -245,7 +248,7 @@ impl ReaderActor {
     }
 
     /// Continues at the selected replica, and reconnects if that is another node.
-    fn go_where_it_reads(&mut self, now: Now) {
+    fn go_to_selected_replica(&mut self, now: Now) {
         match self.nearby.as_ref().and_then(Nearby::address) {
             Some(at) if at == self.at => self.state = State::Ready { from: now.at },
             Some(at) => {
@@ -261,19 +264,19 @@ impl ReaderActor {
     fn found_leader(&mut self, now: Now, response: &MetadataResponse) {
         self.state = State::Ready { from: now.at };
         if let Some(nearby) = &mut self.nearby {
-            nearby.told(response);
-            return self.go_where_it_reads(now);
+            nearby.on_metadata(response);
+            return self.go_to_selected_replica(now);
         }
         self.newest =
             self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
-        if self.newest.is_some() { self.ask(now) } else { self.give_up(now, "no leader") }
+        if self.newest.is_some() { self.send_request(now) } else { self.give_up(now, "no leader") }
     }
 
     /// Whether the reader sends the newest known leader epoch in its fetches (KIP-320). This
     /// applies if it moves between nodes and expects each leader to have all that it has read. A
     /// deposed leader may lack some of those records, even from an epoch before its own, if a later
     /// leader committed them. The epoch makes such a leader reject the fetch.
-    fn names_epoch(&self) -> bool {
+    fn sends_epoch(&self) -> bool {
         let Options { from, retention, from_followers, racks, .. } = &self.options;
         from.len() > 1 && !retention && !from_followers && racks.is_none()
     }
@@ -294,7 +297,7 @@ impl ReaderActor {
             |nearby| nearby.sent_to(now.at, replica),
         );
         match sent {
-            Ok(()) => self.go_where_it_reads(now),
+            Ok(()) => self.go_to_selected_replica(now),
             Err(what) => self.violation(format!(
                 "{}: {what}",
                 show::list(self.options.keys.iter().copied().map(partition_name))
@@ -304,14 +307,14 @@ impl ReaderActor {
 
     fn answered(&mut self, now: Now, response: FetchResponse) {
         let (mut polled, mut ends) = (Polled::new(), BTreeMap::new());
-        let (mut elsewhere, mut nearer) = (false, None);
+        let (mut has_error, mut preferred) = (false, None);
         for topic in response.responses {
             for partition in topic.partitions {
                 let Some(key) = self.key_of(&topic.topic, partition.partition_index) else {
                     continue;
                 };
-                elsewhere |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
-                nearer = nearer
+                has_error |= partition.error_code != ErrorCode::NONE && self.options.from.len() > 1;
+                preferred = preferred
                     .or(Some(partition.preferred_read_replica).filter(|replica| replica.0 >= 0));
                 // A single broker is certain to be the current leader.
                 if self.options.from.len() == 1 && partition.error_code == ErrorCode::NONE {
@@ -328,12 +331,12 @@ impl ReaderActor {
             self.process,
             Completion::ok(Action::polled(polled)).ends(ends),
         );
-        if elsewhere {
+        if has_error {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
             return self.give_up(now, "not the leader");
         }
-        if let Some(replica) = nearer {
+        if let Some(replica) = preferred {
             self.state = State::Ready { from: now.at };
             return self.sent_to(now, replica);
         }
@@ -363,7 +366,7 @@ impl ReaderActor {
                 }
                 let (from, start) =
                     (std::mem::replace(&mut position.next, answer.offset.0), answer.offset.0);
-                if start < from || !self.book.borrow().may_be_gone(key, start - 1) {
+                if start < from || !self.book.borrow().may_be_deleted(key, start - 1) {
                     self.violation(format!(
                         "{}: offset {from} was reported out of range, but the log starts at \
                          {start}",
@@ -432,7 +435,7 @@ impl ReaderActor {
             );
             let mut book = self.book.borrow_mut();
             book.last_seen.insert(key, text);
-            book.in_the_end.entry(key).or_default().extend(records.iter().map(offset_of));
+            book.final_offsets.entry(key).or_default().extend(records.iter().map(offset_of));
         }
         if answer.error_code == ErrorCode::NONE {
             let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
@@ -451,7 +454,7 @@ impl ReaderActor {
             // be re-replicating it.
             let is_behind =
                 self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
-            let is_sent_on = answer.preferred_read_replica.0 >= 0;
+            let is_redirected = answer.preferred_read_replica.0 >= 0;
             if (high < position.high && !is_behind)
                 || (start < position.start && !self.options.retention)
             {
@@ -485,7 +488,7 @@ impl ReaderActor {
                 }
             } else if (uploaded..high).contains(&position.next)
                 && !may_be_deleted
-                && !is_sent_on
+                && !is_redirected
                 && answer.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
             {
                 self.violation(format!(
@@ -505,7 +508,7 @@ impl ReaderActor {
                     offset_of(first)
                 ));
             }
-            if start > position.start && !self.book.borrow().may_be_gone(key, start - 1) {
+            if start > position.start && !self.book.borrow().may_be_deleted(key, start - 1) {
                 self.violation(format!(
                     "{}: the log starts at {start}, but neither retention nor DeleteRecords \
                      allows deleting the previous record",
@@ -610,21 +613,21 @@ impl Actor for ReaderActor {
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => self.connect(now),
             (State::Connecting { .. }, ToClient::Connected { conn }) if conn == self.conn => {
-                self.ask(now)
+                self.send_request(now)
             }
-            (State::Ready { from }, ToClient::Tick) if from <= now.at => self.ask(now),
+            (State::Ready { from }, ToClient::Tick) if from <= now.at => self.send_request(now),
             (
-                State::Connecting { .. } | State::Ready { .. } | State::Asked { .. },
+                State::Connecting { .. } | State::Ready { .. } | State::InFlight { .. },
                 ToClient::Closed { conn },
             ) if conn == self.conn => {
                 self.give_up(now, "the connection was lost");
             }
-            (State::Connecting { since } | State::Asked { since, .. }, ToClient::Tick)
+            (State::Connecting { since } | State::InFlight { since, .. }, ToClient::Tick)
                 if since.after(TIMEOUT) <= now.at =>
             {
                 self.give_up(now, "timed out");
             }
-            (State::Asked { call, .. }, ToClient::Answer { call: answered, response })
+            (State::InFlight { call, .. }, ToClient::Answer { call: answered, response })
                 if call == answered =>
             {
                 if let Response::ListOffsets(response) = *response {
@@ -653,7 +656,9 @@ impl Actor for ReaderActor {
         match self.state {
             State::Idle { until } => Some(until),
             State::Ready { from } => Some(from),
-            State::Connecting { since } | State::Asked { since, .. } => Some(since.after(TIMEOUT)),
+            State::Connecting { since } | State::InFlight { since, .. } => {
+                Some(since.after(TIMEOUT))
+            }
             State::Finished => None,
         }
     }
@@ -731,8 +736,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_deposed_is_asked_in_the_newest_epoch_and_who_answers_in_that_must_hold_what_was_read()
-     {
+    fn fetches_carry_the_newest_epoch_and_its_leader_must_have_the_records_read() {
         let book = Book::default();
         let mut reader = reader(3, &book);
         let visits = [
@@ -740,9 +744,9 @@ mod tests {
             (10, ErrorCode::UNKNOWN_LEADER_EPOCH, 11, 0),
             (12, ErrorCode::OFFSET_OUT_OF_RANGE, 12, 1),
         ];
-        for (second, (told, error_code, epoch, violations)) in (0..).zip(visits) {
+        for (second, (reported, error_code, epoch, violations)) in (0..).zip(visits) {
             let now = arrive(&mut reader, second);
-            answer(&mut reader, now, led_in(told));
+            answer(&mut reader, now, led_in(reported));
             assert_eq!(named(&mut reader), [epoch]);
             answer(&mut reader, now, refused(error_code));
             assert_eq!(book.borrow().violations.len(), violations, "{error_code:?}");
@@ -758,7 +762,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_node_must_hold_what_was_read() {
+    fn a_single_node_must_have_the_records_read() {
         let book = Book::default();
         let mut reader = reader(1, &book);
         let now = arrive(&mut reader, 0);

@@ -4,7 +4,7 @@
 
 use super::Book;
 use crate::random::Random as _;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
@@ -42,12 +42,12 @@ impl fmt::Display for Sent {
 
 /// The request in flight, which determines the expected response.
 #[derive(Clone, Copy, Debug)]
-enum Asked {
+enum InFlight {
     Id,
     /// A new batch, or a retry of one with an unknown outcome.
     Next(Sent),
     /// A duplicate of a batch that was acknowledged at this offset.
-    Again(Sent, i64),
+    Duplicate(Sent, i64),
     /// A batch with the previous epoch.
     Zombie(Sent),
     /// A batch after a sequence gap.
@@ -67,7 +67,7 @@ pub struct Sequences {
     open: Option<Sent>,
     /// The newest batches of this epoch, with their offsets.
     acknowledged: VecDeque<(Sent, i64)>,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
 }
 
 impl Sequences {
@@ -84,13 +84,13 @@ impl Sequences {
             sequence: 0,
             open: None,
             acknowledged: VecDeque::new(),
-            asked: None,
+            in_flight: None,
         }
     }
 
-    fn choose(&mut self) -> Asked {
+    fn choose(&mut self) -> InFlight {
         if let Some(open) = self.open {
-            return Asked::Next(open);
+            return InFlight::Next(open);
         }
         let fresh = Sent {
             epoch: self.epoch,
@@ -103,10 +103,10 @@ impl Sequences {
             0..6 => {
                 let (sent, offset) =
                     self.acknowledged[self.rng.random_range(0..self.acknowledged.len())];
-                Asked::Again(sent, offset)
+                InFlight::Duplicate(sent, offset)
             }
-            6 if self.epoch > 0 => Asked::Zombie(Sent { epoch: self.epoch - 1, ..newest }),
-            7 => Asked::Gap(Sent { sequence: self.sequence + 7, ..fresh }),
+            6 if self.epoch > 0 => InFlight::Zombie(Sent { epoch: self.epoch - 1, ..newest }),
+            7 => InFlight::Gap(Sent { sequence: self.sequence + 7, ..fresh }),
             8 => {
                 (self.epoch, self.sequence) = (self.epoch + 1, 0);
                 self.acknowledged.clear();
@@ -116,41 +116,47 @@ impl Sequences {
         }
     }
 
-    fn begin(&mut self, sent: Sent) -> Asked {
+    fn begin(&mut self, sent: Sent) -> InFlight {
         self.open = Some(sent);
-        Asked::Next(sent)
+        InFlight::Next(sent)
     }
 
     /// Describes what is wrong with a response. Errors unrelated to sequences are ignored.
-    fn judge(&mut self, asked: Asked, answer: &PartitionProduceResponse) -> Option<String> {
+    fn check_response(
+        &mut self,
+        in_flight: InFlight,
+        answer: &PartitionProduceResponse,
+    ) -> Option<String> {
         let (code, base) = (answer.error_code, answer.base_offset.0);
-        let speaks = [
+        let is_relevant = [
             ErrorCode::NONE,
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
             ErrorCode::INVALID_PRODUCER_EPOCH,
         ]
         .contains(&code);
-        if !speaks {
+        if !is_relevant {
             return None;
         }
-        match asked {
-            Asked::Id => None,
-            Asked::Next(sent) if code == ErrorCode::NONE => self.written(sent, base),
-            Asked::Next(sent) => Some(format!("the next batch [{sent}] was rejected with {code}")),
-            Asked::Again(_, offset) if code == ErrorCode::NONE && base == offset => None,
-            Asked::Again(sent, offset) => Some(format!(
+        match in_flight {
+            InFlight::Id => None,
+            InFlight::Next(sent) if code == ErrorCode::NONE => self.written(sent, base),
+            InFlight::Next(sent) => {
+                Some(format!("the next batch [{sent}] was rejected with {code}"))
+            }
+            InFlight::Duplicate(_, offset) if code == ErrorCode::NONE && base == offset => None,
+            InFlight::Duplicate(sent, offset) => Some(format!(
                 "a retry of the batch [{sent}] acknowledged at offset {offset} returned {code} \
                  and offset {base}"
             )),
-            Asked::Zombie(sent) if code == ErrorCode::NONE => Some(format!(
+            InFlight::Zombie(sent) if code == ErrorCode::NONE => Some(format!(
                 "the batch [{sent}] was accepted although the producer epoch is {}",
                 self.epoch
             )),
-            Asked::Gap(sent) if code == ErrorCode::NONE => Some(format!(
+            InFlight::Gap(sent) if code == ErrorCode::NONE => Some(format!(
                 "the batch [{sent}] was accepted although the next sequence is {}",
                 self.sequence
             )),
-            Asked::Zombie(_) | Asked::Gap(_) => None,
+            InFlight::Zombie(_) | InFlight::Gap(_) => None,
         }
     }
 
@@ -191,46 +197,48 @@ impl Task for Sequences {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
         if !self.book.borrow().topics_made {
             return;
         }
         let Some(id) = self.id else {
-            self.asked = Some(Asked::Id);
+            self.in_flight = Some(InFlight::Id);
             let request = InitProducerIdRequest {
                 transactional_id: None,
                 transaction_timeout_ms: i32::MAX,
                 ..Default::default()
             };
-            return line.ask(now, 4, Request::InitProducerId(request));
+            return connection.send_request(now, 4, Request::InitProducerId(request));
         };
-        let asked = self.choose();
-        self.asked = Some(asked);
-        let (Asked::Next(sent) | Asked::Again(sent, _) | Asked::Zombie(sent) | Asked::Gap(sent)) =
-            asked
+        let in_flight = self.choose();
+        self.in_flight = Some(in_flight);
+        let (InFlight::Next(sent)
+        | InFlight::Duplicate(sent, _)
+        | InFlight::Zombie(sent)
+        | InFlight::Gap(sent)) = in_flight
         else {
             return;
         };
-        line.ask(now, 11, Request::Produce(request(now, id, sent)));
+        connection.send_request(now, 11, Request::Produce(request(now, id, sent)));
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        match (self.asked.take(), response) {
-            (Some(Asked::Id), Response::InitProducerId(answer))
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
+        match (self.in_flight.take(), response) {
+            (Some(InFlight::Id), Response::InitProducerId(answer))
                 if answer.error_code == ErrorCode::NONE =>
             {
                 self.id = Some(answer.producer_id)
             }
-            (Some(asked), Response::Produce(answer)) => {
+            (Some(in_flight), Response::Produce(answer)) => {
                 let mut answers =
                     answer.responses.iter().flat_map(|topic| &topic.partition_responses);
-                if answers.clone().any(|answer| is_elsewhere(answer.error_code)) {
-                    return line.elsewhere(now);
+                if answers.clone().any(|answer| should_try_next_node(answer.error_code)) {
+                    return connection.try_next_node(now);
                 }
-                let is_behind = self.book.borrow().may_be_stale_leader(line, now.at);
+                let is_behind = self.book.borrow().may_be_stale_leader(connection, now.at);
                 let found = answers.find_map(|answer| {
-                    self.judge(asked, answer)
+                    self.check_response(in_flight, answer)
                         .filter(|_| answer.error_code == ErrorCode::NONE || !is_behind)
                 });
                 if let Some(what) = found {
@@ -241,7 +249,7 @@ impl Task for Sequences {
         }
     }
 
-    fn lost(&mut self) {
-        self.asked = None;
+    fn on_request_lost(&mut self) {
+        self.in_flight = None;
     }
 }

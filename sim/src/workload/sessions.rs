@@ -2,7 +2,7 @@
 //! seeks. The reference model checks the responses.
 
 use super::Book;
-use super::connection::Line;
+use super::connection::Connection;
 use super::task::Task;
 use crate::random::Random as _;
 use klamm_protocol::error::ErrorCode;
@@ -154,20 +154,20 @@ impl Task for SessionReader {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
         if self.remaining == 0 {
-            return line.ask(
+            return connection.send_request(
                 now,
                 12,
                 MetadataRequest { topics: None, ..Default::default() }.into(),
             );
         }
         let (version, request) = self.session.request(&mut self.rng);
-        line.ask(now, version, request);
+        connection.send_request(now, version, request);
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         if let Response::Metadata(metadata) = response {
             let mut partitions = Vec::new();
             for topic in metadata.topics.iter().filter(|topic| !topic.is_internal) {
@@ -183,7 +183,7 @@ impl Task for SessionReader {
             self.session.on_response(fetch);
             self.remaining -= 1;
             if self.remaining == 0 {
-                line.elsewhere(now);
+                connection.try_next_node(now);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Clients that send one request at a time. A [`Task`] chooses the requests and handles the
-//! responses, and a [`Line`] manages the connection.
+//! responses, and a [`Connection`] delivers them.
 
-use crate::workload::connection::{Heard, Line};
+use crate::workload::connection::{Connection, ConnectionEvent};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -13,16 +13,16 @@ pub(crate) trait Task {
     fn next(&self) -> Option<Instant>;
     /// Called when the connection is ready and a request is due. Must send a request or postpone
     /// `next`.
-    fn ask(&mut self, now: Now, line: &mut Line);
+    fn send_request(&mut self, now: Now, connection: &mut Connection);
     /// Handles a response. The connection is ready again.
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response);
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response);
     /// Called if the request in flight will get no response.
-    fn lost(&mut self) {}
+    fn on_request_lost(&mut self) {}
 }
 
 /// A task and its connection.
 pub(crate) struct TaskClient<T> {
-    line: Line,
+    connection: Connection,
     task: T,
 }
 
@@ -31,31 +31,33 @@ impl<T: Task> TaskClient<T> {
     /// a redirect.
     #[must_use]
     pub(crate) fn new(at: Vec<Address>, task: T) -> Self {
-        Self { line: Line::new(at), task }
+        Self { connection: Connection::new(at), task }
     }
 
     fn is_due(&self, now: Now) -> bool {
-        self.line.is_ready() && self.task.next().is_some_and(|at| at <= now.at)
+        self.connection.is_ready() && self.task.next().is_some_and(|at| at <= now.at)
     }
 }
 
 impl<T: Task> Actor for TaskClient<T> {
     fn handle(&mut self, now: Now, input: ToClient) {
-        match self.line.handle(now, input) {
-            Heard::Answer(response) => self.task.hear(now, &mut self.line, &response),
-            Heard::Broken => self.task.lost(),
-            Heard::Nothing | Heard::Ready => {}
+        match self.connection.handle(now, input) {
+            ConnectionEvent::Answer(response) => {
+                self.task.on_response(now, &mut self.connection, &response)
+            }
+            ConnectionEvent::Broken => self.task.on_request_lost(),
+            ConnectionEvent::Nothing | ConnectionEvent::Ready => {}
         }
         if self.is_due(now) {
-            self.task.ask(now, &mut self.line);
+            self.task.send_request(now, &mut self.connection);
         }
     }
 
     fn poll(&mut self) -> Option<FromClient> {
-        self.line.poll()
+        self.connection.poll()
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.line.is_ready() { self.task.next() } else { self.line.deadline() }
+        if self.connection.is_ready() { self.task.next() } else { self.connection.deadline() }
     }
 }

@@ -4,7 +4,7 @@
 use super::Book;
 use crate::plan::current::Plan;
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
@@ -53,7 +53,7 @@ impl Task for Throttle {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         let is_late = now.at >= self.until;
         self.next = now.at.after(Duration::from_secs(if is_late { 1 } else { 4 }));
         let set = |name: &str| {
@@ -69,7 +69,7 @@ impl Task for Throttle {
             resource_name: String::new(),
             configs: RATES.map(set).into(),
         }];
-        line.ask(
+        connection.send_request(
             now,
             1,
             Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest {
@@ -79,7 +79,7 @@ impl Task for Throttle {
         );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
         let refused = response.responses.iter().filter(|answer| {
             matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST)

@@ -2,7 +2,7 @@
 //! records. The reference model checks the responses.
 
 use super::Book;
-use super::connection::Line;
+use super::connection::Connection;
 use super::task::{Task, TaskClient};
 use crate::plan::current::Plan;
 use crate::random::Random as _;
@@ -110,7 +110,7 @@ impl Task for Enabler {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(Duration::from_millis(self.rng.random_range(100..4_000)));
         let set = |(name, value): (&str, &str)| AlterableConfig {
             name: name.to_owned(),
@@ -128,7 +128,7 @@ impl Task for Enabler {
             };
             AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
         };
-        line.ask(
+        connection.send_request(
             now,
             1,
             IncrementalAlterConfigsRequest {
@@ -139,9 +139,9 @@ impl Task for Enabler {
         );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, _: &Response) {}
+    fn on_response(&mut self, _: Now, _: &mut Connection, _: &Response) {}
 
-    fn lost(&mut self) {}
+    fn on_request_lost(&mut self) {}
 }
 
 /// Reads several partitions at once from random uploaded offsets, often with small limits.
@@ -157,7 +157,7 @@ impl Task for OldRecords {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(Duration::from_millis(self.rng.random_range(10..400)));
         let (uploaded, rng) = (self.book.borrow().uploaded.lock().clone(), &mut self.rng);
         let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
@@ -192,10 +192,14 @@ impl Task for OldRecords {
             topics,
             ..Default::default()
         };
-        line.ask(now, 11, Request::Fetch(FetchRequest { max_bytes, isolation_level, ..request }));
+        connection.send_request(
+            now,
+            11,
+            Request::Fetch(FetchRequest { max_bytes, isolation_level, ..request }),
+        );
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         let Response::Fetch(response) = response else { return };
         let mut has_error = false;
         for (topic, data) in response
@@ -211,9 +215,9 @@ impl Task for OldRecords {
             has_error |= !data.error_code.is_none();
         }
         if has_error && self.rng.random_ratio(1, 6) {
-            line.elsewhere(now);
+            connection.try_next_node(now);
         }
     }
 
-    fn lost(&mut self) {}
+    fn on_request_lost(&mut self) {}
 }

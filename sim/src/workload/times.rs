@@ -3,7 +3,7 @@
 
 use super::{Book, place};
 use crate::random::Random as _;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use klamm_checker::history::Key;
 use klamm_protocol::error::ErrorCode;
@@ -17,13 +17,13 @@ use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// The ListOffsets timestamp for the record with the largest timestamp.
-const YOUNGEST: i64 = -3;
+const MAX_TIMESTAMP: i64 = -3;
 /// The ListOffsets timestamp for the end offset.
 const LATEST: i64 = -1;
 
 /// The lookup in progress.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct InFlight {
     key: Key,
     time: i64,
     /// The leader epoch in the end offset response, or `None` until that arrives.
@@ -37,7 +37,7 @@ pub struct Times {
     book: Book,
     rng: Rng,
     next: Instant,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
 }
 
 impl Times {
@@ -50,7 +50,7 @@ impl Times {
             book,
             rng: rng::stream(seed, "times actor"),
             next: Instant::default(),
-            asked: None,
+            in_flight: None,
         }
     }
 
@@ -61,7 +61,7 @@ impl Times {
         let times = book.times.get(&key)?;
         let (last, _) = times.last_key_value()?;
         if self.rng.random_ratio(1, 8) {
-            return Some(YOUNGEST);
+            return Some(MAX_TIMESTAMP);
         }
         let back = if self.rng.random_bool(0.5) {
             self.rng.random_range(0..40)
@@ -73,19 +73,19 @@ impl Times {
     }
 
     /// Requests the end offset or, once the epoch is known, the timestamp.
-    fn look_up(&mut self, now: Now, line: &mut Line, asked: Asked) {
-        self.asked = Some(asked);
-        let (name, partition) = place(asked.key);
+    fn look_up(&mut self, now: Now, connection: &mut Connection, in_flight: InFlight) {
+        self.in_flight = Some(in_flight);
+        let (name, partition) = place(in_flight.key);
         let wanted = ListOffsetsPartition {
             partition_index: PartitionIndex(partition),
-            current_leader_epoch: asked.epoch.unwrap_or(LeaderEpoch(-1)),
-            timestamp: Timestamp(if asked.epoch.is_some() { asked.time } else { LATEST }),
+            current_leader_epoch: in_flight.epoch.unwrap_or(LeaderEpoch(-1)),
+            timestamp: Timestamp(if in_flight.epoch.is_some() { in_flight.time } else { LATEST }),
             ..Default::default()
         };
         let topics =
             vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        line.ask(now, 7, Request::ListOffsets(request));
+        connection.send_request(now, 7, Request::ListOffsets(request));
     }
 }
 
@@ -94,33 +94,34 @@ impl Task for Times {
         Some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
         let key = self.keys[self.rng.random_range(0..self.keys.len())];
         let Some(time) = self.choose(key) else { return };
-        self.look_up(now, line, Asked { key, time, epoch: None });
+        self.look_up(now, connection, InFlight { key, time, epoch: None });
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         self.book.borrow_mut().gone.at(now.wall);
-        let (Some(asked), Response::ListOffsets(response)) = (self.asked.take(), response) else {
+        let (Some(in_flight), Response::ListOffsets(response)) = (self.in_flight.take(), response)
+        else {
             return;
         };
         for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            if is_elsewhere(answer.error_code) {
-                return line.elsewhere(now);
+            if should_try_next_node(answer.error_code) {
+                return connection.try_next_node(now);
             }
-            if asked.epoch.is_none() && answer.error_code == ErrorCode::NONE {
+            if in_flight.epoch.is_none() && answer.error_code == ErrorCode::NONE {
                 return self.look_up(
                     now,
-                    line,
-                    Asked { epoch: Some(answer.leader_epoch), ..asked },
+                    connection,
+                    InFlight { epoch: Some(answer.leader_epoch), ..in_flight },
                 );
             }
         }
     }
 
-    fn lost(&mut self) {
-        self.asked = None;
+    fn on_request_lost(&mut self) {
+        self.in_flight = None;
     }
 }

@@ -3,7 +3,7 @@
 
 use super::Book;
 use crate::random::Random as _;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum Step {
     Create,
     /// Looks up the topic id.
     Name,
@@ -50,7 +50,7 @@ pub struct TopicChurn {
     book: Book,
     rng: Rng,
     next: Instant,
-    act: Act,
+    step: Step,
     incarnation: u64,
     id: Uuid,
     /// The ids of earlier incarnations, which a lagging node may still return.
@@ -74,7 +74,7 @@ impl TopicChurn {
             book,
             rng: rng::stream(seed, "fleeting actor"),
             next: Instant::default(),
-            act: Act::Create,
+            step: Step::Create,
             incarnation: 0,
             id: Uuid::ZERO,
             former: SortedSet::new(),
@@ -213,21 +213,21 @@ impl TopicChurn {
 
 /// Whether a response says that another node is the leader, or that this one does not know the
 /// topic yet.
-fn is_sent_away(response: &Response) -> bool {
+fn is_redirected(response: &Response) -> bool {
     if let Response::Produce(response) = response {
         return response
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses)
-            .any(|answer| is_elsewhere(answer.error_code));
+            .any(|answer| should_try_next_node(answer.error_code));
     }
     let Response::Fetch(response) = response else { return false };
-    is_elsewhere(response.error_code)
+    should_try_next_node(response.error_code)
         || response
             .responses
             .iter()
             .flat_map(|topic| &topic.partitions)
-            .any(|answer| is_elsewhere(answer.error_code))
+            .any(|answer| should_try_next_node(answer.error_code))
 }
 
 fn compacted() -> CreatableTopicConfig {
@@ -239,10 +239,10 @@ impl Task for TopicChurn {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(PAUSE);
-        let (version, request) = match self.act {
-            Act::Create => {
+        let (version, request) = match self.step {
+            Step::Create => {
                 let configs = if self.rng.random_ratio(1, 4) {
                     vec![compacted()]
                 } else {
@@ -269,7 +269,7 @@ impl Task for TopicChurn {
                     }),
                 )
             }
-            Act::Name => {
+            Step::Name => {
                 let topic =
                     MetadataRequestTopic { name: Some(NAME.to_owned()), ..Default::default() };
                 let request = MetadataRequest {
@@ -281,9 +281,9 @@ impl Task for TopicChurn {
             }
             // By topic id, so that a node that has missed the deletion accepts no records of the
             // next incarnation.
-            Act::Produce { .. } => (13, Request::Produce(self.batch(now))),
-            Act::Read { from } => (13, Request::Fetch(self.fetch(from))),
-            Act::Delete => {
+            Step::Produce { .. } => (13, Request::Produce(self.batch(now))),
+            Step::Read { from } => (13, Request::Fetch(self.fetch(from))),
+            Step::Delete => {
                 // By topic id, so that a delayed request does not delete the next incarnation.
                 let topic = DeleteTopicState { name: None, topic_id: self.id };
                 (
@@ -296,48 +296,48 @@ impl Task for TopicChurn {
                 )
             }
         };
-        line.ask(now, version, request);
+        connection.send_request(now, version, request);
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        if line.nodes() > 1 && is_sent_away(response) {
-            return line.elsewhere(now);
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
+        if connection.nodes() > 1 && is_redirected(response) {
+            return connection.try_next_node(now);
         }
-        self.act = match (self.act, response) {
-            (Act::Create, Response::CreateTopics(response)) => {
+        self.step = match (self.step, response) {
+            (Step::Create, Response::CreateTopics(response)) => {
                 match response.topics.first().map(|topic| topic.error_code) {
-                    Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS) => Act::Name,
-                    Some(_) | None => Act::Create,
+                    Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS) => Step::Name,
+                    Some(_) | None => Step::Create,
                 }
             }
-            (Act::Name, Response::Metadata(response)) => match response.topics.first() {
+            (Step::Name, Response::Metadata(response)) => match response.topics.first() {
                 Some(topic)
                     if topic.topic_id != Uuid::ZERO && !self.former.contains(&topic.topic_id) =>
                 {
                     self.id = topic.topic_id;
-                    Act::Produce { left: self.rng.random_range(1..6) }
+                    Step::Produce { left: self.rng.random_range(1..6) }
                 }
-                Some(_) | None => Act::Create,
+                Some(_) | None => Step::Create,
             },
-            (Act::Produce { left }, Response::Produce(response)) => {
+            (Step::Produce { left }, Response::Produce(response)) => {
                 let answers =
                     response.responses.iter().flat_map(|topic| &topic.partition_responses);
                 let value = self.value();
                 let taken = answers.filter(|answer| answer.error_code == ErrorCode::NONE);
                 self.acknowledged.extend(taken.map(|answer| (answer.base_offset.0, value.clone())));
-                if left > 1 { Act::Produce { left: left - 1 } } else { Act::Read { from: 0 } }
+                if left > 1 { Step::Produce { left: left - 1 } } else { Step::Read { from: 0 } }
             }
-            (Act::Read { from }, Response::Fetch(response)) => match self.read(from, response) {
+            (Step::Read { from }, Response::Fetch(response)) => match self.read(from, response) {
                 Some(next) => {
                     self.next = now.at;
-                    Act::Read { from: next }
+                    Step::Read { from: next }
                 }
                 None => {
                     self.next = now.at.after(self.every);
-                    Act::Delete
+                    Step::Delete
                 }
             },
-            (Act::Delete, Response::DeleteTopics(response)) => {
+            (Step::Delete, Response::DeleteTopics(response)) => {
                 match response.responses.first().map(|topic| topic.error_code) {
                     // A request whose response was lost may have deleted it.
                     Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID) => {
@@ -345,12 +345,12 @@ impl Task for TopicChurn {
                         self.incarnation += 1;
                         self.acknowledged.clear();
                         self.next = now.at;
-                        Act::Create
+                        Step::Create
                     }
-                    Some(_) | None => Act::Delete,
+                    Some(_) | None => Step::Delete,
                 }
             }
-            (act, _) => act,
+            (step, _) => step,
         };
     }
 }

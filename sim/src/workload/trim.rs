@@ -5,7 +5,7 @@
 use super::partition_name;
 use super::{Book, place};
 use crate::random::Random as _;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use klamm_checker::history::Key;
 use klamm_protocol::error::ErrorCode;
@@ -30,7 +30,7 @@ pub struct Trim {
     book: Book,
     rng: Rng,
     next: Instant,
-    asked: Option<(Key, i64)>,
+    in_flight: Option<(Key, i64)>,
 }
 
 impl Trim {
@@ -44,7 +44,7 @@ impl Trim {
             book,
             rng: rng::stream(seed, "trim actor"),
             next: Instant::default(),
-            asked: None,
+            in_flight: None,
         }
     }
 }
@@ -54,7 +54,7 @@ impl Task for Trim {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.5..1.5)));
         let at = self.rng.random_range(0..self.keys.len() + self.unclean.len());
         let (key, offset) = if let Some(key) = self.unclean.get(at) {
@@ -66,26 +66,26 @@ impl Task for Trim {
                 return;
             };
             let offset = self.rng.random_range(0..=reached + 1);
-            self.book.borrow_mut().gone.ask(key, offset);
+            self.book.borrow_mut().gone.on_delete_records(key, offset);
             (key, offset)
         };
-        self.asked = Some((key, offset));
+        self.in_flight = Some((key, offset));
         let (name, partition) = place(key);
         let partitions = vec![DeleteRecordsPartition {
             partition_index: PartitionIndex(partition),
             offset: Offset(offset),
         }];
         let topics = vec![DeleteRecordsTopic { name, partitions }];
-        line.ask(
+        connection.send_request(
             now,
             2,
             Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: 5_000 }),
         );
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         let (Some((key, offset)), Response::DeleteRecords(response)) =
-            (self.asked.take(), response)
+            (self.in_flight.take(), response)
         else {
             return;
         };
@@ -101,21 +101,21 @@ impl Task for Trim {
                 }
                 // All these records were acknowledged, but a newly elected leader may not know that
                 // yet (KIP-207).
-                ErrorCode::OFFSET_OUT_OF_RANGE if line.nodes() == 1 => {
+                ErrorCode::OFFSET_OUT_OF_RANGE if connection.nodes() == 1 => {
                     format!(
                         "{}: deleting acknowledged records below offset {offset} failed with \
                          OFFSET_OUT_OF_RANGE",
                         partition_name(key)
                     )
                 }
-                code if is_elsewhere(code) => return line.elsewhere(now),
+                code if should_try_next_node(code) => return connection.try_next_node(now),
                 _ => continue,
             };
             self.book.borrow_mut().violations.push(what);
         }
     }
 
-    fn lost(&mut self) {
-        self.asked = None;
+    fn on_request_lost(&mut self) {
+        self.in_flight = None;
     }
 }

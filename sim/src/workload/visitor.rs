@@ -5,7 +5,7 @@
 //! of the plan's shared topic, and deletes its records.
 
 use super::Book;
-use super::connection::Line;
+use super::connection::Connection;
 use super::task::Task;
 use crate::plan::PARTITIONS;
 use crate::plan::current::Plan;
@@ -207,7 +207,7 @@ impl Task for Visitor {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
         let shared = self.shared_topic.and_then(|topic| Some((topic, *self.topics.get(topic)?)));
         let (version, request) = match (self.rng.random_range(0..20), shared) {
@@ -219,10 +219,10 @@ impl Task for Visitor {
             (number, _) if number % 2 == 0 || self.offsets.is_empty() => self.list_offsets(now),
             _ => self.fetch(),
         };
-        line.ask(now, version, request);
+        connection.send_request(now, version, request);
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         if let Response::Metadata(metadata) = response {
             let known = metadata
                 .topics
@@ -247,7 +247,7 @@ impl Task for Visitor {
         }
         self.remaining -= 1;
         if self.remaining == 0 {
-            line.elsewhere(now);
+            connection.try_next_node(now);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::Book;
 use crate::plan::current::Plan;
 use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
 use crate::random::Random as _;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_metadata::quorum::Replica as Voter;
@@ -48,9 +48,9 @@ pub struct Voters {
     seen: Option<(BTreeSet<Voter>, BrokerId)>,
     /// The value of `seen` before the last change request.
     before: Option<(BTreeSet<Voter>, BrokerId)>,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
     /// A request to repeat immediately.
-    again: Option<Asked>,
+    again: Option<InFlight>,
     /// From this time on, no other operator makes changes.
     alone_from: Option<Instant>,
     /// The possible voter sets after that time.
@@ -60,13 +60,13 @@ pub struct Voters {
 
 /// A request to the quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Asked {
+enum InFlight {
     Describe,
-    Add(Voter, Twist),
-    Remove(Voter, Twist),
+    Add(Voter, Defect),
+    Remove(Voter, Defect),
 }
 
-impl fmt::Display for Asked {
+impl fmt::Display for InFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (api, voter, twist) = match self {
             Self::Describe => return f.write_str("DescribeQuorum"),
@@ -74,11 +74,11 @@ impl fmt::Display for Asked {
             Self::Remove(voter, twist) => ("RemoveRaftVoter", voter, twist),
         };
         let defect = match twist {
-            Twist::None => "",
-            Twist::Directory => " with an unknown directory id",
-            Twist::NoDirectory => " without a directory id",
-            Twist::NoListener => " with an unknown listener name",
-            Twist::Cluster => " with a wrong cluster id",
+            Defect::None => "",
+            Defect::Directory => " with an unknown directory id",
+            Defect::NoDirectory => " without a directory id",
+            Defect::NoListener => " with an unknown listener name",
+            Defect::Cluster => " with a wrong cluster id",
         };
         write!(f, "{api} for [{}]{defect}", show::voter(voter))
     }
@@ -86,7 +86,7 @@ impl fmt::Display for Asked {
 
 /// A deliberate defect in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Twist {
+enum Defect {
     /// The request is valid.
     None,
     /// An unknown directory id.
@@ -114,7 +114,7 @@ impl Voters {
             next: Instant(knobs.every),
             seen: None,
             before: None,
-            asked: None,
+            in_flight: None,
             again: None,
             alone_from: None,
             possible: None,
@@ -127,21 +127,21 @@ impl Voters {
     }
 
     /// The node with its current directory id.
-    fn on_its_disk(&self, id: BrokerId) -> Voter {
+    fn current_identity(&self, id: BrokerId) -> Voter {
         (id, self.book.borrow().disks.get(&id).copied().unwrap_or_default())
     }
 
     // Requests.
 
     /// Chooses the next request during the faults.
-    fn choose(&mut self, now: Now) -> Asked {
+    fn choose(&mut self, now: Now) -> InFlight {
         self.before = self.seen.take();
-        let Some((voters, leader)) = self.before.clone() else { return Asked::Describe };
+        let Some((voters, leader)) = self.before.clone() else { return InFlight::Describe };
         if self.rng.random_ratio(1, 5) {
-            return self.choose_nonsense(&voters);
+            return self.choose_invalid(&voters);
         }
-        if let Some(lost) = self.without_disk(&voters) {
-            return Asked::Remove(lost, Twist::None);
+        if let Some(on_request_lost) = self.without_disk(&voters) {
+            return InFlight::Remove(on_request_lost, Defect::None);
         }
         let outside = self.outside(&voters);
         let may_remove = voters.len() > self.knobs.least
@@ -150,11 +150,14 @@ impl Voters {
         if !outside.is_empty() {
             let removes = may_remove && self.rng.random_bool(0.5);
             if !removes {
-                return Asked::Add(outside[self.rng.random_range(0..outside.len())], Twist::None);
+                return InFlight::Add(
+                    outside[self.rng.random_range(0..outside.len())],
+                    Defect::None,
+                );
             }
         }
         if !may_remove {
-            return Asked::Describe;
+            return InFlight::Describe;
         }
         let all: Vec<Voter> = voters.into_iter().collect();
         let leader = all
@@ -162,84 +165,88 @@ impl Voters {
             .find(|voter| voter.0 == leader)
             .filter(|_| self.rng.random_ratio(1, 3))
             .copied();
-        Asked::Remove(
+        InFlight::Remove(
             leader.unwrap_or_else(|| all[self.rng.random_range(0..all.len())]),
-            Twist::None,
+            Defect::None,
         )
     }
 
-    fn choose_nonsense(&mut self, voters: &BTreeSet<Voter>) -> Asked {
+    fn choose_invalid(&mut self, voters: &BTreeSet<Voter>) -> InFlight {
         let id =
             BrokerId(self.controllers[self.rng.random_range(0..self.controllers.len())] as i32);
         let voter = voters
             .iter()
             .find(|voter| voter.0 == id)
             .copied()
-            .unwrap_or_else(|| self.on_its_disk(id));
+            .unwrap_or_else(|| self.current_identity(id));
         match self.rng.random_range(0..8) {
-            0 => Asked::Add((id, NO_DISK), Twist::Directory),
-            1 => Asked::Add((id, Uuid::ZERO), Twist::NoDirectory),
-            2 => Asked::Add(self.on_its_disk(id), Twist::NoListener),
-            3 => Asked::Add(self.on_its_disk(id), Twist::Cluster),
+            0 => InFlight::Add((id, NO_DISK), Defect::Directory),
+            1 => InFlight::Add((id, Uuid::ZERO), Defect::NoDirectory),
+            2 => InFlight::Add(self.current_identity(id), Defect::NoListener),
+            3 => InFlight::Add(self.current_identity(id), Defect::Cluster),
             // It may be a voter already.
-            4 => Asked::Add(self.on_its_disk(id), Twist::None),
-            5 => Asked::Remove((id, NO_DISK), Twist::Directory),
-            6 => Asked::Remove((id, Uuid::ZERO), Twist::NoDirectory),
-            _ => Asked::Remove(voter, Twist::Cluster),
+            4 => InFlight::Add(self.current_identity(id), Defect::None),
+            5 => InFlight::Remove((id, NO_DISK), Defect::Directory),
+            6 => InFlight::Remove((id, Uuid::ZERO), Defect::NoDirectory),
+            _ => InFlight::Remove(voter, Defect::Cluster),
         }
     }
 
     /// A voter that has lost its disk.
     fn without_disk(&self, voters: &BTreeSet<Voter>) -> Option<Voter> {
-        voters.iter().find(|voter| self.on_its_disk(voter.0) != **voter).copied()
+        voters.iter().find(|voter| self.current_identity(voter.0) != **voter).copied()
     }
 
     /// Whether every node that lost a disk is a voter with its new one. Then the removal of the old
     /// one is committed, and no voter lacks its disk. A removal requested before that could take
     /// effect much later, and leave too few voters.
     fn all_replaced(&self, voters: &BTreeSet<Voter>) -> bool {
-        self.book.borrow().replaced.iter().all(|id| voters.contains(&self.on_its_disk(*id)))
+        self.book.borrow().replaced.iter().all(|id| voters.contains(&self.current_identity(*id)))
     }
 
     /// The controllers that are not voters.
     fn outside(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
         let ids = self.controllers.iter().map(|node| BrokerId(*node as i32));
         ids.filter(|id| voters.iter().all(|voter| voter.0 != *id))
-            .map(|id| self.on_its_disk(id))
+            .map(|id| self.current_identity(id))
             .collect()
     }
 
     /// Chooses the next request after the cluster is healed, or `None` when finished.
-    fn choose_alone(&mut self) -> Option<Asked> {
-        let Some((voters, _)) = self.seen.take() else { return Some(Asked::Describe) };
-        let lost = self.without_disk(&voters);
-        if let Some(lost) = lost {
-            return Some(Asked::Remove(lost, Twist::None));
+    fn choose_alone(&mut self) -> Option<InFlight> {
+        let Some((voters, _)) = self.seen.take() else { return Some(InFlight::Describe) };
+        let on_request_lost = self.without_disk(&voters);
+        if let Some(on_request_lost) = on_request_lost {
+            return Some(InFlight::Remove(on_request_lost, Defect::None));
         }
         let outside = self.outside(&voters).into_iter().next().filter(|_| self.knobs.restores);
         if let Some(next) = outside {
-            return Some(Asked::Add(next, Twist::None));
+            return Some(InFlight::Add(next, Defect::None));
         }
         self.is_done = true;
         self.book.borrow_mut().voters = Some(voters);
         None
     }
 
-    fn send(&mut self, now: Now, line: &mut Line, asked: Asked) {
-        let cluster = |twist: Twist| {
-            Some(if twist == Twist::Cluster { "another" } else { CLUSTER }.to_owned())
+    fn send(&mut self, now: Now, connection: &mut Connection, in_flight: InFlight) {
+        let cluster = |twist: Defect| {
+            Some(if twist == Defect::Cluster { "another" } else { CLUSTER }.to_owned())
         };
-        match &asked {
-            Asked::Describe => {
+        match &in_flight {
+            InFlight::Describe => {
                 let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
                 let topics =
                     vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-                line.ask(now, 2, Request::DescribeQuorum(DescribeQuorumRequest { topics }));
+                connection.send_request(
+                    now,
+                    2,
+                    Request::DescribeQuorum(DescribeQuorumRequest { topics }),
+                );
             }
-            Asked::Add((voter_id, voter_directory_id), twist) => {
+            InFlight::Add((voter_id, voter_directory_id), twist) => {
                 let endpoint = controller_endpoint(voter_id.0 as u32);
                 let name =
-                    if *twist == Twist::NoListener { "OTHER".to_owned() } else { endpoint.name };
+                    if *twist == Defect::NoListener { "OTHER".to_owned() } else { endpoint.name };
                 let listeners = vec![Listener { name, host: endpoint.host, port: endpoint.port }];
                 let ack_when_committed = self.rng.random_ratio(2, 3);
                 let request = AddRaftVoterRequest {
@@ -250,18 +257,18 @@ impl Voters {
                     listeners,
                     ack_when_committed,
                 };
-                line.ask(now, 1, Request::AddRaftVoter(request));
+                connection.send_request(now, 1, Request::AddRaftVoter(request));
             }
-            Asked::Remove((voter_id, voter_directory_id), twist) => {
+            InFlight::Remove((voter_id, voter_directory_id), twist) => {
                 let request = RemoveRaftVoterRequest {
                     cluster_id: cluster(*twist),
                     voter_id: *voter_id,
                     voter_directory_id: *voter_directory_id,
                 };
-                line.ask(now, 0, Request::RemoveRaftVoter(request));
+                connection.send_request(now, 0, Request::RemoveRaftVoter(request));
             }
         }
-        self.asked = Some(asked);
+        self.in_flight = Some(in_flight);
     }
 
     // Responses.
@@ -327,20 +334,20 @@ impl Voters {
     }
 
     /// Checks that Kafka could return `code` in some state of the quorum.
-    fn judge(&self, asked: &Asked, code: ErrorCode) {
+    fn check_response(&self, asked: &InFlight, code: ErrorCode) {
         // Another change is in progress or still unchecked, or the leader has changed.
         let passing = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
         let others: &[ErrorCode] = match asked {
-            Asked::Describe => return,
-            Asked::Add(_, Twist::None) => &[ErrorCode::NONE, ErrorCode::DUPLICATE_VOTER],
-            Asked::Add(_, Twist::Directory) => &[ErrorCode::DUPLICATE_VOTER],
-            Asked::Remove(_, Twist::None) => &[ErrorCode::NONE, ErrorCode::VOTER_NOT_FOUND],
-            Asked::Remove(_, Twist::Directory) => &[ErrorCode::VOTER_NOT_FOUND],
-            Asked::Add(_, Twist::NoDirectory | Twist::NoListener)
-            | Asked::Remove(_, Twist::NoDirectory | Twist::NoListener) => {
+            InFlight::Describe => return,
+            InFlight::Add(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::DUPLICATE_VOTER],
+            InFlight::Add(_, Defect::Directory) => &[ErrorCode::DUPLICATE_VOTER],
+            InFlight::Remove(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::VOTER_NOT_FOUND],
+            InFlight::Remove(_, Defect::Directory) => &[ErrorCode::VOTER_NOT_FOUND],
+            InFlight::Add(_, Defect::NoDirectory | Defect::NoListener)
+            | InFlight::Remove(_, Defect::NoDirectory | Defect::NoListener) => {
                 &[ErrorCode::INVALID_REQUEST]
             }
-            Asked::Add(_, Twist::Cluster) | Asked::Remove(_, Twist::Cluster) => {
+            InFlight::Add(_, Defect::Cluster) | InFlight::Remove(_, Defect::Cluster) => {
                 &[ErrorCode::INCONSISTENT_CLUSTER_ID]
             }
         };
@@ -350,10 +357,10 @@ impl Voters {
     }
 
     /// Updates the possible voter sets, once no other operator changes them.
-    fn became(&mut self, asked: &Asked, code: Option<ErrorCode>) {
+    fn update_possible(&mut self, in_flight: &InFlight, code: Option<ErrorCode>) {
         let Some(possible) = &mut self.possible else { return };
         let after: SortedSet<BTreeSet<Voter>> =
-            possible.iter().map(|voters| applied(voters, asked)).collect();
+            possible.iter().map(|voters| applied(voters, in_flight)).collect();
         match code {
             Some(ErrorCode::NONE) => *possible = after,
             // It may still take effect, or did in an attempt whose response was lost.
@@ -363,12 +370,12 @@ impl Voters {
 }
 
 /// The voters after a change.
-fn applied(voters: &BTreeSet<Voter>, asked: &Asked) -> BTreeSet<Voter> {
+fn applied(voters: &BTreeSet<Voter>, in_flight: &InFlight) -> BTreeSet<Voter> {
     let mut voters = voters.clone();
-    match asked {
-        Asked::Add(voter, _) => drop(voters.insert(*voter)),
-        Asked::Remove(voter, _) => drop(voters.remove(voter)),
-        Asked::Describe => {}
+    match in_flight {
+        InFlight::Add(voter, _) => drop(voters.insert(*voter)),
+        InFlight::Remove(voter, _) => drop(voters.remove(voter)),
+        InFlight::Describe => {}
     }
     voters
 }
@@ -379,7 +386,7 @@ impl Task for Voters {
         (!is_over).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         if self.book.borrow().calm_from.is_some() {
             let alone_from = *self.alone_from.get_or_insert_with(|| {
                 // Another operator may have changed the voters since they were described.
@@ -388,21 +395,21 @@ impl Task for Voters {
             });
             self.next = alone_from.max(now.at.after(STEP));
             if now.at >= alone_from
-                && let Some(asked) = self.choose_alone()
+                && let Some(in_flight) = self.choose_alone()
             {
-                self.send(now, line, asked);
+                self.send(now, connection, in_flight);
             }
             return;
         }
         self.next = now
             .at
             .after(Duration::from_nanos(self.knobs.every).mul_f64(self.rng.random_range(0.2..1.8)));
-        let asked = self.again.take().unwrap_or_else(|| self.choose(now));
-        self.send(now, line, asked);
+        let in_flight = self.again.take().unwrap_or_else(|| self.choose(now));
+        self.send(now, connection, in_flight);
     }
 
-    fn hear(&mut self, now: Now, _: &mut Line, response: &Response) {
-        let Some(asked) = self.asked.take() else { return };
+    fn on_response(&mut self, now: Now, _: &mut Connection, response: &Response) {
+        let Some(in_flight) = self.in_flight.take() else { return };
         let code = if let Response::DescribeQuorum(response) = response {
             return self.described(response);
         } else if let Response::AddRaftVoter(response) = response {
@@ -412,8 +419,8 @@ impl Task for Voters {
         } else {
             return;
         };
-        self.judge(&asked, code);
-        self.became(&asked, Some(code));
+        self.check_response(&in_flight, code);
+        self.update_possible(&in_flight, Some(code));
         if self.is_alone() {
             return;
         }
@@ -422,15 +429,15 @@ impl Task for Voters {
         if let Some((voters, leader)) =
             self.before.take().filter(|_| code.is_none() && self.rng.random_ratio(2, 3))
         {
-            (self.seen, self.next) = (Some((applied(&voters, &asked), leader)), now.at);
+            (self.seen, self.next) = (Some((applied(&voters, &in_flight), leader)), now.at);
         } else if self.rng.random_ratio(1, 6) {
-            (self.again, self.next) = (Some(asked), now.at);
+            (self.again, self.next) = (Some(in_flight), now.at);
         }
     }
 
-    fn lost(&mut self) {
-        if let Some(asked) = self.asked.take() {
-            self.became(&asked, None);
+    fn on_request_lost(&mut self) {
+        if let Some(in_flight) = self.in_flight.take() {
+            self.update_possible(&in_flight, None);
         }
     }
 }
@@ -464,10 +471,11 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_without_its_disk_is_replaced_when_all_is_healed() {
+    fn a_voter_that_lost_its_disk_is_replaced_after_the_faults() {
         let mut operator = operator();
         let mut voters: BTreeSet<Voter> = [voter(1, 1), voter(2, 9), voter(3, 3)].into();
-        for step in [Asked::Remove(voter(2, 9), Twist::None), Asked::Add(voter(2, 2), Twist::None)]
+        for step in
+            [InFlight::Remove(voter(2, 9), Defect::None), InFlight::Add(voter(2, 2), Defect::None)]
         {
             operator.seen = Some((voters.clone(), BrokerId(1)));
             assert_eq!(operator.choose_alone(), Some(step.clone()));
@@ -481,24 +489,28 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_answered_may_or_may_not_be_done() {
+    fn a_change_without_a_response_may_have_taken_effect() {
         let mut operator = operator();
         let before: BTreeSet<Voter> = [voter(1, 1), voter(2, 2)].into();
         let after: BTreeSet<Voter> = [voter(1, 1)].into();
-        let remove = Asked::Remove(voter(2, 2), Twist::None);
+        let remove = InFlight::Remove(voter(2, 2), Defect::None);
         operator.possible = Some([before.clone()].into());
-        operator.became(&remove, None);
+        operator.update_possible(&remove, None);
         assert_eq!(operator.possible, Some([before, after.clone()].into()));
-        operator.became(&remove, Some(ErrorCode::NONE));
+        operator.update_possible(&remove, Some(ErrorCode::NONE));
         assert_eq!(operator.possible, Some([after].into()));
     }
 
     #[test]
     fn an_answer_that_kafka_would_not_give_is_noticed() {
         let operator = operator();
-        operator.judge(&Asked::Add(voter(1, 1), Twist::None), ErrorCode::DUPLICATE_VOTER);
+        operator
+            .check_response(&InFlight::Add(voter(1, 1), Defect::None), ErrorCode::DUPLICATE_VOTER);
         assert!(operator.book.borrow().violations.is_empty());
-        operator.judge(&Asked::Add((BrokerId(1), NO_DISK), Twist::Directory), ErrorCode::NONE);
+        operator.check_response(
+            &InFlight::Add((BrokerId(1), NO_DISK), Defect::Directory),
+            ErrorCode::NONE,
+        );
         assert_eq!(operator.book.borrow().violations.len(), 1);
     }
 }

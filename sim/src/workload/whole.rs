@@ -2,7 +2,7 @@
 //! registered and unfenced, every partition has a leader, and all replicas are in sync.
 
 use super::Book;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_protocol::collections::SortedSet;
@@ -35,12 +35,16 @@ impl Task for Whole {
         self.next
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = Some(now.at.after(PAUSE));
-        line.ask(now, 9, Request::Metadata(MetadataRequest { topics: None, ..Default::default() }));
+        connection.send_request(
+            now,
+            9,
+            Request::Metadata(MetadataRequest { topics: None, ..Default::default() }),
+        );
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::Metadata(response) = response else { return };
         let missing = missing(self.brokers, response);
         if missing.is_empty() {

@@ -269,8 +269,8 @@ impl Chance {
 
     /// A handle to the decisions of one subject.
     #[must_use]
-    pub fn about(&self, matter: Matter) -> Lot {
-        Lot { chance: self.clone(), matter }
+    pub fn about(&self, matter: Matter) -> DecisionStream {
+        DecisionStream { chance: self.clone(), matter }
     }
 
     /// The decisions so far, if they were recorded.
@@ -322,12 +322,12 @@ impl State {
 
 /// The decisions of one subject.
 #[derive(Clone, Debug)]
-pub struct Lot {
+pub struct DecisionStream {
     chance: Chance,
     matter: Matter,
 }
 
-impl Lot {
+impl DecisionStream {
     /// A generator seeded by the next decision.
     pub fn rng(&self) -> Rng {
         self.chance.rng(self.matter)
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_stands_for_what_is_not_written() {
+    fn a_default_replaces_a_missing_decision() {
         let written = Decisions::from([("door node-1".to_owned(), vec![None, Some(5)])]);
         let chance = Chance::of_tape(7, written, BTreeMap::from([("door".to_owned(), 9)]));
         assert_eq!(

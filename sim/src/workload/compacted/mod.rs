@@ -59,7 +59,7 @@ pub struct Round {
 
 /// How long records are guaranteed to be retained.
 #[derive(Clone, Copy, Debug)]
-pub struct Kept {
+pub struct GuaranteedRetention {
     /// The retention of a tombstone, from when it is written.
     pub tombstones_ms: i64,
     /// The retention of any record, if limited.
@@ -72,7 +72,7 @@ pub struct Kept {
 /// removed.
 const CLEANING_MS: i64 = 250;
 
-impl Kept {
+impl GuaranteedRetention {
     /// The guarantees of nodes whose clocks may be wrong by `skew_ms`.
     #[must_use]
     pub fn new(knobs: &CompactionKnobs, skew_ms: i64) -> Self {
@@ -154,7 +154,13 @@ impl Ledger {
     ///
     /// # Errors
     /// It missed the latest record of a key.
-    pub fn judge(&self, round: &Round, end: i64, now: i64, kept: Kept) -> Result<(), String> {
+    pub fn check_round(
+        &self,
+        round: &Round,
+        end: i64,
+        now: i64,
+        kept: GuaranteedRetention,
+    ) -> Result<(), String> {
         let last: BTreeMap<u32, (i64, Written)> = self
             .records
             .range(..end)
@@ -187,7 +193,7 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    const KEPT: Kept = Kept { tombstones_ms: 100, records_ms: None };
+    const KEPT: GuaranteedRetention = GuaranteedRetention { tombstones_ms: 100, records_ms: None };
 
     fn written(number: i64, key: u32, is_tombstone: bool) -> Written {
         Written { number, key, is_tombstone, at: 1_000 }
@@ -214,14 +220,14 @@ mod tests {
         let ledger = ledger();
         let (one, two, gone) =
             ((0, written(1, 1, false)), (1, written(2, 2, false)), (2, written(3, 1, true)));
-        ledger.judge(&round(&[two, gone]), 3, 1_000, KEPT).unwrap();
-        ledger.judge(&round(&[one, two]), 2, 1_000, KEPT).unwrap();
-        ledger.judge(&round(&[gone]), 3, 1_000, KEPT).unwrap_err();
-        ledger.judge(&round(&[two]), 3, 1_099, KEPT).unwrap_err();
-        ledger.judge(&round(&[two]), 3, 1_100, KEPT).unwrap();
+        ledger.check_round(&round(&[two, gone]), 3, 1_000, KEPT).unwrap();
+        ledger.check_round(&round(&[one, two]), 2, 1_000, KEPT).unwrap();
+        ledger.check_round(&round(&[gone]), 3, 1_000, KEPT).unwrap_err();
+        ledger.check_round(&round(&[two]), 3, 1_099, KEPT).unwrap_err();
+        ledger.check_round(&round(&[two]), 3, 1_100, KEPT).unwrap();
         let late = Round { began: 1_050, ..round(&[one, two]) };
-        ledger.judge(&late, 3, 1_100, KEPT).unwrap_err();
-        ledger.judge(&late, 3, 1_150, KEPT).unwrap();
+        ledger.check_round(&late, 3, 1_100, KEPT).unwrap_err();
+        ledger.check_round(&late, 3, 1_150, KEPT).unwrap();
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Repeatedly reads one partition of the compacted topic from start to end, and checks each pass
 //! against the ledger.
 
-use super::{Kept, Ledger, Round, TOPIC};
+use super::{GuaranteedRetention, Ledger, Round, TOPIC};
 use crate::workload::Book;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
@@ -28,7 +28,7 @@ pub struct Reader {
     partition: i32,
     /// The pause between fetches, which makes passes last longer.
     think: Duration,
-    kept: Kept,
+    kept: GuaranteedRetention,
     /// Whether it stops at the end of the log. Used after the writers have stopped.
     until_end: bool,
     book: Book,
@@ -46,7 +46,13 @@ pub struct Reader {
 impl Reader {
     /// Creates a reader for `partition`.
     #[must_use]
-    pub fn new(partition: i32, think: Duration, kept: Kept, until_end: bool, book: Book) -> Self {
+    pub fn new(
+        partition: i32,
+        think: Duration,
+        kept: GuaranteedRetention,
+        until_end: bool,
+        book: Book,
+    ) -> Self {
         let round = Round::default();
         Self {
             partition,
@@ -125,12 +131,10 @@ impl Reader {
     }
 
     fn finish(&mut self, now: Now, end: i64) {
-        let verdict = self
-            .book
-            .borrow()
-            .compacted
-            .get(&self.partition)
-            .map_or(Ok(()), |ledger| ledger.judge(&self.round, end, now.wall.0, self.kept));
+        let verdict =
+            self.book.borrow().compacted.get(&self.partition).map_or(Ok(()), |ledger| {
+                ledger.check_round(&self.round, end, now.wall.0, self.kept)
+            });
         if let Err(what) = verdict {
             self.violation(&what);
         }
@@ -153,7 +157,7 @@ impl Task for Reader {
         (!is_over).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(BACKOFF);
         if !self.book.borrow().topics_made {
             return;
@@ -166,7 +170,7 @@ impl Task for Reader {
                 ..Default::default()
             }];
             let topics = vec![ListOffsetsTopic { name, partitions }];
-            return line.ask(
+            return connection.send_request(
                 now,
                 7,
                 Request::ListOffsets(ListOffsetsRequest {
@@ -194,10 +198,10 @@ impl Task for Reader {
             topics,
             ..Default::default()
         };
-        line.ask(now, VERSION, Request::Fetch(request));
+        connection.send_request(now, VERSION, Request::Fetch(request));
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         if let Response::ListOffsets(response) = response {
             let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next();
             return match answer.filter(|answer| answer.error_code == ErrorCode::NONE) {
@@ -205,7 +209,7 @@ impl Task for Reader {
                     self.next = now.at;
                     self.begin(now, answer.offset.0);
                 }
-                None => line.elsewhere(now),
+                None => connection.try_next_node(now),
             };
         }
         let (Response::Fetch(response), Some(position)) = (response, self.position) else { return };
@@ -218,9 +222,9 @@ impl Task for Reader {
             // Records were deleted at the position, or this node is behind. Start a new pass.
             ErrorCode::OFFSET_OUT_OF_RANGE => {
                 self.position = None;
-                return line.elsewhere(now);
+                return connection.try_next_node(now);
             }
-            _ => return line.elsewhere(now),
+            _ => return connection.try_next_node(now),
         }
         self.next = now.at.after(self.think);
         match self.read(position, answer) {
@@ -230,5 +234,5 @@ impl Task for Reader {
         }
     }
 
-    fn lost(&mut self) {}
+    fn on_request_lost(&mut self) {}
 }

@@ -5,7 +5,7 @@ use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
 use crate::random::Random as _;
 use crate::workload::Book;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
@@ -85,12 +85,17 @@ impl Writer {
         bytes
     }
 
-    fn answered(&mut self, now: Now, line: &mut Line, answer: &PartitionProduceResponse) {
-        let out_of_line =
+    fn answered(
+        &mut self,
+        now: Now,
+        connection: &mut Connection,
+        answer: &PartitionProduceResponse,
+    ) {
+        let is_sequence_error =
             [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH]
                 .contains(&answer.error_code);
-        if out_of_line && self.book.borrow().may_be_stale_leader(line, now.at) {
-            return line.elsewhere(now);
+        if is_sequence_error && self.book.borrow().may_be_stale_leader(connection, now.at) {
+            return connection.try_next_node(now);
         }
         let mut book = self.book.borrow_mut();
         let verdict = match answer.error_code {
@@ -103,7 +108,7 @@ impl Writer {
                     .or_default()
                     .acknowledged(answer.base_offset.0, answer.log_start_offset.0)
             }
-            code if out_of_line || code == ErrorCode::INVALID_RECORD => {
+            code if is_sequence_error || code == ErrorCode::INVALID_RECORD => {
                 Err(format!("the next batch (sequence {}) was rejected with {code}", self.sequence))
             }
             _ => Ok(()),
@@ -118,7 +123,7 @@ impl Task for Writer {
         (self.open.is_some() || !self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(AGAIN);
         if !self.book.borrow().topics_made {
             return;
@@ -129,7 +134,7 @@ impl Task for Writer {
                 transaction_timeout_ms: i32::MAX,
                 ..Default::default()
             };
-            return line.ask(now, 4, Request::InitProducerId(request));
+            return connection.send_request(now, 4, Request::InitProducerId(request));
         };
         let records = match &self.open {
             Some((_, bytes)) => bytes.clone(),
@@ -141,7 +146,7 @@ impl Task for Writer {
         }];
         let topic_data =
             vec![TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() }];
-        line.ask(
+        connection.send_request(
             now,
             11,
             Request::Produce(ProduceRequest {
@@ -153,7 +158,7 @@ impl Task for Writer {
         );
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         if let Response::InitProducerId(answer) = response
             && answer.error_code == ErrorCode::NONE
         {
@@ -161,10 +166,10 @@ impl Task for Writer {
         }
         let Response::Produce(answer) = response else { return };
         for answer in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
-            if is_elsewhere(answer.error_code) {
-                return line.elsewhere(now);
+            if should_try_next_node(answer.error_code) {
+                return connection.try_next_node(now);
             }
-            self.answered(now, line, answer);
+            self.answered(now, connection, answer);
         }
         if self.open.is_none() {
             let rest = self.book.borrow().rest;
@@ -174,5 +179,5 @@ impl Task for Writer {
         }
     }
 
-    fn lost(&mut self) {}
+    fn on_request_lost(&mut self) {}
 }

@@ -14,7 +14,7 @@ pub type Part = (Uuid, PartitionIndex);
 
 /// A heartbeat request.
 #[derive(Clone, Debug, Default)]
-pub struct Beat {
+pub struct Heartbeat {
     /// The process that sends it.
     pub process: u64,
     /// The member's identity: its instance id, or else its member id.
@@ -75,7 +75,7 @@ impl Holder {
 
 /// The assignment of a partition in one epoch.
 #[derive(Clone, Debug, Default)]
-struct Gift {
+struct Assignment {
     owner: String,
     /// The processes that may be the owner.
     holders: Vec<u64>,
@@ -90,7 +90,7 @@ pub struct Holdings {
     session: u64,
     holders: SortedMap<u64, Holder>,
     /// By partition and by the epoch of the assignment.
-    given: SortedMap<Part, SortedMap<i32, Gift>>,
+    given: SortedMap<Part, SortedMap<i32, Assignment>>,
     ids: SortedMap<String, Uuid>,
 }
 
@@ -110,7 +110,7 @@ impl Holdings {
     }
 
     /// Records that an operator asked to remove an instance.
-    pub(crate) fn let_out(&mut self, now: u64, instance: &str) {
+    pub(crate) fn on_removal_requested(&mut self, now: u64, instance: &str) {
         for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
             (holder.rival, holder.lives.1) = (Some(now), 0);
         }
@@ -126,64 +126,66 @@ impl Holdings {
     }
 
     /// Records a heartbeat. Partitions that its list of owned partitions omits are revoked.
-    pub fn sent(&mut self, beat: &Beat) {
+    pub fn sent(&mut self, heartbeat: &Heartbeat) {
         let is_replaced = |process: u64, holder: &Holder| {
-            beat.is_classic && process != beat.process && holder.owner == beat.owner
+            heartbeat.is_classic && process != heartbeat.process && holder.owner == heartbeat.owner
         };
         for (_, holder) in
             self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder))
         {
-            (holder.rival, holder.lives.1) = (Some(beat.sent), 0);
+            (holder.rival, holder.lives.1) = (Some(heartbeat.sent), 0);
         }
-        let holder = self.holders.entry(beat.process).or_default();
-        holder.owner.clone_from(&beat.owner);
-        holder.is_classic = beat.is_classic;
-        holder.rebalance = beat.rebalance.unwrap_or(holder.rebalance);
-        if beat.epoch <= 0 {
+        let holder = self.holders.entry(heartbeat.process).or_default();
+        holder.owner.clone_from(&heartbeat.owner);
+        holder.is_classic = heartbeat.is_classic;
+        holder.rebalance = heartbeat.rebalance.unwrap_or(holder.rebalance);
+        if heartbeat.epoch <= 0 {
             holder.holds.clear();
             holder.revokes = None;
         }
-        if beat.epoch < 0 {
-            holder.left = beat.sent;
+        if heartbeat.epoch < 0 {
+            holder.left = heartbeat.sent;
         }
-        if let Some(owned) = &beat.owned {
+        if let Some(owned) = &heartbeat.owned {
             holder.holds.retain(|part, _| owned.contains(part));
         }
-        holder.unanswered.get_or_insert(beat.sent);
+        holder.unanswered.get_or_insert(heartbeat.sent);
     }
 
     /// Records a successful response with member epoch `epoch` and an optional new assignment.
     ///
     /// # Errors
     /// The epoch decreased, or another member owns one of the partitions.
-    pub fn heard(
+    pub fn on_assignment(
         &mut self,
         now: u64,
-        beat: &Beat,
+        heartbeat: &Heartbeat,
         epoch: i32,
         assigned: Option<&BTreeSet<Part>>,
     ) -> Result<(), String> {
-        if beat.epoch < 0 {
+        if heartbeat.epoch < 0 {
             return Ok(());
         }
-        if epoch < beat.epoch {
+        if epoch < heartbeat.epoch {
             return Err(format!(
                 "the member epoch of {} went back from {} to {epoch}",
-                beat.owner, beat.epoch
+                heartbeat.owner, heartbeat.epoch
             ));
         }
-        let holder = self.holders.entry(beat.process).or_default();
-        if beat.sent <= holder.left {
+        let holder = self.holders.entry(heartbeat.process).or_default();
+        if heartbeat.sent <= holder.left {
             return Ok(());
         }
         // A classic member has other timeouts. A member that rejoined may have exceeded the
         // rebalance timeout while the response waited to be committed (seed 676 on three nodes).
-        let may_be_out = beat.is_classic
-            || (beat.epoch == 0 && now.saturating_sub(beat.sent) >= holder.rebalance);
-        let may_be_out = may_be_out || holder.rival.is_some_and(|sent| beat.sent < sent + ARRIVES);
-        holder.lives = (beat.node.clone(), if may_be_out { 0 } else { beat.sent + self.session });
-        let unanswered = holder.unanswered.take().unwrap_or(beat.sent);
-        holder.unanswered = holder.again.filter(|again| *again >= beat.sent);
+        let may_be_out = heartbeat.is_classic
+            || (heartbeat.epoch == 0 && now.saturating_sub(heartbeat.sent) >= holder.rebalance);
+        let may_be_out =
+            may_be_out || holder.rival.is_some_and(|sent| heartbeat.sent < sent + ARRIVES);
+        holder.lives =
+            (heartbeat.node.clone(), if may_be_out { 0 } else { heartbeat.sent + self.session });
+        let unanswered = holder.unanswered.take().unwrap_or(heartbeat.sent);
+        holder.unanswered = holder.again.filter(|again| *again >= heartbeat.sent);
         let Some(assigned) = assigned else { return Ok(()) };
         if holder.holds.keys().all(|part| assigned.contains(part)) {
             holder.revokes = None;
@@ -192,17 +194,23 @@ impl Holdings {
         }
         let new: Vec<Part> =
             assigned.iter().filter(|part| !holder.holds.contains_key(part)).copied().collect();
-        new.into_iter().try_for_each(|part| self.give(now, beat, epoch, part))
+        new.into_iter().try_for_each(|part| self.give(now, heartbeat, epoch, part))
     }
 
-    fn give(&mut self, now: u64, beat: &Beat, epoch: i32, part: Part) -> Result<(), String> {
-        let Beat { process, owner, node, .. } = beat;
+    fn give(
+        &mut self,
+        now: u64,
+        heartbeat: &Heartbeat,
+        epoch: i32,
+        part: Part,
+    ) -> Result<(), String> {
+        let Heartbeat { process, owner, node, .. } = heartbeat;
         for (other, holder) in self.holders.iter().filter(|(other, _)| *other != process) {
             // An assignment in a later epoch takes precedence over a delayed response.
             let before = holder.holds.get(&part).filter(|before| **before <= epoch);
             // With a classic member involved, a static member's successor replaces it immediately
             // (KIP-345).
-            let before = before.filter(|_| !beat.is_classic || holder.owner != *owner);
+            let before = before.filter(|_| !heartbeat.is_classic || holder.owner != *owner);
             if let Some(before) = before.filter(|_| holder.must_be_in(node, now)) {
                 let has =
                     format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
@@ -218,7 +226,7 @@ impl Holdings {
             .entry(part)
             .or_default()
             .entry(epoch)
-            .or_insert_with(|| Gift { owner: owner.clone(), ..Gift::default() });
+            .or_insert_with(|| Assignment { owner: owner.clone(), ..Assignment::default() });
         if of_epoch.owner != *owner {
             return Err(format!(
                 "partition {}-{} was assigned to both {} and {owner} in epoch {epoch}",
@@ -227,7 +235,7 @@ impl Holdings {
         }
         // A static member's successor inherits its partitions. If two processes had concurrent
         // requests, either may be the successor.
-        if beat.sent >= of_epoch.at {
+        if heartbeat.sent >= of_epoch.at {
             of_epoch.holders.clear();
         }
         of_epoch.holders.push(*process);
@@ -274,7 +282,7 @@ impl Holdings {
             return None;
         }
         let part = (*self.ids.get(topic)?, index);
-        let (epoch, Gift { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
+        let (epoch, Assignment { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
         let is_back =
             known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
         (!holders.contains(&process) && !is_back)
@@ -289,7 +297,7 @@ impl Holdings {
     }
 
     /// Resets the state after the group was deleted.
-    pub fn begin_anew(&mut self) {
+    pub fn reset(&mut self) {
         self.given.clear();
         self.holders.clear();
     }
@@ -306,9 +314,9 @@ mod tests {
         indexes.iter().map(|index| (T, PartitionIndex(*index))).collect()
     }
 
-    fn beat(process: u64, epoch: i32, owned: &[i32], sent: u64) -> Beat {
+    fn heartbeat(process: u64, epoch: i32, owned: &[i32], sent: u64) -> Heartbeat {
         let (owner, owned) = (format!("m{process}"), Some(parts(owned)));
-        Beat {
+        Heartbeat {
             process,
             owner,
             epoch,
@@ -323,20 +331,20 @@ mod tests {
     /// Member 1 is assigned two partitions at second 1.
     fn one_has_both() -> Holdings {
         let mut holdings = Holdings::of(10 * SECOND);
-        let join = beat(1, 0, &[], 1);
+        let join = heartbeat(1, 0, &[], 1);
         holdings.sent(&join);
-        holdings.heard(SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
+        holdings.on_assignment(SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
         holdings
     }
 
     fn second_joins(holdings: &mut Holdings, at: u64, given: &[i32]) -> Result<(), String> {
-        let join = beat(2, 0, &[], at);
+        let join = heartbeat(2, 0, &[], at);
         holdings.sent(&join);
-        holdings.heard(at * SECOND, &join, 2, Some(&parts(given)))
+        holdings.on_assignment(at * SECOND, &join, 2, Some(&parts(given)))
     }
 
     #[test]
-    fn what_a_living_member_has_is_given_to_nobody_else() {
+    fn partitions_of_a_live_member_must_not_be_reassigned() {
         second_joins(&mut one_has_both(), 2, &[]).unwrap();
         second_joins(&mut one_has_both(), 2, &[1]).unwrap_err();
         second_joins(&mut one_has_both(), 12, &[1]).unwrap();
@@ -344,21 +352,21 @@ mod tests {
 
     /// Seed 111275 on five nodes.
     #[test]
-    fn a_coordinator_that_was_none_in_between_may_have_lost_its_members() {
+    fn a_coordinator_that_resigned_may_have_lost_its_members() {
         for (node, is_free) in [("n", true), ("another", false)] {
             let mut holdings = one_has_both();
             holdings.resigned(node);
             assert_eq!(second_joins(&mut holdings.clone(), 2, &[1]).is_ok(), is_free);
-            let again = beat(1, 1, &[0, 1], 2);
+            let again = heartbeat(1, 1, &[0, 1], 2);
             holdings.sent(&again);
-            holdings.heard(2 * SECOND, &again, 1, None).unwrap();
+            holdings.on_assignment(2 * SECOND, &again, 1, None).unwrap();
             second_joins(&mut holdings, 3, &[1]).unwrap_err();
         }
     }
 
     /// Seed 200001 on five nodes.
     #[test]
-    fn the_time_to_give_up_may_begin_with_a_join_that_comes_twice() {
+    fn a_duplicate_join_may_start_the_rebalance_timeout() {
         let mut holdings = one_has_both();
         second_joins(&mut holdings.clone(), 8, &[1]).unwrap_err();
         holdings.sent_again(2 * SECOND, 1);
@@ -371,10 +379,10 @@ mod tests {
     fn a_classic_member_takes_the_place_of_its_instance_at_once() {
         for (owner, is_free) in [("m1", true), ("m3", false)] {
             let mut holdings = one_has_both();
-            holdings.sent(&Beat {
+            holdings.sent(&Heartbeat {
                 owner: owner.to_owned(),
                 is_classic: true,
-                ..beat(3, 1, &[], 2)
+                ..heartbeat(3, 1, &[], 2)
             });
             assert_eq!(second_joins(&mut holdings, 3, &[1]).is_ok(), is_free);
         }
@@ -382,30 +390,30 @@ mod tests {
 
     /// Seed 77 on three nodes.
     #[test]
-    fn who_has_left_has_nothing_though_it_hears_of_more() {
+    fn a_member_that_left_owns_nothing_despite_a_late_response() {
         let mut holdings = one_has_both();
-        let (asked, left) = (beat(1, 1, &[0, 1], 2), beat(1, -1, &[], 3));
+        let (asked, left) = (heartbeat(1, 1, &[0, 1], 2), heartbeat(1, -1, &[], 3));
         holdings.sent(&asked);
         holdings.sent(&left);
-        holdings.heard(4 * SECOND, &asked, 1, Some(&parts(&[0, 1]))).unwrap();
+        holdings.on_assignment(4 * SECOND, &asked, 1, Some(&parts(&[0, 1]))).unwrap();
         second_joins(&mut holdings, 4, &[1]).unwrap();
     }
 
     #[test]
-    fn who_heard_too_late_may_be_out() {
+    fn a_member_with_a_late_join_response_may_be_evicted() {
         for (at, is_right) in [(2, false), (6, true)] {
             let mut holdings = Holdings::of(10 * SECOND);
-            let join = beat(1, 0, &[], 1);
+            let join = heartbeat(1, 0, &[], 1);
             holdings.sent(&join);
-            holdings.heard(at * SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
+            holdings.on_assignment(at * SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
             assert_eq!(second_joins(&mut holdings, 7, &[1]).is_ok(), is_right, "heard at {at}");
         }
     }
 
     #[test]
-    fn what_was_given_up_is_free() {
+    fn a_revoked_partition_may_be_reassigned() {
         let mut holdings = one_has_both();
-        holdings.sent(&beat(1, 1, &[0], 2));
+        holdings.sent(&heartbeat(1, 1, &[0], 2));
         second_joins(&mut holdings, 2, &[1]).unwrap();
         holdings.learn("t", T);
         assert_eq!(holdings.why_fenced(1, "t", PartitionIndex(0)), None);
@@ -415,7 +423,7 @@ mod tests {
 
     /// Seed 5677 on three nodes, and seed 2159.
     #[test]
-    fn whose_join_comes_twice_may_have_its_place_back() {
+    fn a_duplicate_join_may_restore_the_membership() {
         let mut holdings = one_has_both();
         second_joins(&mut holdings, 12, &[1]).unwrap();
         holdings.learn("t", T);
@@ -427,15 +435,15 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_give_up_in_time_may_be_taken_out() {
+    fn a_member_that_revokes_late_may_be_evicted() {
         for (at, is_fine) in [(5, false), (7, true)] {
             let mut holdings = one_has_both();
-            let told = beat(1, 1, &[0, 1], 2);
+            let told = heartbeat(1, 1, &[0, 1], 2);
             holdings.sent(&told);
-            holdings.heard(2 * SECOND, &told, 1, Some(&parts(&[0]))).unwrap();
-            let again = beat(1, 1, &[0, 1], 4);
+            holdings.on_assignment(2 * SECOND, &told, 1, Some(&parts(&[0]))).unwrap();
+            let again = heartbeat(1, 1, &[0, 1], 4);
             holdings.sent(&again);
-            holdings.heard(4 * SECOND, &again, 1, None).unwrap();
+            holdings.on_assignment(4 * SECOND, &again, 1, None).unwrap();
             assert_eq!(second_joins(&mut holdings, at, &[1]).is_ok(), is_fine, "at {at}");
         }
     }
@@ -444,18 +452,18 @@ mod tests {
     fn an_epoch_has_one_owner_and_none_goes_back() {
         let mut holdings = one_has_both();
         holdings.gone(1);
-        let join = beat(3, 0, &[], 2);
-        holdings.heard(2 * SECOND, &join, 1, Some(&parts(&[0]))).unwrap_err();
-        holdings.heard(2 * SECOND, &beat(3, 5, &[], 2), 4, None).unwrap_err();
+        let join = heartbeat(3, 0, &[], 2);
+        holdings.on_assignment(2 * SECOND, &join, 1, Some(&parts(&[0]))).unwrap_err();
+        holdings.on_assignment(2 * SECOND, &heartbeat(3, 5, &[], 2), 4, None).unwrap_err();
     }
 
     #[test]
-    fn an_answer_that_comes_late_takes_nothing_from_who_was_given_it_since() {
+    fn a_late_response_does_not_conflict_with_a_newer_assignment() {
         let mut holdings = one_has_both();
         second_joins(&mut holdings, 20, &[1]).unwrap();
-        let late = beat(3, 0, &[], 3);
+        let late = heartbeat(3, 0, &[], 3);
         holdings.sent(&late);
         holdings.given.get_mut(&(T, PartitionIndex(1))).unwrap().remove(&1);
-        holdings.heard(21 * SECOND, &late, 1, Some(&parts(&[1]))).unwrap();
+        holdings.on_assignment(21 * SECOND, &late, 1, Some(&parts(&[1]))).unwrap();
     }
 }

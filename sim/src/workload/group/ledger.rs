@@ -19,7 +19,7 @@ const OPEN: u64 = u64::MAX;
 
 /// The identity of a group member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Who {
+pub struct Member {
     /// The member id.
     pub member: String,
     /// `group.instance.id`, of a static member.
@@ -30,7 +30,7 @@ pub struct Who {
     pub process: u64,
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -43,11 +43,11 @@ impl fmt::Display for Who {
 
 /// The outcome of a commit for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum CommitOutcome {
     /// It was accepted.
-    Taken,
+    Accepted,
     /// It had no effect.
-    Refused,
+    Rejected,
     /// It may or may not have taken effect.
     Unknown,
 }
@@ -58,7 +58,7 @@ pub struct CommitNo(usize);
 
 #[derive(Clone, Debug)]
 struct Commit {
-    who: Who,
+    who: Member,
     /// Why it must be rejected, if that was known before it was sent.
     fenced: Option<String>,
     /// The same for individual partitions.
@@ -74,7 +74,7 @@ struct Written {
     sent: u64,
     /// The time by which it had certainly taken effect.
     end: u64,
-    taken: bool,
+    accepted: bool,
 }
 
 /// The current owner of an instance id.
@@ -84,7 +84,7 @@ struct Holder {
     /// The member and the process.
     who: (String, u64),
     /// When it received its assignment.
-    heard: u64,
+    received: u64,
 }
 
 /// The partitions that a member reports as owned.
@@ -122,7 +122,7 @@ pub struct Ledger {
     pub(super) deletions: u64,
     /// The group may also be deleted unnoticed while it has no offsets. An unexpected generation 1
     /// is then taken for a new group.
-    pub may_begin_anew: bool,
+    pub may_be_recreated: bool,
     /// The partition ownership, if the group uses the consumer protocol.
     pub holdings: Option<Holdings>,
 }
@@ -179,13 +179,13 @@ impl Ledger {
         &mut self,
         now: u64,
         sent: u64,
-        who: &Who,
+        who: &Member,
         parts: impl IntoIterator<Item = TopicPartition>,
     ) -> Result<(), String> {
         // A static member keeps its partitions, and the generation, under a new member id.
         let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
         let parts: Vec<TopicPartition> = parts.into_iter().collect();
-        if self.has_begun_anew(who.generation, &owner, &parts) {
+        if self.was_recreated(who.generation, &owner, &parts) {
             self.forget_assignments();
         }
         self.newest = self.newest.max(who.generation);
@@ -216,32 +216,32 @@ impl Ledger {
 
     /// Whether a group without accepted commits was deleted and recreated: generation 1 follows a
     /// later generation, or has a different owner.
-    fn has_begun_anew(&self, generation: i32, owner: &str, parts: &[TopicPartition]) -> bool {
+    fn was_recreated(&self, generation: i32, owner: &str, parts: &[TopicPartition]) -> bool {
         let is_owned = |part: &TopicPartition| {
             self.owners.get(&(generation, part.clone())).is_some_and(|other| other != owner)
         };
-        self.may_begin_anew
+        self.may_be_recreated
             && generation == 1
-            && self.taken() == 0
+            && self.accepted() == 0
             && (self.newest > 1 || parts.iter().any(is_owned))
     }
 
     /// Records a static member as the owner of its instance id, unless its response may be older
     /// than its successor's: it has an older generation, or was requested before the successor's
     /// arrived.
-    fn hold(&mut self, now: u64, sent: u64, instance: &str, who: &Who) {
-        let anew = Holder {
+    fn hold(&mut self, now: u64, sent: u64, instance: &str, who: &Member) {
+        let new = Holder {
             generation: who.generation,
             who: (who.member.clone(), who.process),
-            heard: now,
+            received: now,
         };
         let Some(holder) = self.holders.get_mut(instance) else {
-            return drop(self.holders.insert(instance.to_owned(), anew));
+            return drop(self.holders.insert(instance.to_owned(), new));
         };
-        if holder.generation > anew.generation || (holder.who != anew.who && holder.heard > sent) {
+        if holder.generation > new.generation || (holder.who != new.who && holder.received > sent) {
             return;
         }
-        let before = std::mem::replace(holder, anew).who;
+        let before = std::mem::replace(holder, new).who;
         if before != holder.who {
             self.replaced.insert(before, who.member.clone());
         }
@@ -251,7 +251,7 @@ impl Ledger {
     pub fn commit(
         &mut self,
         now: u64,
-        who: Who,
+        who: Member,
         offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
     ) -> CommitNo {
         let no = CommitNo(self.commits.len());
@@ -263,7 +263,7 @@ impl Ledger {
             {
                 fenced_of.insert(part.clone(), why);
             }
-            let written = Written { commit: no, offset, sent: now, end: OPEN, taken: false };
+            let written = Written { commit: no, offset, sent: now, end: OPEN, accepted: false };
             self.written.entry(part).or_default().push(written);
         }
         let fenced = self.why_fenced(&who);
@@ -271,7 +271,7 @@ impl Ledger {
         no
     }
 
-    fn why_fenced(&self, who: &Who) -> Option<String> {
+    fn why_fenced(&self, who: &Member) -> Option<String> {
         if who.generation < self.newest {
             return Some(format!("generation {} had already completed", self.newest));
         }
@@ -289,15 +289,15 @@ impl Ledger {
         now: u64,
         no: CommitNo,
         part: &TopicPartition,
-        fate: Fate,
+        outcome: CommitOutcome,
     ) -> Result<(), String> {
         let all = self.written.entry(part.clone()).or_default();
         let Some(at) = all.iter().position(|written| written.commit == no) else { return Ok(()) };
-        match fate {
-            Fate::Refused => drop(all.remove(at)),
-            Fate::Unknown => {}
-            Fate::Taken => {
-                (all[at].end, all[at].taken) = (all[at].end.min(now), true);
+        match outcome {
+            CommitOutcome::Rejected => drop(all.remove(at)),
+            CommitOutcome::Unknown => {}
+            CommitOutcome::Accepted => {
+                (all[at].end, all[at].accepted) = (all[at].end.min(now), true);
                 let Commit { who, fenced, fenced_of, sent } = &self.commits[no.0];
                 if let Some(why) = fenced.as_ref().or_else(|| fenced_of.get(part)) {
                     return Err(format!(
@@ -408,8 +408,8 @@ impl Ledger {
 
     /// The number of accepted commits.
     #[must_use]
-    pub fn taken(&self) -> usize {
-        self.written.values().flatten().filter(|written| written.taken).count()
+    pub fn accepted(&self) -> usize {
+        self.written.values().flatten().filter(|written| written.accepted).count()
     }
 
     /// The newest generation known.
@@ -427,8 +427,8 @@ mod tests {
         TopicPartition::new("t", 0)
     }
 
-    fn who(member: &str, generation: i32) -> Who {
-        Who { member: member.to_owned(), instance: None, generation, process: 0 }
+    fn who(member: &str, generation: i32) -> Member {
+        Member { member: member.to_owned(), instance: None, generation, process: 0 }
     }
 
     #[test]
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_member_has_by_a_newer_claim_is_given_to_nobody() {
+    fn a_partition_with_a_newer_claim_must_not_be_reassigned() {
         let claim = |generation, parts: &[TopicPartition]| Claim {
             generation,
             parts: parts.iter().cloned().collect(),
@@ -461,13 +461,13 @@ mod tests {
     #[test]
     fn a_static_member_keeps_its_partitions_and_fences_its_predecessor() {
         let mut ledger = Ledger::default();
-        let member = |id: &str| Who { instance: Some("i".to_owned()), ..who(id, 1) };
+        let member = |id: &str| Member { instance: Some("i".to_owned()), ..who(id, 1) };
         ledger.assigned(1, 1, &member("a"), [part()]).unwrap();
         let before = ledger.commit(1, member("a"), [(part(), 5)]);
         ledger.assigned(1, 1, &member("b"), [part()]).unwrap();
-        ledger.answered(2, before, &part(), Fate::Taken).unwrap();
+        ledger.answered(2, before, &part(), CommitOutcome::Accepted).unwrap();
         let after = ledger.commit(3, member("a"), [(part(), 6)]);
-        ledger.answered(4, after, &part(), Fate::Taken).unwrap_err();
+        ledger.answered(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
@@ -478,54 +478,57 @@ mod tests {
             ledger.set_deletions(deletions);
             ledger.assigned(2, 2, &who("b", 2), [part()]).unwrap();
             let no = ledger.commit(3, who("b", 2), [(part(), 5)]);
-            assert_eq!(ledger.answered(4, no, &part(), Fate::Taken).is_ok(), deletions == 1);
+            assert_eq!(
+                ledger.answered(4, no, &part(), CommitOutcome::Accepted).is_ok(),
+                deletions == 1
+            );
         }
     }
 
     /// Seed 863.
     #[test]
-    fn a_group_that_was_forgotten_begins_anew_unless_it_had_offsets() {
-        let mut ledger = Ledger { may_begin_anew: true, ..Ledger::default() };
+    fn a_group_may_be_recreated_unless_it_had_offsets() {
+        let mut ledger = Ledger { may_be_recreated: true, ..Ledger::default() };
         ledger.assigned(1, 1, &who("a", 1), []).unwrap();
         ledger.assigned(1, 1, &who("a", 2), [part()]).unwrap();
         ledger.assigned(1, 1, &who("b", 1), [part()]).unwrap();
         ledger.assigned(1, 1, &who("c", 1), [part()]).unwrap();
         let no = ledger.commit(1, who("c", 1), [(part(), 5)]);
-        ledger.answered(2, no, &part(), Fate::Taken).unwrap();
+        ledger.answered(2, no, &part(), CommitOutcome::Accepted).unwrap();
         ledger.assigned(1, 1, &who("d", 1), [part()]).unwrap_err();
     }
 
     #[test]
-    fn what_a_predecessor_is_told_late_gives_it_nothing_back() {
+    fn a_late_response_does_not_reinstate_a_predecessor() {
         let mut ledger = Ledger::default();
         let member =
-            |id: &str, generation| Who { instance: Some("i".to_owned()), ..who(id, generation) };
+            |id: &str, generation| Member { instance: Some("i".to_owned()), ..who(id, generation) };
         ledger.assigned(1, 1, &member("a", 1), []).unwrap();
         ledger.assigned(1, 1, &member("b", 3), []).unwrap();
         ledger.assigned(1, 1, &member("a", 2), []).unwrap();
         let no = ledger.commit(1, member("b", 3), [(part(), 5)]);
-        ledger.answered(2, no, &part(), Fate::Taken).unwrap();
+        ledger.answered(2, no, &part(), CommitOutcome::Accepted).unwrap();
     }
 
     /// Seed 395: within one generation.
     #[test]
-    fn what_a_predecessor_asked_for_before_its_successor_came_gives_it_nothing_back() {
+    fn an_earlier_request_does_not_reinstate_a_predecessor() {
         let mut ledger = Ledger::default();
-        let member = |id: &str| Who { instance: Some("i".to_owned()), ..who(id, 1) };
+        let member = |id: &str| Member { instance: Some("i".to_owned()), ..who(id, 1) };
         ledger.assigned(5, 4, &member("b"), [part()]).unwrap();
         ledger.assigned(9, 3, &member("a"), [part()]).unwrap();
         let no = ledger.commit(10, member("b"), [(part(), 5)]);
-        ledger.answered(11, no, &part(), Fate::Taken).unwrap();
+        ledger.answered(11, no, &part(), CommitOutcome::Accepted).unwrap();
     }
 
     #[test]
-    fn two_processes_under_one_member_id_are_two() {
+    fn processes_with_the_same_member_id_are_distinct() {
         let mut ledger = Ledger::default();
-        let member = |process| Who { instance: Some("i".to_owned()), process, ..who("a", 1) };
+        let member = |process| Member { instance: Some("i".to_owned()), process, ..who("a", 1) };
         ledger.assigned(1, 1, &member(1), [part()]).unwrap();
         ledger.assigned(1, 1, &member(2), [part()]).unwrap();
         let after = ledger.commit(3, member(1), [(part(), 6)]);
-        ledger.answered(4, after, &part(), Fate::Taken).unwrap_err();
+        ledger.answered(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
@@ -533,13 +536,13 @@ mod tests {
         let mut ledger = Ledger::default();
         ledger.assigned(1, 1, &who("a", 2), []).unwrap();
         let no = ledger.commit(1, who("b", 1), [(part(), 5)]);
-        ledger.answered(2, no, &part(), Fate::Refused).unwrap();
+        ledger.answered(2, no, &part(), CommitOutcome::Rejected).unwrap();
         let no = ledger.commit(3, who("b", 1), [(part(), 5)]);
-        ledger.answered(4, no, &part(), Fate::Taken).unwrap_err();
+        ledger.answered(4, no, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
-    fn who_took_the_newest_commit_knows_of_all() {
+    fn the_node_that_accepted_the_newest_commit_knows_all_commits() {
         let mut ledger = Ledger { may_be_behind: true, ..Ledger::default() };
         let [first, second] =
             [1, 5].map(|sent| ledger.commit(sent, who("a", 1), [(part(), sent as i64)]));
@@ -562,9 +565,9 @@ mod tests {
         ledger.fetched(4, 3, true, &part(), -1).unwrap();
         ledger.fetched(6, 5, true, &part(), 5).unwrap();
         ledger.fetched(8, 7, true, &part(), -1).unwrap_err();
-        ledger.answered(9, first, &part(), Fate::Taken).unwrap();
+        ledger.answered(9, first, &part(), CommitOutcome::Accepted).unwrap();
         let second = ledger.commit(10, who("a", 1), [(part(), 3)]);
-        ledger.answered(11, second, &part(), Fate::Taken).unwrap();
+        ledger.answered(11, second, &part(), CommitOutcome::Accepted).unwrap();
         ledger.fetched(13, 12, true, &part(), 3).unwrap();
         ledger.fetched(13, 12, true, &part(), 5).unwrap_err();
         // A commit with an unknown outcome may take effect at any time, until it is observed.
@@ -576,11 +579,11 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinator_that_is_behind_shows_what_was_committed_once() {
+    fn a_stale_coordinator_may_return_an_earlier_commit() {
         let mut ledger = Ledger::default();
         for (at, offset) in [(1, 5), (3, 7)] {
             let no = ledger.commit(at, who("a", 1), [(part(), offset)]);
-            ledger.answered(at + 1, no, &part(), Fate::Taken).unwrap();
+            ledger.answered(at + 1, no, &part(), CommitOutcome::Accepted).unwrap();
         }
         ledger.fetched(6, 5, false, &part(), 5).unwrap();
         ledger.fetched(6, 5, false, &part(), 6).unwrap_err();
@@ -588,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_worked_on_is_told() {
+    fn unprocessed_offsets_are_reported() {
         let mut ledger = Ledger::default();
         ledger.process(&part(), [0, 1, 3]);
         assert_eq!(ledger.unprocessed(&part(), 0..2), None);

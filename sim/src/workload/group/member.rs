@@ -2,7 +2,7 @@
 //! commits, polls late, hangs, crashes, leaves and rejoins.
 
 use super::ledger::Ledger;
-use super::quirks::{LateJoin, OldClaims, is_twin};
+use super::quirks::{LateJoin, OldClaims, is_duplicate};
 use super::tap::Tap;
 use crate::random::Random as _;
 use crate::workload::{Book, decode, key_of, keys_of};
@@ -28,7 +28,7 @@ const LAST_COMMITS: Duration = Duration::from_millis(500);
 /// `max.poll.records` while the run drains.
 const LAST_RECORDS: usize = 500;
 /// The base delay before a rejected member restarts.
-const TURNED_AWAY: Duration = Duration::from_secs(1);
+const REJECTED_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How a member behaves.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Options {
 }
 
 /// A running process.
-struct Here {
+struct Running {
     machine: Consumer,
     /// It does not poll before this time.
     busy: Option<Instant>,
@@ -73,12 +73,12 @@ struct Here {
     /// The protocol of this incarnation.
     is_classic: bool,
     old_claims: OldClaims,
-    twin: Option<LateJoin>,
+    duplicate: Option<LateJoin>,
 }
 
 enum Life {
-    Here(Box<Here>),
-    Away {
+    Running(Box<Running>),
+    Stopped {
         until: Instant,
     },
     /// Permanently fenced by another member with the same instance id.
@@ -107,13 +107,13 @@ pub struct MemberActor {
 
 /// A disruptive action of the application.
 #[derive(Clone, Copy, Debug)]
-enum Mood {
+enum Disruption {
     Crash,
     Leave,
     Hang,
-    Dawdle,
+    PollLate,
     CommitLower,
-    SubscribeAnew,
+    Resubscribe,
 }
 
 impl MemberActor {
@@ -125,7 +125,7 @@ impl MemberActor {
         book.borrow_mut().group_processes.insert(process);
         Self {
             rng: rng::stream(seed, "member actor"),
-            life: Life::Away { until: options.begins },
+            life: Life::Stopped { until: options.begins },
             options,
             book,
             seed,
@@ -175,7 +175,7 @@ impl MemberActor {
         };
         let machine = Consumer::new(config, seed);
         let mood = now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
-        self.life = Life::Here(Box::new(Here {
+        self.life = Life::Running(Box::new(Running {
             machine,
             busy: None,
             mood,
@@ -187,7 +187,7 @@ impl MemberActor {
             is_partial: false,
             is_classic,
             old_claims: OldClaims::default(),
-            twin: None,
+            duplicate: None,
         }));
         self.subscribe(now, self.options.topics.clone());
         self.ask(now);
@@ -206,8 +206,8 @@ impl MemberActor {
 
     /// Ends the process without leaving the group.
     fn crash(&mut self, now: Now, away: Duration) {
-        let Life::Here(here) =
-            std::mem::replace(&mut self.life, Life::Away { until: now.at.after(away) })
+        let Life::Running(running) =
+            std::mem::replace(&mut self.life, Life::Stopped { until: now.at.after(away) })
         else {
             return;
         };
@@ -231,12 +231,12 @@ impl MemberActor {
         {
             holdings.gone(self.tap.process());
         }
-        self.out.extend(here.conns.into_keys().map(|conn| FromClient::Close { conn }));
+        self.out.extend(running.conns.into_keys().map(|conn| FromClient::Close { conn }));
     }
 
     fn close(&mut self, now: Now) {
-        let Life::Here(here) = &mut self.life else { return };
-        (here.closing, here.busy) = (true, None);
+        let Life::Running(running) = &mut self.life else { return };
+        (running.closing, running.busy) = (true, None);
         self.end_poll(now, Polled::new());
         self.command(now, Command::Close);
     }
@@ -248,20 +248,20 @@ impl MemberActor {
     }
 
     fn input(&mut self, now: Now, input: Input<Command>) {
-        let Life::Here(here) = &mut self.life else { return };
-        here.machine.handle_input(now, input);
+        let Life::Running(running) = &mut self.life else { return };
+        running.machine.handle_input(now, input);
         self.drain(now);
     }
 
     fn drain(&mut self, now: Now) {
-        while let Life::Here(here) = &mut self.life
-            && let Some(effect) = here.machine.poll_effect()
+        while let Life::Running(running) = &mut self.life
+            && let Some(effect) = running.machine.poll_effect()
         {
             match effect {
                 Effect::Connect { conn, to } => {
                     let conn = outer(self.lives, conn);
                     // Identify the node regardless of which address it has.
-                    here.conns.insert(
+                    running.conns.insert(
                         conn,
                         to.host.chars().take_while(|letter| *letter != '.').collect(),
                     );
@@ -270,11 +270,12 @@ impl MemberActor {
                 Effect::Send { conn, call, version, mut request, answered } => {
                     let (conn, call) = (outer(self.lives, conn), CallId(self.lives << 32 | call.0));
                     if self.options.claims_old {
-                        here.old_claims.rewrite(&mut request);
+                        running.old_claims.rewrite(&mut request);
                     }
-                    here.twin = LateJoin::of(now.at, conn, call, version, &request, &mut self.rng)
-                        .or(here.twin.take());
-                    let node = here.conns.get(&conn).map_or("", String::as_str);
+                    running.duplicate =
+                        LateJoin::of(now.at, conn, call, version, &request, &mut self.rng)
+                            .or(running.duplicate.take());
+                    let node = running.conns.get(&conn).map_or("", String::as_str);
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
                         self.tap.on_request(now.at.0, call, node, &request, ledger);
                         Ok(())
@@ -283,7 +284,7 @@ impl MemberActor {
                 }
                 Effect::Close { conn, .. } => {
                     let conn = outer(self.lives, conn);
-                    here.conns.remove(&conn);
+                    running.conns.remove(&conn);
                     self.out.push_back(FromClient::Close { conn });
                 }
                 Effect::Event(event) => self.told(now, event),
@@ -306,8 +307,8 @@ impl MemberActor {
                 .violation(format!("a member received a corrupt record at offset {at} of {part}")),
             Event::Refused { error } => self.refused(now, error),
             Event::Closed => {
-                let away = self.pause(3 * TURNED_AWAY);
-                self.life = Life::Away { until: now.at.after(away) };
+                let away = self.pause(3 * REJECTED_BACKOFF);
+                self.life = Life::Stopped { until: now.at.after(away) };
             }
             Event::Committed { .. } | Event::NoPosition { .. } => {}
         }
@@ -316,7 +317,7 @@ impl MemberActor {
     /// Handles being fenced by a successor with the same instance id, or temporarily rejected.
     fn refused(&mut self, now: Now, error: ErrorCode) {
         let is_last = self.is_draining() && error == ErrorCode::FENCED_INSTANCE_ID;
-        let away = TURNED_AWAY + self.pause(5 * TURNED_AWAY);
+        let away = REJECTED_BACKOFF + self.pause(5 * REJECTED_BACKOFF);
         self.crash(now, away);
         if is_last {
             self.life = Life::Gone;
@@ -326,8 +327,8 @@ impl MemberActor {
     // The application.
 
     fn ask(&mut self, now: Now) {
-        let Life::Here(here) = &mut self.life else { return };
-        here.busy = None;
+        let Life::Running(running) = &mut self.life else { return };
+        running.busy = None;
         if !std::mem::replace(&mut self.is_polling, true) {
             self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
         }
@@ -358,8 +359,8 @@ impl MemberActor {
             self.pause(self.options.think)
         };
         let commits = self.is_draining() || self.rng.random_ratio(1, 3);
-        if let Life::Here(here) = &mut self.life {
-            here.busy = Some(now.at.after(think));
+        if let Life::Running(running) = &mut self.life {
+            running.busy = Some(now.at.after(think));
         }
         if commits {
             self.command(now, Command::Commit { token: Token(0), offsets: None });
@@ -377,7 +378,7 @@ impl MemberActor {
             let at = record.offset.0;
             if let Some(next) = self.next.insert(part.clone(), at + 1).filter(|next| *next != at) {
                 match key_of(part)
-                    .filter(|key| next < at && self.book.borrow().may_be_gone(*key, at - 1))
+                    .filter(|key| next < at && self.book.borrow().may_be_deleted(*key, at - 1))
                 {
                     // The position was reset, which the history treats like a rebalance.
                     Some(key) => self.changes.push(vec![key]),
@@ -414,34 +415,34 @@ impl MemberActor {
 
     fn mood(&mut self, now: Now) {
         let mood = [
-            Mood::Crash,
-            Mood::Leave,
-            Mood::Hang,
-            Mood::Dawdle,
-            Mood::CommitLower,
-            Mood::SubscribeAnew,
+            Disruption::Crash,
+            Disruption::Leave,
+            Disruption::Hang,
+            Disruption::PollLate,
+            Disruption::CommitLower,
+            Disruption::Resubscribe,
         ][self.rng.random_range(0..6)];
         let group = &self.options.group;
         let long = group.session_timeout.mul_f64(self.rng.random_range(0.3..2.5));
         let busy = group.max_poll_interval.mul_f64(self.rng.random_range(0.3..1.6));
         match mood {
-            Mood::Crash => self.crash(now, long),
-            Mood::Leave => self.close(now),
-            Mood::Hang => {
-                if let Life::Here(here) = &mut self.life {
-                    here.hangs = Some(now.at.after(long));
+            Disruption::Crash => self.crash(now, long),
+            Disruption::Leave => self.close(now),
+            Disruption::Hang => {
+                if let Life::Running(running) = &mut self.life {
+                    running.hangs = Some(now.at.after(long));
                 }
             }
             // Only a member that is processing records can delay its next poll.
-            Mood::Dawdle => {
-                if let Life::Here(here) = &mut self.life
-                    && here.busy.is_some()
+            Disruption::PollLate => {
+                if let Life::Running(running) = &mut self.life
+                    && running.busy.is_some()
                 {
-                    here.busy = Some(now.at.after(busy));
+                    running.busy = Some(now.at.after(busy));
                 }
             }
-            Mood::CommitLower => self.commit_lower(now),
-            Mood::SubscribeAnew => self.subscribe_anew(now),
+            Disruption::CommitLower => self.commit_lower(now),
+            Disruption::Resubscribe => self.resubscribe(now),
         }
     }
 
@@ -459,7 +460,7 @@ impl MemberActor {
     }
 
     /// Subscribes to all its topics, or to all but one.
-    fn subscribe_anew(&mut self, now: Now) {
+    fn resubscribe(&mut self, now: Now) {
         let mut topics = self.options.topics.clone();
         if topics.len() > 1 && self.rng.random_bool(0.5) && !self.is_draining() {
             let left_out = self.rng.random_range(0..topics.len());
@@ -468,11 +469,11 @@ impl MemberActor {
         }
         self.end_poll(now, Polled::new());
         let is_partial = topics != self.options.topics;
-        if let Life::Here(here) = &mut self.life {
-            here.is_partial = is_partial;
+        if let Life::Running(running) = &mut self.life {
+            running.is_partial = is_partial;
         }
         // In the consumer protocol, a static member's subscription takes effect immediately.
-        let is_classic = matches!(&self.life, Life::Here(here) if here.is_classic);
+        let is_classic = matches!(&self.life, Life::Running(running) if running.is_classic);
         if let Some(instance) =
             self.options.group.instance.clone().filter(|_| is_partial && is_classic)
         {
@@ -485,7 +486,7 @@ impl MemberActor {
                 .insert(instance);
         }
         self.subscribe(now, topics);
-        let is_busy = matches!(&self.life, Life::Here(here) if here.busy.is_some());
+        let is_busy = matches!(&self.life, Life::Running(running) if running.busy.is_some());
         if !is_busy {
             self.ask(now);
         }
@@ -495,27 +496,27 @@ impl MemberActor {
     fn tick(&mut self, now: Now) {
         match &mut self.life {
             Life::Gone => {}
-            Life::Away { until } => {
+            Life::Stopped { until } => {
                 if *until <= now.at || self.book.borrow().draining {
                     self.begin(now);
                 }
             }
-            Life::Here(here) if here.closing => self.input(now, Input::Tick),
-            Life::Here(here) => {
+            Life::Running(running) if running.closing => self.input(now, Input::Tick),
+            Life::Running(running) => {
                 let (mood, commits, busy) = (
-                    here.mood <= now.at,
-                    here.commits <= now.at,
-                    here.busy.is_some_and(|at| at <= now.at),
+                    running.mood <= now.at,
+                    running.commits <= now.at,
+                    running.busy.is_some_and(|at| at <= now.at),
                 );
                 if commits {
-                    here.commits = now.at.after(LAST_COMMITS);
+                    running.commits = now.at.after(LAST_COMMITS);
                 }
                 if mood {
-                    here.mood =
+                    running.mood =
                         now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
                 }
-                let twin = here.twin.take_if(|twin| twin.at <= now.at);
-                if twin.is_some() {
+                let duplicate = running.duplicate.take_if(|duplicate| duplicate.at <= now.at);
+                if duplicate.is_some() {
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
                         ledger
                             .holdings
@@ -524,15 +525,15 @@ impl MemberActor {
                         Ok(())
                     });
                 }
-                self.out.extend(twin.map(|LateJoin { conn, call, version, request, .. }| {
-                    FromClient::Send {
+                self.out.extend(duplicate.map(
+                    |LateJoin { conn, call, version, request, .. }| FromClient::Send {
                         conn,
                         call,
                         version,
                         request: Box::new(request),
                         answered: true,
-                    }
-                }));
+                    },
+                ));
                 self.input(now, Input::Tick);
                 if busy {
                     self.ask(now);
@@ -541,16 +542,16 @@ impl MemberActor {
                     self.mood(now);
                 }
                 if commits && self.is_draining() {
-                    self.wind_up(now);
+                    self.finish(now);
                 }
             }
         }
     }
 
     /// Restores the full subscription and commits, while the run drains.
-    fn wind_up(&mut self, now: Now) {
-        if matches!(&self.life, Life::Here(here) if here.is_partial) {
-            self.subscribe_anew(now);
+    fn finish(&mut self, now: Now) {
+        if matches!(&self.life, Life::Running(running) if running.is_partial) {
+            self.resubscribe(now);
         }
         // Commits stop once the groups have settled. The offsets then age, but must not expire
         // while the group has members.
@@ -560,7 +561,7 @@ impl MemberActor {
     }
 
     fn take(&mut self, now: Now, input: ToClient) {
-        let Life::Here(here) = &mut self.life else {
+        let Life::Running(running) = &mut self.life else {
             return self.tick(now);
         };
         match input {
@@ -571,17 +572,19 @@ impl MemberActor {
                 }
             }
             ToClient::Closed { conn } => {
-                here.conns.remove(&conn);
+                running.conns.remove(&conn);
                 if let Some(conn) = inner(self.lives, conn) {
                     self.input(now, Input::Closed { conn });
                 }
             }
             ToClient::Answer { call, response } => {
-                if call.0 >> 32 != self.lives || is_twin(call) {
+                if call.0 >> 32 != self.lives || is_duplicate(call) {
                     return;
                 }
-                if let Some(twin) = here.twin.as_mut().filter(|_| !self.told.is_empty()) {
-                    twin.overhear(now.at, &response, &mut self.rng);
+                if let Some(duplicate) =
+                    running.duplicate.as_mut().filter(|_| !self.told.is_empty())
+                {
+                    duplicate.on_response(now.at, &response, &mut self.rng);
                 }
                 let listen =
                     |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
@@ -615,16 +618,16 @@ fn inner(life: u64, conn: ConnId) -> Option<ConnId> {
 impl Actor for MemberActor {
     fn handle(&mut self, now: Now, input: ToClient) {
         self.book.borrow_mut().gone.at(now.wall);
-        if let Life::Here(here) = &mut self.life
-            && let Some(until) = here.hangs
+        if let Life::Running(running) = &mut self.life
+            && let Some(until) = running.hangs
         {
-            here.waiting.push_back(input);
+            running.waiting.push_back(input);
             if now.at < until {
                 return;
             }
-            here.hangs = None;
-            while let Life::Here(here) = &mut self.life
-                && let Some(input) = here.waiting.pop_front()
+            running.hangs = None;
+            while let Life::Running(running) = &mut self.life
+                && let Some(input) = running.waiting.pop_front()
             {
                 self.take(now, input);
             }
@@ -640,22 +643,22 @@ impl Actor for MemberActor {
     fn deadline(&self) -> Option<Instant> {
         match &self.life {
             Life::Gone => None,
-            Life::Away { until } => Some(*until),
-            Life::Here(here) => {
-                if here.hangs.is_some() {
-                    return here.hangs;
+            Life::Stopped { until } => Some(*until),
+            Life::Running(running) => {
+                if running.hangs.is_some() {
+                    return running.hangs;
                 }
-                let machine = here.machine.deadline().map(|(at, _)| at);
-                if here.closing {
+                let machine = running.machine.deadline().map(|(at, _)| at);
+                if running.closing {
                     return machine;
                 }
-                let twin = here.twin.as_ref().map(|twin| twin.at);
+                let duplicate = running.duplicate.as_ref().map(|duplicate| duplicate.at);
                 machine
                     .into_iter()
-                    .chain(here.busy)
-                    .chain(twin)
-                    .chain([here.mood])
-                    .chain(self.is_draining().then_some(here.commits))
+                    .chain(running.busy)
+                    .chain(duplicate)
+                    .chain([running.mood])
+                    .chain(self.is_draining().then_some(running.commits))
                     .min()
             }
         }

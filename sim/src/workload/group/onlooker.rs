@@ -4,7 +4,7 @@
 use super::ledger::Ledger;
 use super::tap::Tap;
 use crate::random::Random as _;
-use crate::workload::connection::{Line, is_elsewhere};
+use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use crate::workload::{Book, place};
 use klamm_checker::history::Key;
@@ -29,7 +29,7 @@ pub(super) fn committed(group: &str, keys: &[Key]) -> OffsetFetchRequest {
 }
 
 /// Fetches the offsets of one group at a time.
-pub struct Onlooker {
+pub struct OffsetMonitor {
     groups: Vec<String>,
     keys: Vec<Key>,
     think: Duration,
@@ -37,11 +37,11 @@ pub struct Onlooker {
     rng: Rng,
     next: Instant,
     /// The group of the request in flight, and the tap that checks the response.
-    asked: Option<(usize, Tap)>,
+    in_flight: Option<(usize, Tap)>,
     calls: u64,
 }
 
-impl Onlooker {
+impl OffsetMonitor {
     /// Fetches these groups' offsets of these keys, with pauses of up to `think`.
     #[must_use]
     pub fn new(
@@ -52,16 +52,16 @@ impl Onlooker {
         seed: u64,
     ) -> Self {
         let rng = rng::stream(seed, "onlooker");
-        Self { groups, keys, think, book, rng, next: Instant::default(), asked: None, calls: 0 }
+        Self { groups, keys, think, book, rng, next: Instant::default(), in_flight: None, calls: 0 }
     }
 }
 
-impl Task for Onlooker {
+impl Task for OffsetMonitor {
     fn next(&self) -> Option<Instant> {
         Some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.0..1.0)));
         self.calls += 1;
         let (at, mut tap) = (self.rng.random_range(0..self.groups.len()), Tap::default());
@@ -70,20 +70,21 @@ impl Task for Onlooker {
             tap.on_request(now.at.0, CallId(self.calls), "", &request, ledger);
             Ok(())
         });
-        self.asked = Some((at, tap));
-        line.ask(now, 7, request);
+        self.in_flight = Some((at, tap));
+        connection.send_request(now, 7, request);
     }
 
-    fn hear(&mut self, now: Now, line: &mut Line, response: &Response) {
-        let (Some((at, mut tap)), Response::OffsetFetch(answer)) = (self.asked.take(), response)
+    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
+        let (Some((at, mut tap)), Response::OffsetFetch(answer)) =
+            (self.in_flight.take(), response)
         else {
             return;
         };
         let listen =
             |ledger: &mut Ledger| tap.on_response(now.at.0, CallId(self.calls), response, ledger);
         self.book.borrow_mut().with_group(&self.groups[at], listen);
-        if is_elsewhere(answer.error_code) {
-            line.elsewhere(now);
+        if should_try_next_node(answer.error_code) {
+            connection.try_next_node(now);
         }
     }
 }

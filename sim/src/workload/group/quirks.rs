@@ -16,7 +16,7 @@ const NEWEST: i16 = 3;
 const LATE: Duration = Duration::from_secs(8);
 /// Marks the id of a call whose response is ignored. The bit is within the 31 bits that are sent as
 /// the correlation id.
-const TWIN: u64 = 1 << 30;
+const DUPLICATE: u64 = 1 << 30;
 
 /// Makes an evicted member claim its previous partitions, which others own by then. Java clients
 /// before 3.0 do this (KAFKA-12983, KAFKA-13419).
@@ -37,16 +37,17 @@ impl OldClaims {
         else {
             return;
         };
-        let Ok(said) = ConsumerProtocolSubscription::decode(protocol.metadata.clone()) else {
+        let Ok(subscription) = ConsumerProtocolSubscription::decode(protocol.metadata.clone())
+        else {
             return;
         };
-        if said.generation_id >= 0 {
-            self.last = Some(said);
+        if subscription.generation_id >= 0 {
+            self.last = Some(subscription);
         } else if let Some(last) =
             self.last.clone().filter(|last| !last.owned_partitions.is_empty())
         {
             protocol.metadata =
-                ConsumerProtocolSubscription { topics: said.topics, ..last }.encode(NEWEST);
+                ConsumerProtocolSubscription { topics: subscription.topics, ..last }.encode(NEWEST);
         }
     }
 }
@@ -57,7 +58,7 @@ pub(crate) struct LateJoin {
     /// When it arrives.
     pub(crate) at: Instant,
     pub(crate) conn: ConnId,
-    /// The call id. See [`is_twin`].
+    /// The call id. See [`is_duplicate`].
     pub(crate) call: CallId,
     pub(crate) version: i16,
     pub(crate) request: Request,
@@ -73,17 +74,17 @@ impl LateJoin {
         request: &Request,
         rng: &mut Rng,
     ) -> Option<Self> {
-        let Request::ConsumerGroupHeartbeat(beat) = request else { return None };
-        if beat.member_epoch != 0 || rng.random_ratio(2, 3) {
+        let Request::ConsumerGroupHeartbeat(heartbeat) = request else { return None };
+        if heartbeat.member_epoch != 0 || rng.random_ratio(2, 3) {
             return None;
         }
         let at = now.after(LATE.mul_f64(rng.random_range(0.0..1.0)));
-        Some(Self { at, conn, call: CallId(call.0 | TWIN), version, request: request.clone() })
+        Some(Self { at, conn, call: CallId(call.0 | DUPLICATE), version, request: request.clone() })
     }
 
     /// Observes a response to the member, which is consuming. If it may request a revocation, the
     /// duplicate arrives immediately in half of the cases, which is the worst time.
-    pub(crate) fn overhear(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
+    pub(crate) fn on_response(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
         if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some())
             && rng.random_bool(0.5)
         {
@@ -94,8 +95,8 @@ impl LateJoin {
 
 /// Whether a call is a duplicate join.
 #[must_use]
-pub(crate) fn is_twin(call: CallId) -> bool {
-    call.0 & TWIN != 0
+pub(crate) fn is_duplicate(call: CallId) -> bool {
+    call.0 & DUPLICATE != 0
 }
 
 #[cfg(test)]
@@ -110,7 +111,7 @@ mod tests {
         let owned_partitions = vec![TopicPartition { topic: "t".to_owned(), partitions }];
         let owned_partitions =
             owned_partitions.into_iter().filter(|topic| !topic.partitions.is_empty()).collect();
-        let said = ConsumerProtocolSubscription {
+        let subscription = ConsumerProtocolSubscription {
             topics: vec!["t".to_owned()],
             owned_partitions,
             generation_id,
@@ -118,24 +119,32 @@ mod tests {
         };
         let protocol = JoinGroupRequestProtocol {
             name: "cooperative-sticky".to_owned(),
-            metadata: said.encode(NEWEST),
+            metadata: subscription.encode(NEWEST),
         };
         Request::JoinGroup(JoinGroupRequest { protocols: vec![protocol], ..Default::default() })
     }
 
     #[test]
-    fn what_a_member_had_is_claimed_when_it_was_thrown_out() {
+    fn an_evicted_member_claims_its_previous_partitions() {
         let mut old = OldClaims::default();
-        let said = |old: &mut OldClaims, mut request: Request| {
+        let subscription = |old: &mut OldClaims, mut request: Request| {
             old.rewrite(&mut request);
             request
         };
-        assert_eq!(said(&mut old, join(-1, &[])), join(-1, &[]), "the first time it has nothing");
-        assert_eq!(said(&mut old, join(4, &[1, 2])), join(4, &[1, 2]));
+        assert_eq!(
+            subscription(&mut old, join(-1, &[])),
+            join(-1, &[]),
+            "the first time it has nothing"
+        );
+        assert_eq!(subscription(&mut old, join(4, &[1, 2])), join(4, &[1, 2]));
         for _ in 0..2 {
-            assert_eq!(said(&mut old, join(-1, &[])), join(4, &[1, 2]));
+            assert_eq!(subscription(&mut old, join(-1, &[])), join(4, &[1, 2]));
         }
-        assert_eq!(said(&mut old, join(7, &[])), join(7, &[]));
-        assert_eq!(said(&mut old, join(-1, &[])), join(-1, &[]), "it had given up everything");
+        assert_eq!(subscription(&mut old, join(7, &[])), join(7, &[]));
+        assert_eq!(
+            subscription(&mut old, join(-1, &[])),
+            join(-1, &[]),
+            "it had given up everything"
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Records a member's requests to its coordinator and their responses in the group's ledger, so
 //! that the checks do not depend on the consumer state machine.
 
-use super::holdings::{Beat, Part};
-use super::ledger::{Claim, CommitNo, Fate, Ledger, Who};
+use super::holdings::{Heartbeat, Part};
+use super::ledger::{Claim, CommitNo, CommitOutcome, Ledger, Member};
 use klamm_protocol::assign::Assignor;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -26,10 +26,10 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 enum Asked {
     Join,
-    Sync { who: Who, sent: u64 },
+    Sync { who: Member, sent: u64 },
     Commit { no: CommitNo, node: String },
     Committed { sent: u64, node: String },
-    Beat(Beat),
+    Heartbeat(Heartbeat),
 }
 
 /// Observes one member's traffic with the coordinator.
@@ -77,14 +77,14 @@ impl Tap {
             let owner =
                 request.group_instance_id.clone().unwrap_or_else(|| request.member_id.clone());
             let owned = Some(holdings.known(owned));
-            holdings.sent(&Beat {
+            holdings.sent(&Heartbeat {
                 process: self.process,
                 owner,
                 epoch: 1,
                 owned,
                 is_classic: true,
                 sent: now,
-                ..Beat::default()
+                ..Heartbeat::default()
             });
         }
         if let Request::JoinGroup(_) = request {
@@ -113,9 +113,9 @@ impl Tap {
         } else if let (Request::ConsumerGroupHeartbeat(request), Some(holdings)) =
             (request, &mut ledger.holdings)
         {
-            let beat = beat(now, node, request, self.process);
-            holdings.sent(&beat);
-            self.asked.insert(call, (Asked::Beat(beat), ledger.deletions));
+            let heartbeat = heartbeat(now, node, request, self.process);
+            holdings.sent(&heartbeat);
+            self.asked.insert(call, (Asked::Heartbeat(heartbeat), ledger.deletions));
         }
     }
 
@@ -136,14 +136,14 @@ impl Tap {
         let Some((asked, deletions)) = self.asked.remove(&call) else { return Ok(()) };
         match (asked, response) {
             // The response may be from the deleted group or from its successor.
-            (Asked::Beat(_) | Asked::Join | Asked::Sync { .. }, _)
+            (Asked::Heartbeat(_) | Asked::Join | Asked::Sync { .. }, _)
                 if deletions != ledger.deletions =>
             {
                 ledger.forget_assignments();
                 Ok(())
             }
-            (Asked::Beat(beat), Response::ConsumerGroupHeartbeat(response)) => {
-                beaten(now, &beat, response, ledger)
+            (Asked::Heartbeat(heartbeat), Response::ConsumerGroupHeartbeat(response)) => {
+                on_heartbeat_response(now, &heartbeat, response, ledger)
             }
             (Asked::Join, Response::JoinGroup(response)) => {
                 let is_cooperative =
@@ -191,8 +191,13 @@ fn learned(response: &MetadataResponse) -> impl Iterator<Item = (&str, Uuid)> {
         .filter_map(|topic| Some((topic.name.as_deref()?, topic.topic_id)))
 }
 
-fn beat(now: u64, node: &str, request: &ConsumerGroupHeartbeatRequest, process: u64) -> Beat {
-    Beat {
+fn heartbeat(
+    now: u64,
+    node: &str,
+    request: &ConsumerGroupHeartbeatRequest,
+    process: u64,
+) -> Heartbeat {
+    Heartbeat {
         process,
         owner: request.instance_id.clone().unwrap_or_else(|| request.member_id.clone()),
         epoch: request.member_epoch,
@@ -212,42 +217,43 @@ fn parts(topics: &[TopicPartitions]) -> BTreeSet<Part> {
         .collect()
 }
 
-fn beaten(
+fn on_heartbeat_response(
     now: u64,
-    beat: &Beat,
+    heartbeat: &Heartbeat,
     response: &ConsumerGroupHeartbeatResponse,
     ledger: &mut Ledger,
 ) -> Result<(), String> {
-    let may_begin_anew = ledger.may_begin_anew && beat.epoch == 0 && ledger.taken() == 0;
+    let may_be_recreated =
+        ledger.may_be_recreated && heartbeat.epoch == 0 && ledger.accepted() == 0;
     let Some(holdings) = &mut ledger.holdings else { return Ok(()) };
     match response.error_code {
         ErrorCode::NONE => {
-            if may_begin_anew && response.member_epoch == 1 {
-                holdings.begin_anew();
+            if may_be_recreated && response.member_epoch == 1 {
+                holdings.reset();
             }
             let assigned =
                 response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
-            holdings.heard(now, beat, response.member_epoch, assigned.as_ref())
+            holdings.on_assignment(now, heartbeat, response.member_epoch, assigned.as_ref())
         }
         // A coordinator that remains active sends this error with a custom message, to request a
         // full heartbeat.
         error @ ErrorCode::NOT_COORDINATOR
             if response.error_message.as_deref().is_none_or(|words| words == error.message()) =>
         {
-            holdings.resigned(&beat.node);
+            holdings.resigned(&heartbeat.node);
             Ok(())
         }
         // The coordinator may have moved, or may recover.
         error if error.is_retriable() => Ok(()),
         _ => {
-            holdings.gone(beat.process);
+            holdings.gone(heartbeat.process);
             Ok(())
         }
     }
 }
 
-fn syncing(request: &SyncGroupRequest, process: u64) -> Who {
-    Who {
+fn syncing(request: &SyncGroupRequest, process: u64) -> Member {
+    Member {
         member: request.member_id.clone(),
         instance: request.group_instance_id.clone(),
         generation: request.generation_id,
@@ -258,7 +264,7 @@ fn syncing(request: &SyncGroupRequest, process: u64) -> Who {
 fn synced(
     now: u64,
     sent: u64,
-    who: &Who,
+    who: &Member,
     response: &SyncGroupResponse,
     ledger: &mut Ledger,
 ) -> Result<(), String> {
@@ -274,15 +280,15 @@ fn synced(
             .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
         let assigned = holdings.known(named);
         let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             process: who.process,
             owner,
             epoch: who.generation,
             is_classic: true,
             sent,
-            ..Beat::default()
+            ..Heartbeat::default()
         };
-        return holdings.heard(now, &beat, who.generation, Some(&assigned));
+        return holdings.on_assignment(now, &heartbeat, who.generation, Some(&assigned));
     }
     let topics = assignment.assigned_partitions.iter();
     let parts = topics
@@ -291,7 +297,7 @@ fn synced(
 }
 
 fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Ledger) -> CommitNo {
-    let who = Who {
+    let who = Member {
         member: request.member_id.clone(),
         instance: request.group_instance_id.clone(),
         generation: request.generation_id_or_member_epoch,
@@ -315,11 +321,11 @@ fn committed(
 ) -> Result<(), String> {
     for topic in &response.topics {
         for answer in &topic.partitions {
-            let fate = fate(answer.error_code);
-            if fate == Fate::Taken {
+            let outcome = outcome(answer.error_code);
+            if outcome == CommitOutcome::Accepted {
                 ledger.coordinated(now, no, node);
             }
-            ledger.answered(now, no, &part(&topic.name, answer.partition_index), fate)?;
+            ledger.answered(now, no, &part(&topic.name, answer.partition_index), outcome)?;
         }
     }
     Ok(())
@@ -327,17 +333,17 @@ fn committed(
 
 /// The coordinator's validation errors mean that nothing was written. After any other error the
 /// outcome is unknown.
-fn fate(error: ErrorCode) -> Fate {
+fn outcome(error: ErrorCode) -> CommitOutcome {
     match error {
-        ErrorCode::NONE => Fate::Taken,
+        ErrorCode::NONE => CommitOutcome::Accepted,
         ErrorCode::ILLEGAL_GENERATION
         | ErrorCode::UNKNOWN_MEMBER_ID
         | ErrorCode::FENCED_INSTANCE_ID
         | ErrorCode::STALE_MEMBER_EPOCH
         | ErrorCode::GROUP_ID_NOT_FOUND
         | ErrorCode::REBALANCE_IN_PROGRESS
-        | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Fate::Refused,
-        _ => Fate::Unknown,
+        | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => CommitOutcome::Rejected,
+        _ => CommitOutcome::Unknown,
     }
 }
 

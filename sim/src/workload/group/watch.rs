@@ -8,7 +8,7 @@
 use super::ledger::Ledger;
 use super::onlooker::committed;
 use super::tap::Tap;
-use crate::workload::connection::{Heard, Line, is_elsewhere};
+use crate::workload::connection::{Connection, ConnectionEvent, should_try_next_node};
 use crate::workload::{Book, place};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::Key;
@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 /// The next request, with the index of its group.
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum Step {
     Ends,
     /// Removes the static members that must rejoin.
     Removal(usize),
@@ -48,12 +48,12 @@ enum Question {
 
 /// Watches all groups of a run.
 pub struct Watch {
-    line: Line,
+    connection: Connection,
     book: Book,
     groups: Vec<String>,
     keys: Vec<Key>,
     ends: SortedMap<TopicPartition, i64>,
-    question: Question,
+    step: Step,
     /// Groups that are stable and have committed everything.
     settled: SortedSet<usize>,
     /// Whether all responses in this round were as expected.
@@ -69,13 +69,13 @@ impl Watch {
     #[must_use]
     pub fn new(at: Vec<Address>, groups: Vec<String>, keys: Vec<Key>, book: Book) -> Self {
         Self {
-            line: Line::new(at),
+            connection: Connection::new(at),
             book,
             taps: vec![Tap::default(); groups.len()],
             groups,
             keys,
             ends: SortedMap::new(),
-            question: Question::Ends,
+            step: Step::Ends,
             settled: SortedSet::new(),
             good: true,
             pause: None,
@@ -84,25 +84,25 @@ impl Watch {
         }
     }
 
-    fn ask(&mut self, now: Now) {
+    fn send_request(&mut self, now: Now) {
         self.pause = None;
-        let (version, request) = match self.question {
-            Question::Ends => (7, Request::ListOffsets(self.ends_wanted())),
-            Question::Removal(at) => (5, Request::LeaveGroup(self.removal_wanted(at))),
-            Question::Committed(at) => {
+        let (version, request) = match self.step {
+            Step::Ends => (7, Request::ListOffsets(self.ends_wanted())),
+            Step::Removal(at) => (5, Request::LeaveGroup(self.removal_wanted(at))),
+            Step::Committed(at) => {
                 (7, Request::OffsetFetch(committed(&self.groups[at], &self.keys)))
             }
-            Question::Deletion(at) => (
+            Step::Deletion(at) => (
                 2,
                 Request::DeleteGroups(DeleteGroupsRequest {
                     groups_names: vec![self.groups[at].clone()],
                 }),
             ),
-            Question::State(at) if self.is_of_consumers(at) => {
+            Step::State(at) if self.is_of_consumers(at) => {
                 // The group may have either type by now.
                 (5, Request::ListGroups(ListGroupsRequest::default()))
             }
-            Question::State(at) => (
+            Step::State(at) => (
                 5,
                 Request::DescribeGroups(DescribeGroupsRequest {
                     groups: vec![self.groups[at].clone()],
@@ -111,14 +111,14 @@ impl Watch {
             ),
         };
         self.calls += 1;
-        if let Question::Committed(at) = self.question {
+        if let Step::Committed(at) = self.step {
             let (tap, call) = (&mut self.taps[at], CallId(self.calls));
             self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
                 tap.on_request(now.at.0, call, "", &request, ledger);
                 Ok(())
             });
         }
-        self.line.ask(now, version, request);
+        self.connection.send_request(now, version, request);
     }
 
     fn ends_wanted(&self) -> ListOffsetsRequest {
@@ -167,9 +167,9 @@ impl Watch {
     }
 
     fn answered(&mut self, now: Now, response: &Response) {
-        match (self.question, response) {
-            (Question::Ends, Response::ListOffsets(response)) => self.ended(response),
-            (Question::Removal(at), Response::LeaveGroup(answer)) => {
+        match (self.step, response) {
+            (Step::Ends, Response::ListOffsets(response)) => self.ended(response),
+            (Step::Removal(at), Response::LeaveGroup(answer)) => {
                 self.good = answer.error_code == ErrorCode::NONE;
                 if self.good {
                     self.book
@@ -180,16 +180,16 @@ impl Watch {
                         .changed
                         .clear();
                 }
-                self.say(at, format!("removing members returned {}", answer.error_code));
+                self.set_status(at, format!("removing members returned {}", answer.error_code));
             }
-            (Question::Committed(at), Response::OffsetFetch(answer)) => {
+            (Step::Committed(at), Response::OffsetFetch(answer)) => {
                 let (tap, call) = (&mut self.taps[at], CallId(self.calls));
                 let listen =
                     |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
                 self.book.borrow_mut().with_group(&self.groups[at], listen);
                 self.committed(at, answer);
             }
-            (Question::State(at), Response::DescribeGroups(response)) => {
+            (Step::State(at), Response::DescribeGroups(response)) => {
                 let state = response.groups.first().map(|group| {
                     (group.error_code, group.group_state.as_str(), group.members.len())
                 });
@@ -197,18 +197,18 @@ impl Watch {
                 let state = state.map(|(error, state, members)| {
                     format!("{error}, state {state}, {members} members")
                 });
-                self.say(at, format!("DescribeGroups returned {}", show::or_none(state)));
+                self.set_status(at, format!("DescribeGroups returned {}", show::or_none(state)));
             }
-            (Question::State(at), Response::ListGroups(response)) => {
+            (Step::State(at), Response::ListGroups(response)) => {
                 let state = response
                     .groups
                     .iter()
                     .find(|group| group.group_id == self.groups[at])
                     .map(|group| &*group.group_state);
                 self.good &= state == Some("Stable");
-                self.say(at, format!("ListGroups returned state {}", show::or_none(state)));
+                self.set_status(at, format!("ListGroups returned state {}", show::or_none(state)));
             }
-            (Question::Deletion(at), Response::DeleteGroups(answer)) => {
+            (Step::Deletion(at), Response::DeleteGroups(answer)) => {
                 let code = answer.results.first().map(|result| result.error_code);
                 if code == Some(ErrorCode::NONE) {
                     let what =
@@ -216,14 +216,14 @@ impl Watch {
                     self.book.borrow_mut().violations.push(what);
                 }
                 self.good = code == Some(ErrorCode::NON_EMPTY_GROUP);
-                self.say(at, format!("DeleteGroups returned {}", show::or_none(code)));
+                self.set_status(at, format!("DeleteGroups returned {}", show::or_none(code)));
             }
             (
-                Question::Ends
-                | Question::Removal(_)
-                | Question::Committed(_)
-                | Question::State(_)
-                | Question::Deletion(_),
+                Step::Ends
+                | Step::Removal(_)
+                | Step::Committed(_)
+                | Step::State(_)
+                | Step::Deletion(_),
                 _,
             ) => {
                 self.good = false;
@@ -259,8 +259,8 @@ impl Watch {
         }
         self.good &= response.error_code == ErrorCode::NONE && behind.is_empty();
         // Only the coordinator's response is worth reporting.
-        if !is_elsewhere(response.error_code) {
-            self.say(
+        if !should_try_next_node(response.error_code) {
+            self.set_status(
                 at,
                 format!(
                     "OffsetFetch returned {}, lagging partitions {}",
@@ -271,57 +271,59 @@ impl Watch {
         }
     }
 
-    fn say(&self, at: usize, what: String) {
-        self.book.borrow_mut().last_of_groups.insert(self.groups[at].clone(), what);
+    fn set_status(&self, at: usize, what: String) {
+        self.book.borrow_mut().group_statuses.insert(self.groups[at].clone(), what);
     }
 
-    fn begin_anew(&mut self, now: Now) {
-        self.question = Question::Ends;
+    fn restart_round(&mut self, now: Now) {
+        self.step = Step::Ends;
         self.pause = Some(now.at.after(PAUSE));
-        self.line.elsewhere(now);
+        self.connection.try_next_node(now);
     }
 
     /// Advances to the next request.
     fn next(&mut self, now: Now) {
         if !std::mem::replace(&mut self.good, true) {
-            return self.begin_anew(now);
+            return self.restart_round(now);
         }
-        match self.question {
+        match self.step {
             // Each node returns the end offsets only of the partitions that it leads.
-            Question::Ends if self.ends.len() < self.keys.len() => self.begin_anew(now),
-            Question::Ends => self.ask_of_next(now),
-            Question::Removal(at) => self.put(now, Question::Committed(at)),
-            Question::Committed(at) => self.put(now, Question::State(at)),
-            Question::State(at) => self.put(now, Question::Deletion(at)),
-            Question::Deletion(at) => {
+            Step::Ends if self.ends.len() < self.keys.len() => self.restart_round(now),
+            Step::Ends => self.check_next_group(now),
+            Step::Removal(at) => self.go_to(now, Step::Committed(at)),
+            Step::Committed(at) => self.go_to(now, Step::State(at)),
+            Step::State(at) => self.go_to(now, Step::Deletion(at)),
+            Step::Deletion(at) => {
                 self.settled.insert(at);
-                self.ask_of_next(now);
+                self.check_next_group(now);
             }
         }
     }
 
-    fn put(&mut self, now: Now, question: Question) {
-        self.question = question;
-        self.ask(now);
+    fn go_to(&mut self, now: Now, step: Step) {
+        self.step = step;
+        self.send_request(now);
     }
 
     /// Continues with the next group that has not settled. Groups may have different coordinators,
     /// so settled ones are not checked again.
-    fn ask_of_next(&mut self, now: Now) {
+    fn check_next_group(&mut self, now: Now) {
         match (0..self.groups.len()).find(|at| !self.settled.contains(at)) {
-            Some(at) if self.changed(at).is_empty() => self.put(now, Question::Committed(at)),
+            Some(at) if self.changed(at).is_empty() => self.go_to(now, Step::Committed(at)),
             Some(at) => {
                 if let Some(Ledger { changed, holdings: Some(holdings), .. }) =
                     self.book.borrow_mut().groups.get_mut(&self.groups[at])
                 {
-                    changed.iter().for_each(|instance| holdings.let_out(now.at.0, instance));
+                    changed
+                        .iter()
+                        .for_each(|instance| holdings.on_removal_requested(now.at.0, instance));
                 }
-                self.put(now, Question::Removal(at));
+                self.go_to(now, Step::Removal(at));
             }
             None => {
                 self.done = true;
                 self.book.borrow_mut().groups_settled = true;
-                self.line.close();
+                self.connection.close();
             }
         }
     }
@@ -332,25 +334,29 @@ impl Actor for Watch {
         if self.done {
             return;
         }
-        match self.line.handle(now, input) {
-            Heard::Nothing => {}
-            Heard::Ready => self.ask(now),
-            Heard::Answer(response) => self.answered(now, &response),
-            Heard::Broken => self.question = Question::Ends,
+        match self.connection.handle(now, input) {
+            ConnectionEvent::Nothing => {}
+            ConnectionEvent::Ready => self.send_request(now),
+            ConnectionEvent::Answer(response) => self.answered(now, &response),
+            ConnectionEvent::Broken => self.step = Step::Ends,
         }
-        if self.pause.is_some_and(|at| at <= now.at) && self.line.is_ready() {
-            self.ask(now);
+        if self.pause.is_some_and(|at| at <= now.at) && self.connection.is_ready() {
+            self.send_request(now);
         }
     }
 
     fn poll(&mut self) -> Option<FromClient> {
-        self.line.poll()
+        self.connection.poll()
     }
 
     fn deadline(&self) -> Option<Instant> {
         if self.done {
             return None;
         }
-        self.line.deadline().into_iter().chain(self.pause.filter(|_| self.line.is_ready())).min()
+        self.connection
+            .deadline()
+            .into_iter()
+            .chain(self.pause.filter(|_| self.connection.is_ready()))
+            .min()
     }
 }

@@ -5,7 +5,7 @@ use crate::plan::current::Plan;
 use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::Book;
-use crate::workload::connection::Line;
+use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use crate::world::actor::first_error;
 use klamm_metadata::security::acl::{
@@ -173,14 +173,14 @@ impl Task for Admin {
         (!self.book.borrow().draining).then_some(self.next)
     }
 
-    fn ask(&mut self, now: Now, line: &mut Line) {
+    fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.knobs.think.mul_f64(self.rng.random_range(0.05..0.6)));
         let request = self.change();
         self.changes += 1;
-        line.ask(now, *request.api().versions().end(), request);
+        connection.send_request(now, *request.api().versions().end(), request);
     }
 
-    fn hear(&mut self, _: Now, _: &mut Line, response: &Response) {
+    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let code = first_error(*response.api().versions().end(), response);
         let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND
             || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);

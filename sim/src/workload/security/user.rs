@@ -7,7 +7,7 @@ use super::{pick, salted_password};
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::Book;
-use crate::workload::connection::{Heard, Line};
+use crate::workload::connection::{Connection, ConnectionEvent};
 use crate::workload::sessions;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_metadata::security::Secret;
@@ -58,7 +58,7 @@ pub(super) struct User {
     knobs: SecurityKnobs,
     book: Book,
     rng: Rng,
-    line: Line,
+    connection: Connection,
     session: Session,
     fetches: sessions::Session,
     next: Instant,
@@ -94,7 +94,7 @@ impl User {
             knobs,
             book,
             rng,
-            line: Line::new(at),
+            connection: Connection::new(at),
             session,
             fetches,
             next: zero,
@@ -107,7 +107,7 @@ impl User {
         self.book.borrow_mut().violations.push(format!("security: {what} [user {}]", self.name));
     }
 
-    fn ask(&mut self, now: Now) {
+    fn send_request(&mut self, now: Now) {
         self.sent = now.at;
         let must_log_in = match self.session {
             Session::NotNeeded => false,
@@ -135,7 +135,7 @@ impl User {
         }
         self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
         let (version, request) = self.operation(now);
-        self.line.ask(now, version, request);
+        self.connection.send_request(now, version, request);
     }
 
     fn continue_login(&mut self, now: Now) {
@@ -147,7 +147,7 @@ impl User {
         } else {
             SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }.into()
         };
-        self.line.ask(now, 1, request);
+        self.connection.send_request(now, 1, request);
     }
 
     fn operation(&mut self, now: Now) -> (i16, Request) {
@@ -280,23 +280,27 @@ impl User {
 
 impl Actor for User {
     fn handle(&mut self, now: Now, input: ToClient) {
-        match self.line.handle(now, input) {
-            Heard::Answer(response) => self.on_response(now, &response),
-            Heard::Ready if !matches!(self.session, Session::NotNeeded) => {
+        match self.connection.handle(now, input) {
+            ConnectionEvent::Answer(response) => self.on_response(now, &response),
+            ConnectionEvent::Ready if !matches!(self.session, Session::NotNeeded) => {
                 (self.session, self.throttled_until) = (Session::None, now.at)
             }
-            Heard::Ready | Heard::Nothing | Heard::Broken => {}
+            ConnectionEvent::Ready | ConnectionEvent::Nothing | ConnectionEvent::Broken => {}
         }
-        if self.line.is_ready() && self.due().is_some_and(|at| at <= now.at) {
-            self.ask(now);
+        if self.connection.is_ready() && self.due().is_some_and(|at| at <= now.at) {
+            self.send_request(now);
         }
     }
 
     fn poll(&mut self) -> Option<FromClient> {
-        self.line.poll()
+        self.connection.poll()
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.line.is_ready() { self.due() } else { self.due().and(self.line.deadline()) }
+        if self.connection.is_ready() {
+            self.due()
+        } else {
+            self.due().and(self.connection.deadline())
+        }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) use inode::{Inode, SECTOR};
 pub(crate) use stall::Stall;
 
 use crate::random::Random as _;
-use crate::world::chance::Lot;
+use crate::world::chance::DecisionStream;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::rng;
 use std::collections::BTreeSet;
@@ -129,9 +129,9 @@ enum NameChange {
 #[derive(Debug)]
 struct State {
     /// Decides what survives a power loss.
-    loss: Lot,
+    loss: DecisionStream,
     /// Decides how much of a failed write takes effect.
-    torn: Lot,
+    torn: DecisionStream,
     /// Incremented by each crash, which invalidates older handles.
     life: u64,
     /// Every file that was ever created.
@@ -193,7 +193,7 @@ fn rename_in(names: &mut SortedMap<String, Option<Ino>>, from: &str, to: &str) {
 }
 
 impl State {
-    fn new(loss: Lot, torn: Lot) -> Self {
+    fn new(loss: DecisionStream, torn: DecisionStream) -> Self {
         Self {
             loss,
             torn,
