@@ -1,4 +1,4 @@
-//! Requests of operators: describe, list and delete groups. Never changes a group that has members.
+//! Admin requests: describe, list and delete groups. None of them changes a group that has members.
 
 use super::capacity::Allowance;
 use super::consumers::tombstones;
@@ -22,8 +22,8 @@ use klamm_protocol::wire::api::describe_groups::{
 use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use std::collections::BTreeSet;
 
-/// READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS: all that can be done to a group.
-/// Without an authorizer everybody may.
+/// All operations on a group: READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS. Without
+/// an authorizer, every client is allowed all of them.
 pub(super) const ALL_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8 | 1 << 10 | 1 << 11;
 
 impl Coordinator {
@@ -65,7 +65,8 @@ impl Coordinator {
         allowance.take(self.kept(at, group).map_or(0, |kept| kept.group.bytes(group))).map(|()| at)
     }
 
-    /// `ListGroups`. It is a look at a moment, and promises nothing: so it does not wait.
+    /// `ListGroups`. The result is a snapshot without durability guarantees, so the response is not
+    /// held.
     pub fn list(&mut self, caller: &Caller, body: &ListGroupsRequest) {
         let states: BTreeSet<String> = body
             .states_filter
@@ -165,8 +166,8 @@ impl Coordinator {
     }
 }
 
-/// Kafka describes a group as often as it is named. A description may be long, and a name is short:
-/// so often is enough.
+/// Limits how often a group can be repeated in a request. Kafka describes a group once per
+/// occurrence, which lets a short request cause a very large response.
 pub(super) fn not_too_often(groups: Vec<String>) -> impl Iterator<Item = String> {
     const TIMES_MAX: u32 = 10;
     let mut times: SortedMap<String, u32> = SortedMap::new();
@@ -184,7 +185,8 @@ fn describe_group(group: &Group) -> DescribedGroup {
         group_instance_id: member.instance.clone(),
         client_id: member.client.id.clone(),
         client_host: member.client.host.clone(),
-        // Until all are in one generation there is no protocol whose metadata it could be.
+        // Until the group is stable, there is no selected protocol whose metadata could be
+        // returned.
         member_metadata: if stable { member.metadata(group.protocol()) } else { Bytes::new() },
         member_assignment: member.assignment.clone(),
     };
@@ -197,8 +199,7 @@ fn describe_group(group: &Group) -> DescribedGroup {
     }
 }
 
-/// Kafka calls a group dead that is not there; from version 6 on it says so by an error, too
-/// (KIP-1043).
+/// Kafka reports a missing group as `Dead`, and from version 6 also returns an error (KIP-1043).
 fn describe_absent(words: String, version: i16) -> DescribedGroup {
     let dead = DescribedGroup { group_state: "Dead".to_owned(), ..DescribedGroup::default() };
     if version < 6 {

@@ -19,14 +19,14 @@ use klamm_protocol::time::Now;
 
 /// Estimated memory of a group without members and offsets.
 pub(super) const GROUP_BYTES: usize = 1024;
-/// Of a member, without its strings and metadata.
+/// Estimated memory of a member, without its strings and metadata.
 pub(super) const MEMBER_BYTES: usize = 2048;
-/// Of an entry in a set or map: a subscribed topic, a protocol, a pending member id, an assigned
-/// partition.
+/// Estimated memory of an entry in a set or map: a subscribed topic, a protocol, a pending member
+/// id or an assigned partition.
 pub(super) const ENTRY_BYTES: usize = 64;
-/// Of a committed offset, without its strings.
+/// Estimated memory of a committed offset, without its strings.
 pub(super) const OFFSET_BYTES: usize = 160;
-/// Of the map that holds a group's offsets for one topic.
+/// Estimated memory of the map that holds a group's offsets for one topic.
 pub(super) const TOPIC_BYTES: usize = 1024;
 
 /// By how many bytes a request grows one group.
@@ -68,8 +68,8 @@ impl From<Full> for Refused {
     }
 }
 
-/// How many more bytes of stored state one response may copy. It lasts for any request that names
-/// nothing twice.
+/// How many more bytes of stored state one response may copy. It is enough for any request without
+/// duplicates.
 pub(super) struct Allowance(usize);
 
 impl Allowance {
@@ -158,7 +158,7 @@ impl Coordinator {
             .flatten()
     }
 
-    /// As [`Self::room_for`], and logs a refusal.
+    /// Like [`Self::room_for`], but also logs a rejection.
     pub(super) fn admit(
         &mut self,
         now: Now,

@@ -1,5 +1,6 @@
-//! Requests of the consumer group protocol (KIP-848): heartbeat and describe. Translates, finds the
-//! group, and says what must be safe; the group decides.
+//! Requests of the consumer group protocol (KIP-848): heartbeat and describe. This module converts
+//! the messages, finds the group and holds responses until their records are committed. The rules
+//! are in `consumer`.
 
 use super::admin::{ALL_OPERATIONS, not_too_often};
 use super::capacity::Growth;
@@ -23,13 +24,13 @@ use rand::RngExt as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Member epochs that are no epochs.
+/// Member epochs with a special meaning.
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 const LEAVE_FOR_A_WHILE: i32 = -2;
-/// From this version on members make their ids themselves.
+/// From this version, clients generate their own member ids.
 const VERSION_OF_OWN_IDS: i16 = 1;
-/// `MemberType` of a member that speaks the classic protocol, and of one that speaks this.
+/// The `MemberType` values for the classic protocol and the consumer protocol.
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
 
@@ -51,8 +52,8 @@ impl Coordinator {
                 _ => self.beat(now, at, caller, body, topics).map(|answer| (at, answer)),
             });
         match outcome {
-            // It may show what another request has planned, and so waits for the newest append that
-            // touched the group.
+            // The response may reflect records planned by another request, so it waits for the
+            // group's latest append.
             Ok((at, (group, answer))) => {
                 let touched = self.shard(at).touched(&group);
                 self.hold(now, token, Body::Beat(answer), [(at, touched)]);
@@ -68,7 +69,8 @@ impl Coordinator {
         }
     }
 
-    /// Kafka's `throwIfConsumerGroupHeartbeatRequestIsInvalid`, and whether the group can answer.
+    /// Kafka's `throwIfConsumerGroupHeartbeatRequestIsInvalid`. Also checks that the group's shard
+    /// is loaded.
     fn validate_beat(
         &self,
         version: i16,
@@ -183,8 +185,8 @@ impl Coordinator {
         Ok((group_id, answer))
     }
 
-    /// Takes out the members whose sessions are over, or who did not give up in time what they had
-    /// to.
+    /// Removes the members whose session has expired or that did not revoke their partitions in
+    /// time.
     pub(super) fn remove_overdue(
         &mut self,
         now: Now,
@@ -200,7 +202,7 @@ impl Coordinator {
         self.on_consumers((now, topics), at, group, |_, _| ());
     }
 
-    /// Calls a consumer group that is there; what it needs of time is noted.
+    /// Runs `call` on an existing consumer group, then updates the group's timer.
     pub(super) fn on_consumers<T>(
         &mut self,
         (now, topics): (Now, &dyn Topics),
@@ -230,13 +232,14 @@ impl Coordinator {
         result
     }
 
-    /// Topics have come, gone or grown: each group looks at its own when it next hears of a member.
+    /// Notes that topics were created, deleted or expanded. Each group checks its subscribed topics
+    /// at its next heartbeat.
     pub fn topics_changed(&mut self) {
         self.topics_version += 1;
     }
 
     fn read_beat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Beat {
-        // Kafka gives such a member a random id in its own text form.
+        // Like Kafka, give a member without an id a random UUID in Kafka's text format.
         let id = if body.member_id.is_empty() {
             Uuid(self.rng.random()).to_string()
         } else {
@@ -357,7 +360,7 @@ impl Coordinator {
     }
 }
 
-/// How often a group's members are to be heard of: as is set for it, or for all.
+/// A group's session timeout and heartbeat interval: its own configs, or else the broker's.
 fn pace_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Pace {
     let session_ms = i32::try_from(config.consumer_session.as_millis()).unwrap_or(i32::MAX);
     let of_all = Pace { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
@@ -384,12 +387,12 @@ fn told(beaten: Beaten, heartbeat_interval_ms: i32) -> ConsumerGroupHeartbeatRes
     }
 }
 
-/// The changes of a group, as events.
+/// Wraps a group's changes in events.
 pub(super) fn consumer_events(group: &str, changes: Vec<Change>) -> Vec<Event> {
     changes.into_iter().map(|change| Event::Consumer { group: group.to_owned(), change }).collect()
 }
 
-/// The records that end a group without members.
+/// The tombstones that delete a group without members.
 pub(super) fn tombstones(group: &str, kept: &Kept) -> Vec<Event> {
     match &kept.group {
         AnyGroup::Classic(_) => vec![Event::Group { group: group.to_owned(), value: None }],
@@ -458,8 +461,7 @@ fn read_parts(topics: Vec<TopicPartitions>) -> Parts {
     parts
 }
 
-/// Partitions with the names of their topics. What is of a topic that is gone is left out, as Kafka
-/// does.
+/// Adds topic names to partitions. Deleted topics are omitted, as in Kafka.
 pub(super) fn described(parts: &Parts, topics: &dyn Topics) -> describe::Assignment {
     let topic = |(id, indexes): (&Uuid, &BTreeSet<PartitionIndex>)| {
         let (name, _) = topics.by_id(*id)?;

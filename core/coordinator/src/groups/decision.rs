@@ -6,36 +6,33 @@ use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::batch::Batch;
 
-/// Something to be done for the coordinator.
+/// An action for the broker to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Send the answer.
+    /// Send a response.
     Reply {
-        /// To whom.
+        /// Identifies the request.
         token: Token,
-        /// What.
         body: Response,
     },
-    /// Append to this partition of `__consumer_offsets`, then say `placed` with the end; or `lost`.
+    /// Append a batch to this partition of `__consumer_offsets`, then call `placed` with its end
+    /// offset, or `lost` on failure.
     Append {
-        /// Which.
         partition: PartitionIndex,
-        /// Comes back with `placed`.
+        /// Passed back to `placed`.
         mark: Mark,
-        /// What.
         batch: Batch,
     },
-    /// Read some batches, then say `loaded`.
+    /// Read some batches, then call `loaded`.
     Load {
-        /// Of which partition.
         partition: PartitionIndex,
-        /// Comes back with `loaded`.
+        /// Passed back to `loaded`.
         run: u64,
-        /// From here.
+        /// Inclusive.
         from: Offset,
         /// Exclusive.
         until: Offset,
     },
-    /// The operator should read this.
+    /// Log a warning.
     Warn(String),
 }

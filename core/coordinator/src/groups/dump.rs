@@ -1,5 +1,5 @@
-//! A shard's state for others to copy: its offsets for the bucket, and its records for a simulator
-//! to compare with its log.
+//! Exports a shard's state: its offsets for the bucket, and its records for the simulator to
+//! compare with the log.
 
 use super::consumers::consumer_events;
 use super::group::State;
@@ -12,8 +12,8 @@ use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::wire::record::Payload;
 
 impl Coordinator {
-    /// The groups of a loaded shard, with their offsets and the topics of the share groups. Offsets
-    /// of open transactions are not among them.
+    /// The groups of a loaded shard, with their offsets and, for share groups, their topics.
+    /// Offsets of open transactions are excluded.
     pub fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets, SortedSet<Uuid>)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
         let shared = |kept: &Kept| kept.share().map(share::ShareGroup::topics).unwrap_or_default();

@@ -3,20 +3,20 @@
 use klamm_protocol::id::Offset;
 use std::collections::VecDeque;
 
-/// The number of an append within one life of a shard, from 1. Safe when the high watermark has
-/// passed that append.
+/// The sequence number of an append since the shard was loaded, starting at 1. It is committed once
+/// the high watermark has passed that append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark(pub u64);
 
 impl Mark {
-    /// What was in the log when the shard was loaded.
+    /// Stands for the records that were in the log when the shard was loaded.
     pub(crate) const LOADED: Self = Self(0);
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flights {
     planned: Mark,
-    /// Each append with its end offset, which is unknown until the log has placed it.
+    /// Each append with its end offset, which is unknown until the log has assigned it.
     flights: VecDeque<(Mark, Option<Offset>)>,
     high: Offset,
 }
@@ -34,21 +34,21 @@ impl Flights {
         self.planned
     }
 
-    /// What was loaded is safe when the high watermark reaches `end`.
+    /// Notes that the loaded records are committed once the high watermark reaches `end`.
     pub(crate) fn loaded_up_to(&mut self, end: Offset) {
         assert!(self.flights.is_empty(), "nothing is planned while the shard loads");
         self.flights.push_back((Mark::LOADED, Some(end)));
         self.land();
     }
 
-    /// The log has placed the append: it ends at `end`.
+    /// Notes that the append is in the log and ends at `end`.
     pub(crate) fn placed(&mut self, mark: Mark, end: Offset) {
         let flight = self.flights.iter_mut().rfind(|(planned, _)| *planned == mark);
         flight.expect("a planned append is in flight").1 = Some(end);
         self.land();
     }
 
-    /// The high watermark has moved.
+    /// Advances the high watermark.
     pub(crate) fn reached(&mut self, high: Offset) {
         self.high = self.high.max(high);
         self.land();

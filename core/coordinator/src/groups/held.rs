@@ -1,5 +1,5 @@
-//! Answers that wait until what they show is safe, and what becomes of them if that does not
-//! happen. Never computes an answer.
+//! Responses that are held until the state they report is committed, and their conversion to errors
+//! if it is not. The responses themselves are computed elsewhere.
 
 use super::group::{Answer, Joined, Refused};
 use super::{Coordinator, Due, Mark};
@@ -34,7 +34,7 @@ use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRes
 use klamm_protocol::wire::api::sync_group::SyncGroupResponse;
 use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
 
-/// An answer that may have to wait.
+/// A response that may have to be held.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     Join(JoinGroupResponse),
@@ -42,7 +42,7 @@ pub(super) enum Body {
     Leave(LeaveGroupResponse),
     Commit(OffsetCommitResponse),
     TxnCommit(TxnOffsetCommitResponse),
-    /// With the version it was asked in: where its errors stand depends on it.
+    /// Includes the request version, which determines where errors go.
     Fetch(OffsetFetchResponse, i16),
     DeleteOffsets(OffsetDeleteResponse),
     Describe(DescribeGroupsResponse),
@@ -57,18 +57,18 @@ pub(super) enum Body {
     DescribeStreamsGroups(StreamsGroupDescribeResponse),
 }
 
-/// An answer that waits.
+/// A response that waits for records to be committed.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     token: Token,
     body: Body,
-    /// What is not safe yet.
+    /// The appends that are not committed yet.
     needs: SortedMap<PartitionIndex, Mark>,
     until: Instant,
 }
 
 impl Coordinator {
-    /// Answers when all of `needs` are safe.
+    /// Responds once all appends in `needs` are committed.
     pub(super) fn hold(
         &mut self,
         now: Now,
@@ -96,7 +96,7 @@ impl Coordinator {
         self.held.insert(id, Held { token, body, needs: unmet, until });
     }
 
-    /// What an answer waited for in this partition is safe.
+    /// Notes that the append that a response waited for in this partition is committed.
     pub(super) fn met(&mut self, id: u64, partition: PartitionIndex) {
         let held = self.held.get_mut(&id).expect("who waits is held");
         held.needs.remove(&partition);
@@ -106,10 +106,11 @@ impl Coordinator {
         }
     }
 
-    /// The high watermark is stuck: the client shall try again.
+    /// Fails a held response with a retriable error, because the high watermark did not advance in
+    /// time.
     pub(super) fn timed_out(&mut self, id: u64) {
         probe!("an answer's records did not become safe in time");
-        // Old consumers know no other retriable error of OffsetFetch (KAFKA-17267).
+        // Old consumers treat no other `OffsetFetch` error as retriable (KAFKA-17267).
         let is_fetch =
             matches!(self.held.get(&id).expect("a timer of what is held").body, Body::Fetch(..));
         let error = if is_fetch {
@@ -120,7 +121,7 @@ impl Coordinator {
         self.spoil(id, error);
     }
 
-    /// Answers with an error instead.
+    /// Sends an error instead of the held response.
     pub(super) fn spoil(&mut self, id: u64, error: ErrorCode) {
         let mut held = self.take(id);
         held.body.spoil(error);
@@ -131,7 +132,7 @@ impl Coordinator {
         let held = self.held.remove(&id).expect("it is held");
         self.timers.remove(&(held.until, Due::Held(id)));
         for (at, mark) in &held.needs {
-            // The partition may be the one that was just dropped.
+            // The shard may have just been unloaded.
             if let Some(super::Slot::Active(shard)) = self.slots.get_mut(at) {
                 shard.waits.remove(&(*mark, id));
             }
@@ -139,7 +140,7 @@ impl Coordinator {
         held
     }
 
-    /// Sends a group's answer on its way: bad news at once, for it promises nothing.
+    /// Sends a `JoinGroup` or `SyncGroup` response. An error reports no state, so it is not held.
     pub(super) fn answer_member(
         &mut self,
         now: Now,
@@ -170,7 +171,8 @@ impl Body {
         }
     }
 
-    /// Turns good news into `error`. What was refused already stays refused.
+    /// Replaces successful results with `error`. Per-entry errors of commits and group deletions
+    /// are preserved.
     fn spoil(&mut self, error: ErrorCode) {
         match self {
             Self::Join(body) => {
@@ -261,8 +263,8 @@ fn instead(code: &mut ErrorCode, error: ErrorCode) {
     }
 }
 
-/// Errors of a whole group stand beside it from version 8 on, at the top from 2 on, and before that
-/// in every partition.
+/// A group-level error goes in the group's entry from version 8, at the top level from version 2,
+/// and in every partition before that.
 pub(super) fn spoil_fetch(body: &mut OffsetFetchResponse, version: i16, error: ErrorCode) {
     if version >= 2 {
         body.error_code = error;

@@ -1,5 +1,5 @@
-//! A group with its offsets, of whichever type: what does not depend on the protocol that its
-//! members speak.
+//! A group of any type with its offsets, and the operations that do not depend on the group
+//! protocol.
 
 use super::capacity::GROUP_BYTES;
 use super::consumer;
@@ -17,16 +17,16 @@ use klamm_protocol::time::{Instant, Timestamp};
 pub(super) struct Kept {
     pub(super) group: AnyGroup,
     pub(super) offsets: Offsets,
-    /// The newest append that touched it.
+    /// The latest append that changed the group.
     pub(super) touched: Mark,
-    /// The group's deadline, as it stands in the coordinator's timers.
+    /// The deadline that is registered for the group in the coordinator's timers.
     pub(super) due: Option<Instant>,
-    /// When a look for expired offsets first found it without members, and nobody had used it since
-    /// the look before: of a consumer group the log does not tell since when it has none.
+    /// When an expiration check first found the group empty and unused since the previous check.
+    /// The log does not record when a consumer group became empty.
     empty_since: Option<Timestamp>,
 }
 
-/// A group, by the protocol of its members. One that only keeps offsets counts as classic.
+/// A group, by type. A group that only stores offsets is classic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AnyGroup {
     Classic(Group),
@@ -51,18 +51,18 @@ impl Kept {
         GROUP_BYTES + 2 * group.len() + self.group.bytes(group) + self.offsets.bytes(group)
     }
 
-    /// Takes note of whether anybody is there, as a look for expired offsets finds it.
+    /// Records whether the group is empty at an expiration check.
     pub(super) fn looked_at(&mut self, now: Timestamp) {
         self.empty_since = self.group.is_empty().then(|| self.empty_since.unwrap_or(now));
     }
 
-    /// Somebody joined or committed, perhaps between two looks: its offsets are kept for as long as
-    /// those of one that was in use until now.
+    /// Restarts the retention period after a join or commit, which may have happened between two
+    /// expiration checks.
     pub(super) fn was_used(&mut self) {
         self.empty_since = None;
     }
 
-    /// Since when offsets may expire: `None` while they may not at all.
+    /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
     pub(super) fn offsets_age(&self) -> Option<Age> {
         match &self.group {
             AnyGroup::Classic(group) => group.offsets_age(),
@@ -103,7 +103,7 @@ impl Kept {
 }
 
 impl AnyGroup {
-    /// Kafka's name of its type.
+    /// Kafka's name for the group type.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Self::Classic(_) => "classic",
@@ -113,7 +113,7 @@ impl AnyGroup {
         }
     }
 
-    /// How far it is, as Kafka's tools print it.
+    /// The group state, as Kafka's tools print it.
     pub(super) fn state_name(&self) -> &'static str {
         match self {
             Self::Classic(group) => group.state().name(),
@@ -123,7 +123,7 @@ impl AnyGroup {
         }
     }
 
-    /// What kind of members it has; empty where it only keeps offsets.
+    /// The protocol type. Empty if the group only stores offsets.
     pub(super) fn protocol_type(&self) -> &str {
         match self {
             Self::Classic(group) => group.protocol_type(),
@@ -143,7 +143,7 @@ impl AnyGroup {
         }
     }
 
-    /// No members, and none that may be about to come.
+    /// Whether it has neither members nor pending members.
     pub(super) fn is_idle(&self) -> bool {
         match self {
             Self::Classic(group) => group.is_idle(),
@@ -153,7 +153,7 @@ impl AnyGroup {
         }
     }
 
-    /// Whether it is known what its members read, so that offsets of other topics may be deleted.
+    /// Whether its subscriptions are known, so that offsets of other topics may be deleted.
     pub(super) fn is_of_consumers(&self) -> bool {
         match self {
             Self::Classic(group) => group.is_of_consumers(),
@@ -162,7 +162,7 @@ impl AnyGroup {
         }
     }
 
-    /// Those of `topics` that it reads now, or may read.
+    /// The subset of `topics` that the group is or may be subscribed to.
     pub(super) fn read_among<'a>(&self, mut topics: SortedSet<&'a str>) -> SortedSet<&'a str> {
         match self {
             Self::Classic(group) => {
@@ -188,7 +188,7 @@ impl AnyGroup {
         }
     }
 
-    /// When it must be looked at.
+    /// When its next timeout expires.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self {
             Self::Classic(group) => group.deadline(),
@@ -198,7 +198,7 @@ impl AnyGroup {
         }
     }
 
-    /// Every request that waits in it. In a consumer group none does.
+    /// The error responses for all requests that wait in the group. Only classic groups have any.
     pub(super) fn waiting(&self) -> Vec<(Token, Answer)> {
         match self {
             Self::Classic(group) => group.waiting(),

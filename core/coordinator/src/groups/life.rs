@@ -1,5 +1,5 @@
-//! The life of a shard: elected, loaded, told how far its records are safe, looked at when
-//! something is due, lost. Never answers a request itself.
+//! The lifecycle of a shard: election, loading, high watermark updates, timers and unloading.
+//! Requests are handled elsewhere.
 
 use super::consumers::tombstones;
 use super::held::Body;
@@ -20,14 +20,14 @@ use klamm_protocol::wire::records::marker::Marker;
 use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
-/// Bytes that one batch's records may take when they are read back. What was written here is not
-/// compressed.
+/// The maximum size of one batch's records when they are read back. This coordinator writes them
+/// uncompressed.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
-/// A look for expired offsets reads every group.
+/// The minimum interval between expiration checks, each of which scans every group.
 const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
 
-/// Records of one append, where there may be many.
+/// The maximum number of records per append in bulk deletions.
 const EVENTS_MAX: usize = 1000;
 
 /// A shard whose records are being read.
@@ -36,20 +36,20 @@ pub(super) struct Loading {
     run: u64,
     end: Offset,
     shard: Box<Shard>,
-    /// Topics that were deleted meanwhile.
+    /// Topics that were deleted during the load.
     deleted: Vec<(String, Uuid)>,
-    /// Records that could not be read.
+    /// The number of unreadable records.
     broken: u64,
 }
 
-/// The groups that records of `__consumer_offsets` rebuild: for whoever compares a log with what is
-/// left of it.
+/// The groups rebuilt from records of `__consumer_offsets`, for comparing a log with its compacted
+/// form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rebuilt(SortedMap<String, Kept>);
 
 impl Rebuilt {
-    /// By these batches, in order. A group of which nothing is known but its name counts for none:
-    /// a compacted log has forgotten it.
+    /// Replays the batches in order. A group that has only a name is omitted, because a compacted
+    /// log has no record of it.
     #[must_use]
     pub fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Self {
         let mut loading = Loading::new(0, Offset::ZERO);
@@ -68,8 +68,8 @@ impl Coordinator {
         super::capacity::used_by(&loading.shard)
     }
 
-    /// This broker leads a partition of `__consumer_offsets` now: its log lies in `start..end`, and
-    /// is safe up to `high`.
+    /// Starts loading a partition of `__consumer_offsets` that this broker now leads. Its log spans
+    /// `start..end` and is committed up to `high`.
     pub fn elected(
         &mut self,
         now: Now,
@@ -98,19 +98,20 @@ impl Coordinator {
         self.slots.insert(partition, Slot::Loading(loading));
     }
 
-    /// Whether records of that partition are being read: until the last one is, none may go.
+    /// Whether the partition is being loaded. None of its records may be removed until the load
+    /// ends.
     #[must_use]
     pub fn is_loading(&self, partition: PartitionIndex) -> bool {
         matches!(self.slots.get(&partition), Some(Slot::Loading(_)))
     }
 
-    /// Whether that partition is served, or is about to be.
+    /// Whether the partition is loaded or being loaded.
     #[must_use]
     pub fn has(&self, partition: PartitionIndex) -> bool {
         self.slots.contains_key(&partition)
     }
 
-    /// Some batches were read, or none where nothing is left.
+    /// Handles the result of a read. `batches` is empty if no records remain.
     pub fn loaded(&mut self, now: Now, partition: PartitionIndex, run: u64, batches: &[Batch]) {
         let Some(Slot::Loading(loading)) = self.slots.get_mut(&partition) else { return };
         if loading.run != run {
@@ -126,7 +127,8 @@ impl Coordinator {
         self.load(now, partition, loading, next);
     }
 
-    /// Some batches could not be read, so that the partition is not served. Whether that is news.
+    /// Abandons the load after a failed read, so the partition is not served. Returns `false` if
+    /// that load was obsolete.
     pub fn not_loaded(&mut self, partition: PartitionIndex, run: u64) -> bool {
         let is_it = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
         if is_it {
@@ -135,7 +137,7 @@ impl Coordinator {
         is_it
     }
 
-    /// The log is read to its end: sessions begin, and requests are answered.
+    /// Finishes a load: starts the sessions and begins serving requests.
     fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
         let Loading { end, mut shard, deleted, broken, .. } = loading;
         if broken > 0 {
@@ -173,7 +175,7 @@ impl Coordinator {
         self.schedule(partition, group);
     }
 
-    /// The append that `mark` names is in the log, and ends at `end`.
+    /// Notes that the append `mark` is in the log and ends at `end`.
     pub fn placed(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
             shard.flights.placed(mark, end);
@@ -181,7 +183,7 @@ impl Coordinator {
         }
     }
 
-    /// The high watermark has moved.
+    /// Handles an advance of the high watermark.
     pub fn high(&mut self, partition: PartitionIndex, high: Offset) {
         match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => {
@@ -200,10 +202,10 @@ impl Coordinator {
         self.release_share_tasks(partition);
     }
 
-    /// The leadership has ended, or an append is lost: what was computed from it is void. Everybody
-    /// who waits looks for the coordinator again.
+    /// Unloads a shard because the leadership ended or an append was lost, which invalidates its
+    /// state. All waiting requests fail, so their clients rediscover the coordinator.
     pub fn lost(&mut self, partition: PartitionIndex) {
-        // What is planned and not appended yet was planned against a state that is gone.
+        // Queued appends were planned against the state that is being dropped.
         self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition: of, .. } if *of == partition));
         let Some(Slot::Active(shard)) = self.slots.remove(&partition) else { return };
         probe!("a coordinator's shard was dropped");
@@ -222,7 +224,7 @@ impl Coordinator {
         self.fail_share_operations(partition);
     }
 
-    /// Does what is due.
+    /// Fires the expired timers.
     pub fn tick(&mut self, now: Now, topics: &dyn Topics) {
         while let Some((at, _)) = self.timers.first()
             && *at <= now.at
@@ -230,8 +232,8 @@ impl Coordinator {
             let (at, due) = self.timers.pop_first().expect("looked at above");
             match due {
                 Due::Group(partition, group) => {
-                    // A group that was deleted, or took another protocol, leaves its timer behind,
-                    // be it for longer than its shard is here.
+                    // A group that was deleted or changed its type leaves a stale timer, which can
+                    // outlive the shard.
                     let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else {
                         continue;
                     };
@@ -269,7 +271,7 @@ impl Coordinator {
         self.uncertainty_ms = ms;
     }
 
-    /// Offsets that nobody can want go, and groups that have neither members nor offsets.
+    /// Deletes expired offsets, and groups that have neither members nor offsets.
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
         let (mut events, mut pause) =
             (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
@@ -315,14 +317,15 @@ impl Coordinator {
         self.timers.insert((next, Due::Expiry(partition)));
     }
 
-    /// A topic is gone: so are all offsets of it.
+    /// Deletes all offsets of a deleted topic.
     pub fn topic_deleted(&mut self, now: Now, topic: &str, id: Uuid) {
         for partition in self.slots.keys().copied().collect::<Vec<_>>() {
             self.forget_topic(now, partition, topic, id);
         }
     }
 
-    /// One of the same name may have been made since, and have offsets already.
+    /// A topic with the same name may have been created since and have offsets, so the id is
+    /// compared too.
     fn forget_topic(&mut self, now: Now, partition: PartitionIndex, topic: &str, id: Uuid) {
         let shard = match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => shard,

@@ -1,5 +1,6 @@
-//! Requests of members: join, sync, heartbeat, leave. Translates, finds the group, and says what
-//! must be safe; the group decides.
+//! Requests of the classic group protocol: join, sync, heartbeat and leave. This module converts
+//! the messages, finds the group and holds responses until their records are committed. The rules
+//! are in `group`.
 
 use super::capacity::Growth;
 use super::consumer::Speaker;
@@ -20,7 +21,7 @@ use klamm_protocol::wire::api::leave_group::{
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::time::Duration;
 
-/// Protocols that one member may offer. Members' lists are compared with each other.
+/// The maximum number of protocols per member. It bounds the cost of comparing the members' lists.
 const PROTOCOLS_MAX: usize = 32;
 
 impl Coordinator {
@@ -65,7 +66,7 @@ impl Coordinator {
             if !body.member_id.is_empty() {
                 return Err(ErrorCode::UNKNOWN_MEMBER_ID);
             }
-            // A group begins with a member that it can take.
+            // Do not create a group for a member that it would reject.
             if body.protocol_type.is_empty() || body.protocols.is_empty() {
                 return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
             }
@@ -93,8 +94,8 @@ impl Coordinator {
             .map(|group| (group.epoch(), group.tombstones()));
         if self.kept(at, &group).and_then(Kept::classic).is_none() {
             self.delete_if_streams_group(now, at, &group);
-            // Its members have gone: now it is of whoever comes. Nobody of before is taken for one
-            // of them, since it goes on counting.
+            // An empty group can change its type. The generation continues from the old epoch, so a
+            // former member cannot be mistaken for a new one.
             let (generation, tombstones) = former.unwrap_or_default();
             let snapshot = Snapshot { since: now.wall, generation, ..Snapshot::default() };
             let mut events = consumer_events(&group, tombstones);
@@ -161,7 +162,7 @@ impl Coordinator {
             })
         });
         let error_code = match outcome {
-            // Its session begins anew when the shard is loaded.
+            // The member's session restarts when the shard is loaded.
             Ok(()) | Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => ErrorCode::NONE,
             Err(error) => error,
         };

@@ -1,9 +1,10 @@
-//! Requests of the classic protocol in consumer groups, and groups that change their protocol while
-//! members live (KIP-848, online migration).
+//! Classic protocol requests in consumer groups, and the online migration of groups between the two
+//! protocols (KIP-848).
 //!
-//! The first member of the newer protocol makes a classic group of consumers a consumer group; when
-//! the last one is gone, the next heartbeat of another one makes it a classic group again.
-//! Translates, and says who may; what a member holds the group decides.
+//! The first member that uses the consumer protocol upgrades a classic group of consumers to a
+//! consumer group. After the last such member has left, the next classic heartbeat downgrades it
+//! again. This module converts the messages and decides whether a group may migrate; the group
+//! decides the assignments.
 
 use super::consumer::{self, Beat, Beaten, Change, Classic, Refused, Speaker, convert};
 use super::consumers::{consumer_events, is_no_consumer_group};
@@ -24,13 +25,13 @@ use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse}
 use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use rand::RngExt as _;
 
-/// Metadata of a classic member of a consumer group. Kafka does not write a larger record with its
-/// default `message.max.bytes`.
+/// The maximum metadata size of a classic member of a consumer group. Kafka does not write a larger
+/// record with its default `message.max.bytes`.
 const SUBSCRIPTION_BYTES_MAX: usize = 1 << 20;
 
 impl Coordinator {
-    /// The consumer group that a classic one is to become for a member that joins by the newer
-    /// protocol, and the records of that.
+    /// Plans the upgrade of a classic group for a member that joins with the consumer protocol.
+    /// Returns the new group and its records.
     pub(super) fn plan_upgrade(
         &self,
         id: &str,
@@ -41,8 +42,7 @@ impl Coordinator {
         if !self.config.migration.upgrades || !group.is_of_consumers() || !fits {
             return Err(is_no_consumer_group(id));
         }
-        // Who holds what is known only of a complete generation. Every client tries again after
-        // this.
+        // Partition ownership is known only in a stable generation. All clients retry this error.
         if !matches!(group.state(), State::Stable(_)) {
             probe!(
                 "a classic group rebalances, and must end that before it becomes a consumer group"
@@ -62,8 +62,8 @@ impl Coordinator {
         Ok((consumers, events))
     }
 
-    /// Makes a consumer group classic, if none of its members speaks the newer protocol any more.
-    /// Whether it did.
+    /// Converts a consumer group to a classic group if all its members are classic. Returns whether
+    /// it did.
     fn downgrade(&mut self, now: Now, at: PartitionIndex, id: &str, topics: &dyn Topics) -> bool {
         let Some(consumers) = self.kept(at, id).and_then(Kept::consumer) else { return false };
         if !self.config.migration.downgrades
@@ -247,8 +247,8 @@ impl Coordinator {
         }
     }
 
-    /// `LeaveGroup` in a consumer group: a classic member says it of itself, and an operator of any
-    /// member.
+    /// `LeaveGroup` in a consumer group. A classic member sends it for itself, and an admin client
+    /// for any member.
     pub(super) fn leave_group_of_consumers(
         &mut self,
         now: Now,

@@ -1,14 +1,14 @@
-//! The group coordinator: groups and their offsets, as what the records of `__consumer_offsets`
-//! rebuild. One shard for each of its partitions.
+//! The group coordinator: groups and their offsets, rebuilt from the records of
+//! `__consumer_offsets`, with one shard per partition.
 //!
-//! **Plan → append → replay → reply.** A request plans records against the current state; they are
-//! handed out to be appended, and replayed at once; the answer is held until the high watermark has
-//! passed the last append that touched what it shows. If an append is lost, or the leadership ends,
-//! the shard's state is dropped and loaded from the log before it answers again. A heartbeat
-//! promises nothing new, so it never waits.
+//! **Plan → append → replay → reply.** A request plans records against the current state. They are
+//! passed to the broker to append, and replayed immediately. The response is held until the high
+//! watermark has passed the last append that changed the state it reports. If an append is lost or
+//! the leadership ends, the shard's state is dropped and reloaded from the log before it serves
+//! requests again. A classic heartbeat reports no new state, so it never waits.
 //!
-//! Pure: decisions come out of `poll`, and nothing happens but by a call. Never touches a log: it
-//! does not even know offsets but those it is told.
+//! The coordinator does no I/O: it acts only when called, and its decisions come out of
+//! `poll_decision`. It never accesses a log, and knows only the offsets that are passed to it.
 
 mod admin;
 mod capacity;
@@ -67,30 +67,30 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Who connected, as tools show it.
+/// The identity of a client, as admin tools display it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Client {
     /// Its `client.id`.
     pub id: String,
-    /// Where it came from, as Kafka prints it: a slash and the address.
+    /// Its address in Kafka's format: a slash followed by the address.
     pub host: String,
 }
 
-/// Who asks, and how the answer finds it.
+/// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Caller {
-    /// Comes back with the answer.
+    /// Returned with the response, to route it.
     pub token: Token,
     /// The version of the request.
     pub version: i16,
-    /// Who.
+    /// The sender's client id and host.
     pub client: Client,
 }
 
 /// The limits of groups and offsets, by Kafka's property names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
-    /// `offsets.topic.num.partitions`, or what `__consumer_offsets` has.
+    /// `offsets.topic.num.partitions`, or the actual partition count of `__consumer_offsets`.
     pub partitions: i32,
     /// `group.initial.rebalance.delay.ms`
     pub initial_delay: Duration,
@@ -104,24 +104,24 @@ pub struct GroupConfig {
     pub consumer_session: Duration,
     /// `group.consumer.heartbeat.interval.ms`
     pub consumer_heartbeat_ms: i32,
-    /// `group.consumer.min.…` of session time-out and heartbeat interval, for groups that have
-    /// their own.
+    /// `group.consumer.min.…`: lower bounds for a group's own session timeout and heartbeat
+    /// interval.
     pub consumer_least: Pace,
-    /// `group.consumer.max.…`, the same.
+    /// `group.consumer.max.…`: the corresponding upper bounds.
     pub consumer_most: Pace,
     /// `group.consumer.migration.policy`
     pub migration: Migration,
     /// `group.consumer.max.size`
     pub consumer_max_size: usize,
-    /// `group.consumer.assignors`: the first is taken where members have no wish.
+    /// `group.consumer.assignors`. The first is used if no member has a preference.
     pub assignors: Vec<Assignor>,
-    /// `offset.metadata.max.bytes`; counted as Kafka does, in UTF-16 units
+    /// `offset.metadata.max.bytes`, counted in UTF-16 code units as in Kafka.
     pub metadata_max: usize,
     /// `offsets.retention.minutes`
     pub retention: Duration,
     /// `offsets.retention.check.interval.ms`
     pub retention_check: Duration,
-    /// `offsets.commit.timeout.ms`: how long an answer waits for what it shows to be safe.
+    /// `offsets.commit.timeout.ms`: how long a response waits for its records to be committed.
     pub commit_timeout: Duration,
 }
 
@@ -180,27 +180,27 @@ impl Default for GroupConfig {
     }
 }
 
-/// What is due at an instant.
+/// A timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
-    /// A group's sessions or rebalance.
+    /// A group's session or rebalance timeout.
     Group(PartitionIndex, String),
-    /// A look for expired offsets.
+    /// The periodic check for expired offsets.
     Expiry(PartitionIndex),
-    /// An answer that has waited too long.
+    /// The timeout of a held response.
     Held(u64),
     /// The intent of a share group's operation was not committed in time.
     ShareOperation(Arc<str>),
 }
 
-/// A partition of `__consumer_offsets` that is led here.
+/// A partition of `__consumer_offsets` that this broker leads.
 #[derive(Clone, Debug)]
 enum Slot {
     Loading(Loading),
     Active(Box<Shard>),
 }
 
-/// The coordinator of all groups whose partitions are led here.
+/// The coordinator of all groups whose partitions this broker leads.
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     config: GroupConfig,
@@ -208,11 +208,11 @@ pub struct Coordinator {
     share: ShareConfig,
     share_operations: share::Operations,
     streams: StreamsConfig,
-    /// Of limits that were reached.
+    /// Throttles the warnings about limits.
     warnings: Throttle,
     rng: Rng,
     slots: SortedMap<PartitionIndex, Slot>,
-    /// Grows whenever topics change.
+    /// Incremented whenever topics change.
     topics_version: u64,
     /// How far the true time may be before `Now::wall`.
     uncertainty_ms: i64,
@@ -224,7 +224,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// A coordinator of nothing yet.
+    /// Creates a coordinator without shards.
     #[must_use]
     pub fn new(config: GroupConfig, seed: u64) -> Self {
         Self {
@@ -257,7 +257,7 @@ impl Coordinator {
         }
     }
 
-    /// The next thing to do; drain to `None` after each call.
+    /// Returns the next decision. Drain it after every call to the coordinator.
     pub fn poll_decision(&mut self) -> Option<decision::Decision> {
         self.decisions.pop_front()
     }
@@ -268,21 +268,22 @@ impl Coordinator {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// How many partitions `__consumer_offsets` has. While any of them is led here the number
-    /// stays: groups would be looked for elsewhere.
+    /// Sets the partition count of `__consumer_offsets`. Ignored while this broker leads any of its
+    /// partitions, because groups would map to different shards.
     pub fn set_partitions(&mut self, partitions: i32) {
         if self.slots.is_empty() {
             self.config.partitions = partitions;
         }
     }
 
-    /// Which partition of `__consumer_offsets` holds the group: |Java's hash| mod their number.
+    /// The partition of `__consumer_offsets` that stores the group: the absolute value of its Java
+    /// hash code, modulo the partition count.
     #[must_use]
     pub fn partition_of(&self, group: &str) -> PartitionIndex {
         partition_for(group, self.config.partitions)
     }
 
-    /// The group's partition, if it can answer.
+    /// The group's partition, if its shard is loaded.
     fn ready(&self, group: &str) -> Result<PartitionIndex, ErrorCode> {
         let at = self.partition_of(group);
         match self.slots.get(&at) {
@@ -313,8 +314,8 @@ impl Coordinator {
         self.shard(at).groups.get(group)
     }
 
-    /// Calls a classic group that is there, writes it if it wants to, and sends its answers on
-    /// their way.
+    /// Runs `call` on an existing classic group, writes the group's record if requested, and sends
+    /// or holds the resulting responses.
     fn on_group<T>(
         &mut self,
         now: Now,
@@ -347,7 +348,7 @@ impl Coordinator {
         result
     }
 
-    /// Replays what was planned, and hands it out to be appended.
+    /// Replays planned events and queues their append.
     fn write(&mut self, now: Now, at: PartitionIndex, events: &[Event]) {
         if events.is_empty() {
             return;
@@ -360,7 +361,7 @@ impl Coordinator {
         });
     }
 
-    /// Puts the group's deadline among the timers.
+    /// Updates the group's timer to its current deadline.
     fn schedule(&mut self, at: PartitionIndex, group: &str) {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { return };
         let Some(kept) = shard.groups.get_mut(group) else { return };
@@ -385,7 +386,7 @@ impl Coordinator {
 /// The partition of an internal topic that holds a group or a transactional id.
 pub fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
     let hash = java_hash(key);
-    // Kafka's `Utils.abs`: the one number without a positive counterpart is 0.
+    // Kafka's `Utils.abs`: `i32::MIN`, which has no positive counterpart, maps to 0.
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     PartitionIndex(positive % partitions.max(1))
 }

@@ -1,4 +1,4 @@
-//! The offsets that one group has committed. Never decides who may commit.
+//! The committed offsets of one group. Commits are validated elsewhere.
 
 use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
 use super::group::Age;
@@ -10,33 +10,34 @@ use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How far a group has read a partition.
+/// A group's committed offset for a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Committed {
     /// The next offset to read.
     pub offset: Offset,
-    /// The epoch of the last record read; −1 where unknown.
+    /// The leader epoch of the last record read, or -1 if unknown.
     pub leader_epoch: LeaderEpoch,
-    /// Whatever the client wrote with it.
+    /// The client's opaque metadata.
     pub metadata: String,
-    /// When.
+    /// The commit time.
     pub at: Timestamp,
-    /// When it ends, where an old client asked for a time of its own; else `Timestamp::NONE`.
+    /// The expiration time, if an old client requested its own retention. Otherwise
+    /// `Timestamp::NONE`.
     pub expires: Timestamp,
-    /// Which topic of that name; `Uuid::ZERO` in old records.
+    /// The topic id. `Uuid::ZERO` in old records.
     pub topic: Uuid,
 }
 
 impl Committed {
-    /// Whether it was committed for the topic that has this id now. A topic that was deleted and
-    /// created again is another one.
+    /// Whether it was committed for the topic with this id. A deleted and recreated topic is a
+    /// different topic.
     #[must_use]
     pub fn is_of(&self, topic: Uuid) -> bool {
         self.topic == topic || self.topic == Uuid::ZERO || topic == Uuid::ZERO
     }
 
-    /// Kafka's `OffsetExpirationCondition`: an old client's own time counts first, then the
-    /// retention from `age`.
+    /// Kafka's `OffsetExpirationCondition`: an explicit expiration time from an old client takes
+    /// precedence over the retention measured from `age`.
     fn has_expired(&self, age: Age, retention: Duration, now: Timestamp) -> bool {
         if self.expires != Timestamp::NONE {
             return now >= self.expires;
@@ -64,13 +65,11 @@ pub struct Offsets {
 }
 
 impl Offsets {
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
@@ -106,7 +105,7 @@ impl Offsets {
         self.topics.get(topic)?.get(&partition)
     }
 
-    /// All, by topic.
+    /// Iterates over the offsets by topic.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &BTreeMap<PartitionIndex, Committed>)> {
         self.topics.iter().map(|(topic, partitions)| (topic.as_str(), partitions))
     }
@@ -120,7 +119,7 @@ impl Offsets {
             .unwrap_or_default()
     }
 
-    /// Those of that incarnation, or of one that is not known.
+    /// The partitions whose offset has this topic id, or no topic id.
     #[must_use]
     pub fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
         let is_of = |committed: &Committed| committed.topic == id || committed.topic == Uuid::ZERO;
@@ -131,7 +130,7 @@ impl Offsets {
             .collect()
     }
 
-    /// Takes a commit over, or a deletion (`None`).
+    /// Applies a commit, or a deletion (`None`).
     pub fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
         if let Some(new) = &committed {
             self.count += 1;
@@ -158,7 +157,7 @@ impl Offsets {
         }
     }
 
-    /// Which of them nobody can want any more.
+    /// The topics and partitions whose offsets have expired.
     #[must_use]
     pub(super) fn expired(
         &self,
@@ -167,8 +166,8 @@ impl Offsets {
         retention: Duration,
         now: Timestamp,
     ) -> Vec<(String, PartitionIndex)> {
-        // A group that rebalances, or whose members may read anything, keeps all (KAFKA-8069,
-        // KAFKA-13636).
+        // No offset expires while the group rebalances or its subscriptions are unknown
+        // (KAFKA-8069, KAFKA-13636).
         let Some(age) = age else { return Vec::new() };
         let mut expired = Vec::new();
         let read = group.read_among(self.topics.keys().map(String::as_str).collect());

@@ -1,5 +1,4 @@
-//! Requests about offsets: commit, fetch, delete. Says which may be written and what is known;
-//! never who is a member, the group does.
+//! Offset requests: commit, fetch and delete. Membership checks are delegated to the group.
 
 use super::capacity::{Allowance, Full, Growth, OFFSET_BYTES, TOPIC_BYTES};
 use super::held::{Body, spoil_fetch};
@@ -26,11 +25,11 @@ use klamm_protocol::wire::api::offset_fetch::{
 };
 use klamm_protocol::{mutant, probe};
 
-/// What the offsets of one request that were accepted so far add to their group.
+/// How much the offsets accepted so far in one request grow their group.
 #[derive(Default)]
 struct Grown {
     bytes: usize,
-    /// Why one was refused.
+    /// The limit for which an offset was rejected.
     full: Option<Full>,
 }
 
@@ -142,12 +141,12 @@ impl Coordinator {
         version: i16,
         body: &OffsetCommitRequest,
     ) -> Result<PartitionIndex, ErrorCode> {
-        // The empty group id is Kafka's oldest: offsets may be kept for it, members not.
+        // For compatibility with old clients, the empty group id may have offsets, but no members.
         let at = self.ready(&body.group_id)?;
         let generation = body.generation_id_or_member_epoch;
         let Some(kept) = self.kept(at, &body.group_id) else {
             return match version {
-                // Whoever is in no group keeps its offsets in one without members.
+                // A consumer without group management stores its offsets in an empty group.
                 _ if generation < 0 => Ok(at),
                 9.. => Err(ErrorCode::GROUP_ID_NOT_FOUND),
                 _ => Err(ErrorCode::ILLEGAL_GENERATION),
@@ -389,7 +388,7 @@ impl Coordinator {
             let of_this = partitions.iter().filter(|(_, committed)| committed.is_of(topic_id));
             let partitions: Vec<_> =
                 of_this.map(|(index, committed)| some(*index, committed)).collect();
-            // A topic that is gone has no id to be named by.
+            // A deleted topic has no id for the response.
             if partitions.is_empty() || (version >= 10 && topic_id == Uuid::ZERO) {
                 continue;
             }
@@ -417,7 +416,7 @@ impl Coordinator {
                 .filter(|kept| kept.share().is_none())
                 .ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?
                 .group;
-            // Only of consumers is it known what they read.
+            // Subscriptions are known only for groups of consumers.
             if group.is_empty() || group.is_of_consumers() {
                 Ok(at)
             } else {
@@ -531,8 +530,8 @@ fn some(partition_index: PartitionIndex, committed: &Committed) -> OffsetFetchRe
     }
 }
 
-/// A request before version 8 asks for one group, as the later ones do for several. Version 1 knows
-/// no null: there the empty list is empty.
+/// Converts a single-group request (before version 8) to the batched form. Version 1 has no null
+/// topic list, so an empty list means no topics.
 fn widen(
     group_id: String,
     topics: Option<Vec<klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic>>,
@@ -548,7 +547,7 @@ fn widen(
     OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() }
 }
 
-/// What was asked for, unanswered: version 1 wants its errors there.
+/// The requested partitions without offsets. Version 1 reports errors per partition.
 fn refuse_all(topics: Option<Vec<OffsetFetchRequestTopics>>) -> Vec<OffsetFetchResponseTopics> {
     let topic = |topic: OffsetFetchRequestTopics| OffsetFetchResponseTopics {
         name: topic.name,
@@ -585,12 +584,12 @@ fn narrow(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse 
     answer
 }
 
-/// What a commit may come to in the log, where group and topic stand beside each offset: Kafka's
-/// coordinator too writes no larger batch than its topic takes.
+/// The maximum size of a commit in the log, where each record repeats the group and topic. Kafka's
+/// coordinator also writes no batch larger than its topic accepts.
 const COMMIT_BYTES_MAX: usize = 1 << 20;
 
 fn written_bytes(version: i16, body: &OffsetCommitRequest, topics: &dyn Topics) -> usize {
-    /// What a record takes beside its strings.
+    /// The size of a record without its strings.
     const RECORD: usize = 62;
     let of_topic = |topic: &OffsetCommitRequestTopic| -> usize {
         let name = if version >= 10 {

@@ -1,5 +1,4 @@
-//! The records of `__consumer_offsets` that this coordinator writes and reads, as events of its
-//! own. Never decides anything.
+//! Converts between the records of `__consumer_offsets` and the coordinator's events.
 
 use super::Client;
 use super::consumer::{self, Change};
@@ -13,38 +12,30 @@ use klamm_protocol::wire::records::coordinator::{
     OffsetCommitValue,
 };
 
-/// One thing that happened to a group, as its record says.
+/// The decoded form of one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The group is so now; `None`: it is gone.
+    /// The state of a classic group. `None` is a tombstone.
     Group {
-        /// Which.
         group: String,
-        /// How.
         value: Option<Snapshot>,
     },
-    /// Something happened to a consumer group.
+    /// A change to a consumer group.
     Consumer {
-        /// Which.
         group: String,
-        /// What.
         change: Change,
     },
-    /// An offset was committed; `None`: it is gone.
+    /// A committed offset. `None` is a tombstone.
     Offset {
-        /// Whose.
         group: String,
-        /// Of which topic.
         topic: String,
-        /// Of which partition.
         partition: PartitionIndex,
-        /// What.
         value: Option<Committed>,
     },
 }
 
 impl Event {
-    /// Whose record it is.
+    /// The group id.
     #[must_use]
     pub fn group(&self) -> &str {
         match self {
@@ -72,10 +63,10 @@ pub fn encode(event: &Event) -> Payload {
     Payload { key: Some(key), value, headers: Vec::new() }
 }
 
-/// The event that a record tells; `None` where it is of a kind for others.
+/// Decodes a record. Returns `None` for record types that are not handled here.
 ///
 /// # Errors
-/// `Malformed` where it has one of the known kinds, but not its form.
+/// `Malformed` if a record of a known type cannot be parsed.
 pub fn decode(payload: &Payload) -> Result<Option<Event>, Malformed> {
     let Some(key) = &payload.key else { return Ok(None) };
     let Some(record) = CoordinatorRecord::decode(key.clone(), payload.value.clone())? else {
@@ -180,7 +171,7 @@ mod tests {
         digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
     }
 
-    /// As Apache Kafka 4.3.1 wrote it for a reset by its own tool.
+    /// The bytes are those that Apache Kafka 4.3.1 wrote for an offset reset by its own tool.
     #[test]
     fn a_commit_is_written_as_kafka_writes_it() {
         let event = Event::Offset {

@@ -1,5 +1,5 @@
-//! The groups of one partition of `__consumer_offsets`: plan, replay, and what is safe. Never
-//! waits, and never sees a request.
+//! The groups of one partition of `__consumer_offsets`: replays records and tracks which appends
+//! are committed. Requests are handled elsewhere.
 
 use super::consumer::{self, Change};
 use super::flights::{Flights, Mark};
@@ -20,13 +20,13 @@ pub(super) struct Shard {
     pub(super) groups: SortedMap<String, Kept>,
     /// Estimated memory of `groups`.
     bytes: usize,
-    /// The newest append that deleted a group.
+    /// The latest append that deleted a group.
     pub(super) vanished: Mark,
     pub(super) pending: PendingOffsets,
     pub(super) flights: Flights,
-    /// Who waits, and for which mark. The number is the coordinator's.
+    /// The ids of the coordinator's held responses, by the append that each waits for.
     pub(super) waits: SortedSet<(Mark, u64)>,
-    /// When expired offsets are looked for, as it stands in the coordinator's timers.
+    /// The time of the next expiration check, as registered in the coordinator's timers.
     pub(super) next_expiry: Instant,
 }
 
@@ -58,7 +58,7 @@ impl Shard {
         });
     }
 
-    /// The group, made empty if it is not there.
+    /// Returns the group, creating an empty one if it does not exist.
     fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut Kept {
         if !self.groups.contains_key(group) {
             self.groups.insert(group.to_owned(), Kept::new(now));
@@ -66,13 +66,13 @@ impl Shard {
         self.groups.get_mut(group).expect("inserted above")
     }
 
-    /// What an answer about this group must wait for; if there is no such group, the newest
-    /// deletion.
+    /// The append that a response about this group must wait for. For a missing group, that is the
+    /// latest deletion.
     pub(super) fn touched(&self, group: &str) -> Mark {
         self.groups.get(group).map_or(self.vanished, |kept| kept.touched)
     }
 
-    /// Takes events over as if their records were read, and names the append that is to carry them.
+    /// Replays planned events, and returns the mark of the append that will contain them.
     pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
         let mark = self.flights.plan();
         events.iter().for_each(|event| self.pending.supersede(event));
@@ -106,7 +106,7 @@ impl Shard {
         self.replay_all(&committed, mark);
     }
 
-    /// Takes over what a record of the log says.
+    /// Replays a record that was loaded from the log.
     pub(super) fn replay_loaded(&mut self, event: &Event) {
         if let Event::Group { group, value: Some(snapshot) } = event {
             return self.restore(group, snapshot);
@@ -117,17 +117,19 @@ impl Shard {
 
     fn replay(&mut self, event: &Event, mark: Mark) {
         match event {
-            // The plan has changed the group already: its waits and sessions are not in the record.
+            // Planning has already updated the group. Restoring it from the record would lose its
+            // waiting requests and sessions.
             Event::Group { group, value: Some(value) } => {
                 self.group_or_new(group, value.since).touched = mark
             }
-            // A classic group's end does not end the group of another type that came after it.
+            // The tombstone of a classic group does not delete a group of another type that
+            // replaced it.
             Event::Group { group, value: None }
                 if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
             Event::Group { group, value: None } => self.remove_group(group, mark),
             Event::Consumer { group, change } => self.replay_consumer(group, change, mark),
             Event::Offset { group, topic, partition, value: Some(committed) } => {
-                // Not as of its first commit, which a compacted log has forgotten.
+                // The group is not dated by its first commit, which compaction may remove.
                 let kept = self.group_or_new(group, Timestamp::NONE);
                 kept.offsets.set(topic, *partition, Some(committed.clone()));
                 kept.touched = mark;
@@ -223,8 +225,8 @@ impl Shard {
         }
     }
 
-    /// Offsets that outlive their group, as no coordinator should write it, stay as those of a
-    /// group that only keeps offsets.
+    /// Removes a group. If it still has offsets, which no coordinator should allow, they remain in
+    /// an offsets-only group.
     fn remove_group(&mut self, group: &str, mark: Mark) {
         let Some(kept) = self.groups.get_mut(group) else { return };
         if kept.offsets.is_empty() {
@@ -236,7 +238,7 @@ impl Shard {
         }
     }
 
-    /// Who waits for nothing any more.
+    /// Removes and returns the held responses whose append in this shard is committed.
     pub(super) fn released(&mut self) -> Vec<u64> {
         let mut released = Vec::new();
         while let Some((mark, held)) = self.waits.first().copied()

@@ -1,17 +1,17 @@
-//! What the group coordinator needs to know of the metadata.
+//! The cluster metadata that the group coordinator depends on.
 
 use klamm_config::Properties;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::{Resource, ResourceKind};
 use klamm_protocol::id::Uuid;
 
-/// What the coordinator must know of topics.
+/// The coordinator's view of topics and group configs.
 pub trait Topics {
-    /// Id and number of partitions of the topic of that name.
+    /// The id and partition count of the topic with this name.
     fn by_name(&self, name: &str) -> Option<(Uuid, i32)>;
-    /// Name and number of partitions of the topic of that id.
+    /// The name and partition count of the topic with this id.
     fn by_id(&self, id: Uuid) -> Option<(&str, i32)>;
-    /// What is set for a group alone.
+    /// The configs that are set for this group.
     fn set_for(&self, _group: &str) -> &Properties {
         static NONE: Properties = Properties::new();
         &NONE

@@ -136,7 +136,7 @@ fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
     }
 }
 
-/// The error that clients of this version of `TxnOffsetCommit` know.
+/// Maps an error to one that clients of this `TxnOffsetCommit` version understand.
 fn code_in(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => {

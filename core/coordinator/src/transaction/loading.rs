@@ -1,5 +1,4 @@
-//! A shard's life on the coordinator runtime: loaded from its log, informed of what is committed,
-//! and unloaded.
+//! The lifecycle of a shard: loading from its log, high watermark updates, and unloading.
 
 use super::shard::Shard;
 use super::{Event, Status, Timer, TransactionCoordinator};
@@ -13,7 +12,7 @@ use std::ops::Range;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loading {
-    /// Tells this load's reads from those of an earlier one.
+    /// Distinguishes this load's reads from those of an earlier one.
     run: u64,
     end: Offset,
     shard: Shard,

@@ -296,8 +296,8 @@ impl TransactionCoordinator {
             (Status::Ongoing, Some(_))
             | (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, None) => {}
             (Status::Ongoing, None) => {
-                // In doubt the later time counts: an abort loses nothing that was committed, while
-                // an open transaction blocks consumers.
+                // When in doubt, use the later time: an abort loses nothing that was committed,
+                // while an open transaction blocks consumers.
                 let elapsed_ms = now.wall.0.saturating_sub(started.0).max(0);
                 let timeout = now.at.after(Duration::from_millis(
                     u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0),

@@ -1,4 +1,4 @@
-//! Operations on their way to a response: blocked while the previous transaction completes, then
+//! Operations that wait for their response: blocked while the previous transaction completes, then
 //! held until the state that they report is committed.
 
 use super::rules::{Rules, Step};

@@ -152,8 +152,8 @@ impl Rules<'_> {
         )
     }
 
-    /// Aborts an ongoing transaction against its producer's will. The markers have a higher epoch,
-    /// so the producer cannot continue it.
+    /// Aborts an ongoing transaction and fences its producer. The markers have a higher epoch, so
+    /// the producer cannot continue it.
     pub(super) fn fence(&self, txn: &Transaction) -> Transaction {
         Transaction {
             producer: txn.producer.bumped(),

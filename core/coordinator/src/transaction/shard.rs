@@ -62,7 +62,7 @@ impl Shard {
         self.entries.get(id)
     }
 
-    /// The append that must be committed before anything is said about an id.
+    /// The append that must be committed before any response about an id.
     pub(super) fn mark_of(&self, id: &str) -> Mark {
         self.get(id).map_or(self.deleted, |entry| entry.mark)
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 /// Estimated memory of a transactional id without its name and partitions.
 const ID_BYTES: usize = 512;
-/// Of a topic in a transaction, without its name.
+/// Estimated memory of a topic in a transaction, without its name.
 const TOPIC_BYTES: usize = 512;
 const PARTITION_BYTES: usize = 16;
 

@@ -1,4 +1,4 @@
-//! The coordinator alone, on a log that commits when a test says so.
+//! Tests of the coordinator alone, on a log whose commits the test controls.
 
 use super::*;
 use klamm_protocol::id::{ConnId, LeaderEpoch, Offset, ProducerEpoch};
@@ -46,7 +46,7 @@ impl Rig {
         rig
     }
 
-    /// With an idle producer in the given epoch.
+    /// A coordinator with an idle producer in the given epoch.
     fn at_epoch(epoch: ProducerEpoch) -> (Self, Producer) {
         let (mut rig, producer) = (Self::new(), Producer { id: ProducerId(1000), epoch });
         rig.coordinator.write(rig.now, SHARD, &ID.into(), Transaction::new(producer, TIMEOUT_MS));

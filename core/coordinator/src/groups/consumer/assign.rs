@@ -1,5 +1,4 @@
-//! The server-side assignors: who shall read what. Pure; the algorithms are those of the client's
-//! assignors, which work alike.
+//! The server-side assignors. They use the same algorithms as the client's assignors.
 
 use super::member::{Parts, Subscription};
 use super::wanted::Matches;
@@ -14,14 +13,15 @@ use std::collections::BTreeMap;
 /// A server-side assignor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Assignor {
-    /// As many for each as for the others, and then as few moves as possible.
+    /// Balances the partition counts first, and then minimizes movement.
     Uniform,
-    /// Per topic a range for each member, so that topics of one size are split alike.
+    /// Gives each member a range of each topic, so that topics of the same size are split
+    /// identically.
     Range,
 }
 
 impl Assignor {
-    /// All, in Kafka's order.
+    /// All assignors, in Kafka's order.
     pub const ALL: [Self; 2] = [Self::Uniform, Self::Range];
 
     /// Its name on the wire and in `group.consumer.assignors`.
@@ -33,14 +33,14 @@ impl Assignor {
         }
     }
 
-    /// The assignor of that name.
+    /// Looks up an assignor by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
-    /// Assigns all partitions of the topics that are there and wanted. `before` is the last target
-    /// of each member.
+    /// Assigns all partitions of the existing subscribed topics. Each member is passed with its
+    /// previous target.
     #[must_use]
     pub fn assign<'a>(
         self,
@@ -58,7 +58,7 @@ impl Assignor {
         )| { (id.to_string(), known.member(subscription, wants, *before)) };
         let asked = members.iter().zip(&wants).map(ask).collect();
         let algorithm = match self {
-            // Balance above all, then stickiness, also where subscriptions differ.
+            // Balance takes priority over stickiness, even if subscriptions differ.
             Self::Uniform => Algorithm::Sticky,
             Self::Range => Algorithm::Range,
         };
@@ -72,7 +72,7 @@ impl Assignor {
     }
 }
 
-/// The topics that members want and that are there.
+/// The subscribed topics that exist.
 struct Known {
     counts: BTreeMap<Topic, u32>,
     ids: SortedMap<Topic, Uuid>,
@@ -100,7 +100,7 @@ impl Known {
         before: Option<&Parts>,
     ) -> Member {
         let wanted = wants.iter().filter_map(|name| self.ids.get_key_value(*name));
-        // A topic that was deleted and made again is another one: nobody has had anything of it.
+        // A deleted and recreated topic has a new id, so it has no previous owners.
         let had = before
             .into_iter()
             .flatten()
@@ -113,7 +113,8 @@ impl Known {
             owned: had
                 .flat_map(|(topic, indexes)| indexes.iter().map(move |index| part(topic, *index)))
                 .collect(),
-            // Their last targets are of one assignment, so no claim is older than another.
+            // All previous targets come from the same assignment, so no claim is older than
+            // another.
             generation: 0,
         }
     }
@@ -127,9 +128,9 @@ impl Known {
     }
 }
 
-/// A number that differs, most likely, when one of these topics comes, goes, grows or is made anew:
-/// FNV-1a over their names, ids and sizes, and 0 for none. Kafka has another function here; all
-/// that counts is that it changes when they do.
+/// A hash that changes, with high probability, when one of these topics is created, deleted,
+/// expanded or recreated: FNV-1a over their names, ids and partition counts, or 0 if none exists.
+/// Kafka uses a different function, which is compatible because only changes of the hash matter.
 #[must_use]
 pub(in crate::groups) fn metadata_hash<'a>(
     wanted: impl IntoIterator<Item = &'a str>,

@@ -1,5 +1,5 @@
-//! What can happen to a consumer group, one record each, and how it changes the state. Decides
-//! nothing, and believes what the log says.
+//! The changes to a consumer group, one per record, and their replay. Replay trusts the log and
+//! validates nothing.
 
 use super::Group;
 use super::member::{Current, Parts, Subscription};
@@ -11,32 +11,32 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 /// One record of a consumer group. `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The group has a new epoch; or is gone.
+    /// A new group epoch. The tombstone deletes the group.
     Epoch(Option<Epoch>),
-    /// The topics as groups of Kafka before 4.1 saw them: only whether there is such a record, so
-    /// that it can be deleted.
+    /// The partition metadata that Kafka wrote before 4.1. Only its existence is tracked, so that
+    /// it can be deleted.
     Topics(Option<()>),
-    /// A member said something new of itself; or is gone.
+    /// A member's metadata and subscription. The tombstone removes the member.
     Member(MemberId, Option<Subscription>),
-    /// The target assignment is that of this group epoch.
+    /// The group epoch of the target assignment.
     AssignmentEpoch(Option<i32>),
-    /// A member's share in the target assignment.
+    /// A member's target assignment.
     Target(MemberId, Option<Parts>),
-    /// What a member holds now.
+    /// A member's current assignment.
     Current(MemberId, Option<Current>),
 }
 
 /// A group's epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Epoch {
-    /// One more with each change of the members, their subscriptions, or the topics.
+    /// Incremented by each change of members, subscriptions or topics.
     pub epoch: i32,
-    /// Of the topics that the members want, as they were when the epoch began.
+    /// The hash of the subscribed topics at the start of the epoch.
     pub metadata_hash: i64,
 }
 
 impl Change {
-    /// Whether it takes something away: of a group that is no more it tells nothing.
+    /// Whether it is a tombstone. Those are ignored for a group that does not exist.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         match self {
@@ -51,7 +51,7 @@ impl Change {
 }
 
 impl Group {
-    /// Takes over what a record says. In a compacted log a member's records may come in any order.
+    /// Applies a record. In a compacted log, a member's records may come in any order.
     pub fn replay(&mut self, change: &Change) {
         let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change
         else {
@@ -142,7 +142,7 @@ impl Group {
         self.doubted.remove(id);
         let Some(member) = self.members.remove(id) else { return };
         self.holders.release(&member.current);
-        // A static member's successor may have taken the instance over already.
+        // A static member's replacement may already own the instance id.
         if let Some(instance) = member.subscription.instance
             && self.statics.get(&instance) == Some(id)
         {
@@ -151,13 +151,13 @@ impl Group {
     }
 }
 
-/// How many members hold each partition. More than one is a mistake of whoever wrote the log; it
-/// must not make the partition free too early.
+/// The number of owners of each partition. More than one means that the log's writer had a bug,
+/// which must not free the partition too early.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Holders(SortedMap<(Uuid, PartitionIndex), usize>);
 
 impl Holders {
-    /// Whether nobody holds it.
+    /// Whether the partition has no owner.
     pub(super) fn is_free(&self, topic: Uuid, index: PartitionIndex) -> bool {
         !self.0.contains_key(&(topic, index))
     }

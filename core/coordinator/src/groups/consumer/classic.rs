@@ -1,9 +1,9 @@
-//! Members of a consumer group that speak the classic protocol still (KIP-848, online migration).
+//! Members of a consumer group that still use the classic protocol (KIP-848, online migration).
 //! Source: Kafka's `classicGroup…ToConsumerGroup`.
 //!
-//! A generation is the member's epoch, `JoinGroup` says what a heartbeat of the newer protocol
-//! says, `SyncGroup` tells it what it may read, and a heartbeat sends it to join again where there
-//! is a next step for it. Never translates a request.
+//! The generation is the member epoch. `JoinGroup` acts as a consumer protocol heartbeat,
+//! `SyncGroup` returns the assignment, and `Heartbeat` asks the member to rejoin when it can take
+//! its next reconciliation step. The wire messages are converted elsewhere.
 
 use super::heartbeat::{Beat, Subject};
 use super::member::{Classic, Member, Parts, Progress, parts};
@@ -14,7 +14,7 @@ use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
 use std::time::Duration;
 
-/// Who speaks, as every request of the classic protocol says it.
+/// The fields that identify the member in a classic protocol request.
 #[derive(Clone, Copy, Debug)]
 pub struct Speaker<'a> {
     /// Its member id.
@@ -25,19 +25,19 @@ pub struct Speaker<'a> {
     pub generation: i32,
 }
 
-/// Type and name of the protocol that a `SyncGroup` speaks of, where it says so.
+/// The protocol type and name of a `SyncGroup` request, if it has them.
 pub type Spoken<'a> = (Option<&'a str>, Option<&'a str>);
 
 impl Group {
-    /// Whether nobody speaks the newer protocol any more.
+    /// Whether the group has members and all of them use the classic protocol.
     #[must_use]
     pub(crate) fn is_all_classic(&self) -> bool {
         !self.members.is_empty()
             && self.members.values().all(|member| member.subscription.classic.is_some())
     }
 
-    /// Who joins by the classic protocol. A static member that comes without an id takes the place
-    /// of its former self at once (KIP-345).
+    /// Resolves the member of a classic join. A static member that joins without a member id
+    /// immediately replaces its previous incarnation (KIP-345).
     pub(super) fn classic_subject(&self, beat: &Beat) -> Result<Subject, Refused> {
         let plain = |member: Member| Ok(Subject { member, replaces: None, changes: Vec::new() });
         let known = || self.members.get(&beat.member).cloned().unwrap_or_default();
@@ -63,8 +63,8 @@ impl Group {
         Ok(self.replace(holder, held, &beat.member))
     }
 
-    /// Whether all classic members, this one as it is now, know a protocol: so that they can go on
-    /// by themselves.
+    /// Whether `classic` has a protocol that all other classic members support, so that they could
+    /// continue as a classic group.
     #[must_use]
     pub(crate) fn has_protocol_for(&self, id: &MemberId, classic: &Classic) -> bool {
         let others = || {
@@ -78,18 +78,18 @@ impl Group {
         })
     }
 
-    /// It has joined, and must ask for its assignment in time.
+    /// Handles a completed join. The member must now sync within its rebalance timeout.
     pub(crate) fn classic_joined(&mut self, id: &MemberId, now: Instant) {
         self.extend_session(id, now, Duration::ZERO);
         self.begin_revocation(id, now);
     }
 
-    /// What it may read.
+    /// Returns a classic member's assignment.
     ///
     /// # Errors
-    /// `RebalanceInProgress` where there is a newer epoch that it can go on to,
-    /// `InconsistentGroupProtocol` where it was not told of that protocol when it joined; all
-    /// others say that it is no such member.
+    /// `RebalanceInProgress` if it can advance to a newer epoch, or `InconsistentGroupProtocol` if
+    /// the protocol differs from that of its join response. Any other error means that it is not a
+    /// current member.
     pub(crate) fn classic_sync(
         &mut self,
         speaker: Speaker<'_>,
@@ -115,10 +115,10 @@ impl Group {
         Ok(assigned)
     }
 
-    /// A sign of life.
+    /// Handles a classic heartbeat.
     ///
     /// # Errors
-    /// `RebalanceInProgress` asks it to join again.
+    /// `RebalanceInProgress` asks the member to rejoin.
     pub(crate) fn classic_beat(
         &mut self,
         speaker: Speaker<'_>,
@@ -140,14 +140,14 @@ impl Group {
         Err(ErrorCode::REBALANCE_IN_PROGRESS)
     }
 
-    /// From the first time that it is told on it has its time to join again.
+    /// Starts the member's rebalance timeout the first time that it is asked to rejoin.
     fn send_to_join(&mut self, id: &MemberId, now: Instant) {
         if !self.revocations.has(&id.0) {
             self.begin_revocation(id, now);
         }
     }
 
-    /// Whether something of its target is held by another one.
+    /// Whether another member still owns a partition of its target.
     fn waits_for_others(&self, id: &MemberId) -> bool {
         let (Some(target), Some(member)) = (self.targets.get(id), self.members.get(id)) else {
             return false;
@@ -159,7 +159,7 @@ impl Group {
         })
     }
 
-    /// The classic member of its epoch that speaks.
+    /// Looks up the classic member that sent a request, and checks its generation.
     fn classic_member(&self, speaker: Speaker<'_>) -> Result<(MemberId, &Member), ErrorCode> {
         let id = self.classic_id(speaker.member, speaker.instance)?;
         let member = &self.members[&id];
@@ -170,10 +170,10 @@ impl Group {
         }
     }
 
-    /// The classic member of that id, or instance.
+    /// Looks up a classic member by member id or instance id.
     ///
     /// # Errors
-    /// `UnknownMemberId`, or `FencedInstanceId` where another holds the instance.
+    /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
     pub(crate) fn classic_id(
         &self,
         member: &str,
@@ -187,10 +187,10 @@ impl Group {
         }
     }
 
-    /// The member of that id, or instance, whichever protocol it speaks.
+    /// Looks up a member of either protocol by member id or instance id.
     ///
     /// # Errors
-    /// As above.
+    /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
     pub fn id_of(&self, member: &str, instance: Option<&str>) -> Result<MemberId, ErrorCode> {
         let id = match instance.map(|instance| self.statics.get(instance)) {
             Some(None) => return Err(ErrorCode::UNKNOWN_MEMBER_ID),

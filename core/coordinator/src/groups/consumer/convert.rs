@@ -1,6 +1,6 @@
-//! A group that goes from one protocol to the other while its members live (KIP-848, online
-//! migration). Source: Kafka's `fromClassicGroup` and `fromConsumerGroup`. Pure, and decides
-//! nothing: who may convert a group is decided in `mixed.rs`.
+//! Converts a group with live members between the two protocols (KIP-848, online migration).
+//! Source: Kafka's `fromClassicGroup` and `fromConsumerGroup`. `migration.rs` decides whether a
+//! group may be converted.
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
@@ -19,8 +19,8 @@ use klamm_protocol::wire::records::consumer::{
 };
 use std::collections::BTreeSet;
 
-/// The records of a consumer group that is as this classic one, whose generation is complete.
-/// `None` where its members' metadata cannot be read, or two members have the same partition.
+/// The records of the consumer group that is equivalent to this stable classic group. `None` if a
+/// member's metadata cannot be parsed, or two members have the same partition.
 #[must_use]
 pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<Vec<Change>> {
     let epoch = group.generation();
@@ -30,8 +30,8 @@ pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<
         let owned = by_id(&said.owned_partitions, topics);
         members.push((id.clone(), subscription(member, said), assigned(member, topics)?, owned));
     }
-    // What a cooperative member had when it joined, and was given no more, it may have still: until
-    // it joins again without it.
+    // A cooperative member may still own partitions that it had when it joined and was not assigned
+    // again, until it rejoins without them.
     let mut taken: SortedSet<(Uuid, PartitionIndex)> =
         members.iter().flat_map(|(_, _, assigned, _)| flat(assigned)).collect();
     // Kafka could not load such records, nor any other group of their partition.
@@ -90,7 +90,7 @@ fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> S
 }
 
 fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
-    // Whom the leader gave nothing may have nothing to read.
+    // A member that the leader assigned nothing may have an empty buffer, which cannot be decoded.
     if member.assignment.is_empty() {
         return Some(Parts::new());
     }
@@ -99,7 +99,7 @@ fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
         .map(|assignment| by_id(&assignment.assigned_partitions, topics))
 }
 
-/// Partitions by the ids that their topics have now; of those that are gone nobody holds anything.
+/// Converts topic names to their current ids. Deleted topics are omitted.
 #[must_use]
 pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
     let mut parts = Parts::new();
@@ -111,7 +111,7 @@ pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
     parts
 }
 
-/// What a classic member is told to read, in the version that it speaks itself.
+/// Encodes a classic member's assignment in the version of its own subscription.
 #[must_use]
 pub fn assignment(parts: &Parts, classic: &Classic, topics: &dyn Topics) -> Bytes {
     let version = classic
@@ -134,8 +134,8 @@ pub fn assignment(parts: &Parts, classic: &Classic, topics: &dyn Topics) -> Byte
 }
 
 impl Group {
-    /// The classic group that this one is without members of the newer protocol. `None` where it
-    /// has some, or where its members have no protocol in common.
+    /// The equivalent classic group. `None` if a member uses the consumer protocol, or the members
+    /// have no protocol in common.
     #[must_use]
     pub(crate) fn to_classic(&self, now: Timestamp, topics: &dyn Topics) -> Option<Snapshot> {
         let brought = |member: &Member| member.subscription.classic.clone();
@@ -172,7 +172,7 @@ impl Group {
         })
     }
 
-    /// The records that end it with all its members.
+    /// The tombstones that delete the group and all its members.
     #[must_use]
     pub fn end(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = self.members.keys().flat_map(removal).collect();

@@ -1,5 +1,5 @@
-//! A member's heartbeat: it joins, says what is new, and is told the next step towards its target.
-//! Plans only.
+//! Plans a consumer group heartbeat: the join, subscription updates, and the member's next step
+//! towards its target.
 
 use super::assign::metadata_hash;
 use super::batching::INTERVAL;
@@ -16,59 +16,56 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::{mutant, probe};
 use std::collections::BTreeSet;
 
-/// A heartbeat. What is `None` has not changed since the last one.
+/// A heartbeat. A field that is `None` has not changed since the previous one.
 #[derive(Clone, Debug)]
 pub struct Beat {
-    /// Who.
     pub member: MemberId,
-    /// Its epoch as it knows it; 0 to join.
+    /// The member's epoch, or 0 to join.
     pub epoch: i32,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Where it runs.
+    /// Its rack id.
     pub rack: Option<String>,
-    /// How long it may take to give partitions up.
+    /// The rebalance timeout: how long it may take to revoke partitions.
     pub rebalance_ms: Option<i32>,
-    /// The topics that it wants.
+    /// The subscribed topic names.
     pub topics: Option<BTreeSet<String>>,
-    /// An expression for the names of more topics; an empty one: no more.
+    /// The subscribed regular expression. An empty one removes it.
     pub regex: Option<String>,
-    /// The assignor it would like.
+    /// Its preferred assignor.
     pub assignor: Option<String>,
-    /// What it has.
+    /// The partitions that it owns.
     pub owned: Option<Parts>,
-    /// Who connected.
     pub client: Client,
-    /// Set where it came as a `JoinGroup`. Then the epoch says only whether its sender has an id: 0
-    /// without.
+    /// Set for a `JoinGroup` request. `epoch` then only indicates whether the sender has a member
+    /// id: it is 0 if not.
     pub classic: Option<Classic>,
 }
 
-/// What a member is told.
+/// The result of a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Beaten {
-    /// Its id.
     pub member: MemberId,
-    /// Its epoch from now on.
+    /// The member's new epoch.
     pub epoch: i32,
-    /// What it may read, where that is news to it.
+    /// Its assignment, if the response must include it.
     pub assignment: Option<Parts>,
-    /// Whether it has yet to say that it heard of that.
+    /// Whether the member has yet to acknowledge its assignment.
     pub is_unheard: bool,
 }
 
-/// The member that a heartbeat speaks for, as it was; and how it comes to be here.
+/// The member that sent a heartbeat, in its state before the heartbeat.
 pub(super) struct Subject {
     pub(super) member: Member,
-    /// Whose place it takes: a static member under its former id.
+    /// The previous id of the static member that it replaces.
     pub(super) replaces: Option<MemberId>,
-    /// The records of that.
+    /// The records of that replacement.
     pub(super) changes: Vec<Change>,
 }
 
 impl Beat {
-    /// A heartbeat that says everything: its sender has joined, or does not know what has been
-    /// heard of it.
+    /// Whether all fields are set, as after a join or when the sender does not know which of its
+    /// heartbeats arrived.
     fn is_full(&self) -> bool {
         self.epoch == 0
             || (self.rebalance_ms.is_some()
@@ -95,13 +92,13 @@ impl Beat {
 }
 
 impl Group {
-    /// Nothing tells a late join from a new one, and members name their topics only when those
-    /// change, or after an error. So where a join has changed what a member wants, its next
-    /// heartbeat must name them.
+    /// Requires the next heartbeat to repeat the subscription after a rejoin has changed it. A
+    /// delayed join cannot be distinguished from a new one, and members otherwise send their
+    /// subscription only when it changes or after an error.
     ///
     /// # Errors
-    /// `NotCoordinator` where it does not: its sender keeps what it has, looks for its coordinator,
-    /// and tells that one everything.
+    /// `NotCoordinator` if the heartbeat lacks the subscription. The member then keeps its
+    /// partitions, rediscovers the coordinator and sends a full heartbeat.
     pub(crate) fn confirm_subscription(&mut self, beat: &Beat) -> Result<(), Refused> {
         if beat.epoch == 0 {
             let changes = |known: &Member| {
@@ -122,10 +119,10 @@ impl Group {
         Ok(())
     }
 
-    /// What a heartbeat changes, and what its sender is told when that is safe.
+    /// Plans the changes of a heartbeat, and the result to return once they are committed.
     ///
     /// # Errors
-    /// Where it is not let in, or fenced.
+    /// If the member is rejected or fenced.
     pub(crate) fn plan_heartbeat(
         &self,
         beat: &Beat,
@@ -251,7 +248,7 @@ impl Group {
             return Ok(self.replace(holder, held, &beat.member));
         }
         if *holder == beat.member {
-            // The answer to its join was lost, or it was fenced.
+            // Its join response was lost, or it was fenced.
             return Ok(plain(held));
         }
         probe!("a static consumer's place was not free yet");
@@ -269,8 +266,7 @@ impl Group {
         beat: &Beat,
     ) -> Result<Member, Refused> {
         Ok(match self.members.get(&beat.member) {
-            // An id that is known already is that of a member that was fenced, or did not hear the
-            // answer to its join (KAFKA-19233).
+            // A known member rejoins if it was fenced or its join response was lost (KAFKA-19233).
             Some(known) if beat.epoch == 0 => known.clone(),
             Some(known) => {
                 validate_epoch(known, beat)?;
@@ -286,8 +282,8 @@ impl Group {
         })
     }
 
-    /// A static member is back: it takes over what its former self had, under a new id, and nobody
-    /// else notices.
+    /// Transfers the assignment of a returning static member to its new id, without affecting other
+    /// members.
     pub(super) fn replace(&self, former: &MemberId, held: &Member, id: &MemberId) -> Subject {
         probe!("a static consumer came back to its place");
         let current = Current { epoch: 0, previous: 0, ..held.current.clone() };
@@ -305,8 +301,7 @@ impl Group {
         }
     }
 
-    /// The group epoch: one more where members or subscriptions have changed, or the topics that
-    /// are wanted.
+    /// The group epoch, incremented if members, subscriptions or subscribed topics have changed.
     fn plan_epoch(
         &self,
         has_changed: bool,
@@ -336,7 +331,7 @@ impl Group {
         epoch
     }
 
-    /// The targets of a new group epoch. Returns that of the member.
+    /// Computes the targets if the group epoch is new. Returns this member's target.
     fn plan_targets(
         &self,
         epoch: i32,
@@ -377,15 +372,15 @@ impl Group {
         let none = Parts::new();
         let owned = match beat.epoch {
             _ if beat.classic.is_some() => beat.owned.as_ref(),
-            // A join may have been long on its way, and its sender have joined by another: what
-            // that one is to give up it says with its epoch.
+            // This join may be a delayed one whose sender has already joined with another. Only a
+            // heartbeat with an epoch confirms a revocation.
             0 if current.epoch > 0
                 && current.progress != Progress::Unknown
                 && !mutant!(LateJoinRevokes) =>
             {
                 None
             }
-            // Who joins has nothing, whatever it forgot to say.
+            // A joining member owns nothing, whatever the request contains.
             0 => Some(&none),
             _ => beat.owned.as_ref(),
         };
@@ -396,7 +391,7 @@ impl Group {
         })
     }
 
-    /// Only who holds the instance may speak for it.
+    /// Fences any member other than the owner of the instance id.
     pub(super) fn validate_instance(
         &self,
         holder: &MemberId,
@@ -413,13 +408,13 @@ impl Group {
         Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, words))
     }
 
-    /// Takes note of a heartbeat whose plan was replayed: its sender lives, and where it `is_told`
-    /// something new, has all its time again to say that it has given up what it must. Who joined
-    /// is told anew: it does not know how long the coordinator had been waiting for its former
-    /// self.
+    /// Updates timers and acknowledgement tracking after a heartbeat's plan was replayed. It
+    /// extends the session, and restarts the revocation timeout if `has_new_assignment`. A join
+    /// counts as a new assignment, because the member cannot know how long the coordinator has
+    /// waited for its previous incarnation.
     ///
-    /// What `is_unheard` it is told again, until it says that it has just that: the heartbeat may
-    /// have been long on its way, and the answer have reached nobody.
+    /// An unacknowledged assignment is resent until the member reports owning exactly those
+    /// partitions: the heartbeat may have been delayed, and its response never received.
     pub fn beaten(
         &mut self,
         Beaten { member: id, is_unheard, .. }: &Beaten,
@@ -448,7 +443,7 @@ impl Group {
     }
 }
 
-/// A member as it will be.
+/// A member with the heartbeat applied.
 struct Updated<'a> {
     id: &'a MemberId,
     subscription: &'a Subscription,
@@ -469,7 +464,7 @@ pub(super) fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&
     (&subscription.topics, subscription.regex.as_deref())
 }
 
-/// The records that take a member out.
+/// The tombstones that remove a member.
 pub(in crate::groups) fn removal(id: &MemberId) -> Vec<Change> {
     vec![
         Change::Current(id.clone(), None),
@@ -483,8 +478,8 @@ fn validate_epoch(member: &Member, beat: &Beat) -> Result<(), Refused> {
     if beat.epoch == known {
         return Ok(());
     }
-    // Who comes with the epoch before, and has no more than it was given, has not heard the answer
-    // that told it of its own.
+    // A member that sends its previous epoch and owns only assigned partitions has missed the
+    // response with its new epoch.
     let is_behind = beat.epoch == member.current.previous
         && beat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
     if is_behind && beat.epoch < known {

@@ -1,4 +1,4 @@
-//! How members go: by their own will, for a while, or because they are not heard of. Plans only.
+//! Plans the removal of members: by a leave, a static member's temporary leave, or a timeout.
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
@@ -10,22 +10,22 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
 
-/// A member says that it goes.
+/// A request to leave the group.
 #[derive(Clone, Debug)]
 pub struct Leave {
-    /// Who.
     pub member: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// It is static and means to come back: what it holds is kept for it until its session ends.
+    /// Set if a static member intends to return. Its partitions are reserved until its session
+    /// expires.
     pub for_a_while: bool,
 }
 
 impl Group {
-    /// What a leave changes.
+    /// Plans the changes of a leave.
     ///
     /// # Errors
-    /// `UnknownMemberId`, or `FencedInstanceId` where another holds the instance.
+    /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
     pub(crate) fn plan_leave(&self, leave: &Leave, turn: Turn<'_>) -> Result<Vec<Change>, Refused> {
         if let Some(instance) = leave.instance.as_deref() {
             let unknown = || {
@@ -52,7 +52,7 @@ impl Group {
         Ok(vec![Change::Current(leave.member.clone(), Some(current))])
     }
 
-    /// Takes members out. Targets are computed anew when the next one is heard of.
+    /// Removes members. The next heartbeat recomputes the targets.
     #[must_use]
     pub(crate) fn plan_removal(&self, gone: &[MemberId], turn: Turn<'_>) -> Vec<Change> {
         if gone.is_empty() {

@@ -1,79 +1,78 @@
-//! One member of a consumer group: what it said of itself, and what it holds. Never decides what it
-//! shall hold.
+//! A member of a consumer group: its subscription and current assignment. Targets are computed
+//! elsewhere.
 
 use crate::groups::Client;
 use crate::groups::group::Protocol;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Partitions by the id of their topic. No topic is there without any.
+/// Partitions by topic id. No set is empty.
 pub type Parts = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
-/// Partitions that a member holds, each with the member epoch in which it was given them
+/// The partitions that a member owns, each with the member epoch in which it was assigned
 /// (KIP-1251).
 pub type Holding = BTreeMap<Uuid, BTreeMap<PartitionIndex, i32>>;
 
-/// The epoch of a member that was taken out.
+/// The epoch of a removed member.
 pub(super) const GONE: i32 = -1;
-/// The epoch of a static member that left for a while and may come back.
+/// The epoch of a static member that has left temporarily.
 pub(super) const AWAY: i32 = -2;
 
-/// What a member that speaks the classic protocol brought with its last `JoinGroup`.
+/// The fields of a classic member's latest `JoinGroup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Classic {
     /// `session.timeout.ms`
     pub session_ms: i32,
-    /// What it supports, in its order of preference.
+    /// The supported protocols, in order of preference.
     pub protocols: Vec<Protocol>,
 }
 
-/// What a member said of itself, as its record holds it.
+/// A member's metadata and subscription, as stored in its record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Subscription {
     /// Its `group.instance.id`, if it is static.
     pub instance: Option<String>,
-    /// Where it runs.
+    /// Its rack id.
     pub rack: Option<String>,
-    /// Who connected.
     pub client: Client,
-    /// The topics it wants, whether they exist or not.
+    /// The subscribed topic names, whether or not the topics exist.
     pub topics: BTreeSet<String>,
-    /// The topics whose names match this it wants, too.
+    /// A regular expression that subscribes it to further topics.
     pub regex: Option<String>,
-    /// How long it may take to give partitions up, in milliseconds.
+    /// The rebalance timeout: how long it may take to revoke partitions.
     pub rebalance_ms: i32,
-    /// The assignor it would like.
+    /// Its preferred assignor.
     pub assignor: Option<String>,
-    /// Set if it speaks the classic protocol.
+    /// Set if it uses the classic protocol.
     pub classic: Option<Classic>,
 }
 
-/// How far a member is on the way to its target.
+/// A member's reconciliation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Progress {
-    /// It holds its target of its epoch.
+    /// It owns the target of its epoch.
     #[default]
     Stable,
-    /// It is to give partitions up before it can go on to the next epoch.
+    /// It must revoke partitions before it can advance to the next epoch.
     Unrevoked,
-    /// Partitions of its target are held by others still.
+    /// Other members still own partitions of its target.
     Unreleased,
     /// A newer version wrote a state that this one does not know.
     Unknown,
 }
 
-/// What a member holds, as its record says.
+/// A member's current assignment, as stored in its record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Current {
-    /// The member epoch: the assignment epoch that it has come to.
+    /// The member epoch: the assignment epoch that it has reached.
     pub epoch: i32,
-    /// The one before: a member that comes with it may not have heard of its epoch yet.
+    /// The previous epoch. A member that sends it may have missed the response with the current
+    /// one.
     pub previous: i32,
-    /// How far it is.
     pub progress: Progress,
-    /// What it may read.
+    /// The partitions that it may consume.
     pub assigned: Holding,
-    /// What it was told to give up, and may still hold.
+    /// The partitions that it must revoke and may still own.
     pub revoking: Holding,
 }
 
@@ -90,19 +89,19 @@ impl Default for Current {
 }
 
 impl Current {
-    /// Whether it holds its target of that epoch.
+    /// Whether it owns its target of that epoch.
     #[must_use]
     pub(crate) fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
         self.progress == Progress::Stable && self.epoch == assignment_epoch
     }
 
-    /// Everything that nobody else may have: what it may read, and what it has not given up yet.
+    /// The partitions that no other member may get: those assigned and those pending revocation.
     pub(super) fn held(&self) -> impl Iterator<Item = (Uuid, PartitionIndex)> + '_ {
         let all = self.assigned.iter().chain(&self.revoking);
         all.flat_map(|(topic, partitions)| partitions.keys().map(|index| (*topic, *index)))
     }
 
-    /// The same, by topic.
+    /// [`Self::held`], grouped by topic.
     #[must_use]
     pub(crate) fn held_parts(&self) -> Parts {
         let mut held = Parts::new();
@@ -112,19 +111,17 @@ impl Current {
         held
     }
 
-    /// The epoch in which it was given a partition that it still holds.
+    /// The epoch in which it was assigned a partition that it still owns.
     pub(in crate::groups) fn given(&self, topic: Uuid, index: PartitionIndex) -> Option<i32> {
         let of = |holding: &Holding| holding.get(&topic)?.get(&index).copied();
         of(&self.assigned).or_else(|| of(&self.revoking))
     }
 }
 
-/// A member.
+/// A member of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Member {
-    /// What it said of itself.
     pub subscription: Subscription,
-    /// What it holds.
     pub current: Current,
 }
 

@@ -1,17 +1,18 @@
-//! A consumer group (KIP-848): its members, what each shall read, and what each holds. Source:
-//! Kafka's `ConsumerGroup` and `GroupMetadataManager`.
+//! A consumer group (KIP-848): its members, their target assignments and their current assignments.
+//! Source: Kafka's `ConsumerGroup` and `GroupMetadataManager`.
 //!
-//! Three epochs follow each other. The **group epoch** grows when members, subscriptions or topics
-//! change; the **assignment epoch** is the group epoch for which targets were last computed; each
-//! **member epoch** is the assignment epoch that the member has come to. Each member goes its way
-//! to its target alone, by its own heartbeats: no barrier stops the others.
+//! There are three epochs. The **group epoch** increases when members, subscriptions or topics
+//! change. The **assignment epoch** is the group epoch for which the targets were last computed. A
+//! **member epoch** is the assignment epoch that the member has reached. Each member reconciles to
+//! its target independently, through its own heartbeats, without a group-wide barrier.
 //!
 //! ```text
 //!   group epoch ──assignor──► assignment epoch ──reconcile, member by member──► member epochs
 //! ```
 //!
-//! Pure, and everything but timers is what the records say: a plan is made against the state, and
-//! changes it only when it is replayed. Never sees the wire, a log or an offset.
+//! All state except the timers comes from records: a plan is computed against the state, and
+//! changes it only when it is replayed. This module does no I/O and knows no wire messages, logs or
+//! offsets.
 
 mod assign;
 mod batching;
@@ -52,53 +53,48 @@ use klamm_protocol::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What every call on a group is given.
+/// The context of a call on a group.
 #[derive(Clone, Copy)]
 pub struct Turn<'a> {
-    /// When.
     pub now: Now,
-    /// The limits.
     pub config: &'a GroupConfig,
-    /// How long a silent member of this group stays.
+    /// The group's session timeout.
     pub session: Duration,
-    /// What topics there are.
     pub topics: &'a dyn Topics,
     /// Changes whenever topics or the permissions on them do.
     pub topics_version: u64,
 }
 
-/// Not done, and why.
+/// A rejected request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Why.
     pub error: ErrorCode,
-    /// For people.
+    /// The error message for the response.
     pub words: String,
 }
 
 impl Refused {
-    /// Refuses with words of one's own.
     pub fn new(error: ErrorCode, words: impl Into<String>) -> Self {
         Self { error, words: words.into() }
     }
 }
 
-/// How far a group is.
+/// The state of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
     /// No members. May hold offsets.
     Empty,
-    /// Targets are to be computed by the next heartbeat, or in a large group by one after the
-    /// assignment interval.
+    /// The next heartbeat computes the targets. In a large group, the first one after the
+    /// assignment interval does.
     Assigning,
-    /// Some members are on the way to their targets.
+    /// Some members have not reached their targets yet.
     Reconciling,
-    /// All have come to them.
+    /// All members have reached their targets.
     Stable,
 }
 
 impl State {
-    /// As Kafka's tools print it.
+    /// The name that Kafka's tools print.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -116,38 +112,38 @@ pub struct Group {
     epoch: Epoch,
     assignment_epoch: i32,
     members: BTreeMap<MemberId, Member>,
-    /// By instance id.
+    /// The static members, by instance id.
     statics: SortedMap<String, MemberId>,
     targets: BTreeMap<MemberId, Parts>,
     holders: Holders,
     /// Estimated memory of members and targets, without the group id.
     bytes: usize,
-    /// Kafka before 4.1 has written what the topics were.
+    /// Whether the log has a partition metadata record, which Kafka wrote before 4.1.
     has_topics_record: bool,
     /// The version of the topics that the epoch's hash was last compared with; `None` after
     /// loading.
     topics_seen: Option<u64>,
     /// `None` after loading, and if the last assignment was that of a small group.
     last_assignment: Option<LastAssignment>,
-    /// Members that have not said yet that they heard of their last assignment.
+    /// Members that have not acknowledged their latest assignment.
     unheard: BTreeSet<MemberId>,
-    /// Members that were told nothing since the group was loaded: who had not heard of its
-    /// assignment then is in no record.
+    /// Members that have had no response since the group was loaded. The log does not record which
+    /// members had acknowledged their assignment.
     untold: BTreeSet<MemberId>,
-    /// Members whose subscription was last changed by a join when they were in already. It may be
-    /// an old one that was long on its way.
+    /// Members whose subscription was last changed by a rejoin. That join may have been an old,
+    /// delayed request.
     doubted: BTreeSet<MemberId>,
-    /// When members that are not heard of are taken out.
+    /// The session deadline of each member.
     sessions: Sessions,
-    /// When members that do not give up what they must are taken out.
+    /// The deadlines by which members must revoke partitions, or be removed.
     revocations: Sessions,
     /// When the group was loaded, until its own session timeout has been applied.
     loaded_at: Option<Instant>,
 }
 
 impl Group {
-    /// A group without members, that takes the place of one whose last epoch or generation was
-    /// this: it goes on counting, so that nobody of before is taken for one of its members.
+    /// An empty group that replaces one with this epoch or generation. The epoch continues from
+    /// there, so a former member cannot be mistaken for a new one.
     #[must_use]
     pub fn after(epoch: i32) -> Self {
         Self { epoch: Epoch { epoch, ..Epoch::default() }, ..Self::default() }
@@ -173,7 +169,7 @@ impl Group {
         self.holders.is_free(topic, index)
     }
 
-    /// The group epoch that the targets are of.
+    /// The group epoch for which the targets were computed.
     #[must_use]
     pub fn assignment_epoch(&self) -> i32 {
         self.assignment_epoch
@@ -185,13 +181,12 @@ impl Group {
         &self.members
     }
 
-    /// A member's share in the target assignment.
+    /// A member's target assignment.
     #[must_use]
     pub fn target(&self, member: &str) -> Option<&Parts> {
         self.targets.get(member)
     }
 
-    /// How far it is.
     #[must_use]
     pub fn state(&self) -> State {
         if self.members.is_empty() {
@@ -209,36 +204,37 @@ impl Group {
         }
     }
 
-    /// The assignor that most members would like; the first configured one where nobody has a wish.
+    /// The assignor that most members prefer, or the first configured one if no member has a
+    /// preference.
     #[must_use]
     pub fn assignor(&self, config: &GroupConfig) -> Assignor {
         preferred(self.members.values().map(|member| &member.subscription), config)
     }
 
-    /// Whether a member wants `topic`.
+    /// Whether any member subscribes to `topic`.
     #[must_use]
     pub fn reads(&self, topic: &str) -> bool {
         !self.read_among(&SortedSet::from([topic])).is_empty()
     }
 
-    /// Those of `topics` that a member wants.
+    /// The subset of `topics` that any member subscribes to.
     pub(super) fn read_among<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
         wanted::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
-    /// Whether a member may commit at all. Where its epoch is an older one, `may_commit_of` says of
-    /// which partitions.
+    /// Checks whether a member may commit at all. With an older epoch, `may_commit_of` then checks
+    /// each partition.
     ///
     /// # Errors
-    /// `UnknownMemberId`, `StaleMemberEpoch`, or `UnsupportedVersion` for a client that cannot know
-    /// the latter.
+    /// `UnknownMemberId`, `StaleMemberEpoch`, or `UnsupportedVersion` for a client that does not
+    /// know `StaleMemberEpoch`.
     pub(crate) fn validate_commit(
         &self,
         member: &str,
         epoch: i32,
         version: i16,
     ) -> Result<(), ErrorCode> {
-        // Admin tools may write where no member's progress can be overwritten.
+        // Admin tools may commit when they cannot overwrite a member's progress.
         if (epoch < 0 && self.members.is_empty()) || mutant!(StaleEpochCommit) {
             return Ok(());
         }
@@ -256,12 +252,12 @@ impl Group {
         if epoch > known.current.epoch { Err(ErrorCode::STALE_MEMBER_EPOCH) } else { Ok(()) }
     }
 
-    /// Whether a commit that may be made covers this partition. Who has gone on to a newer epoch
-    /// since, and held the partition all the time, still speaks for it: nobody else can have read
-    /// it (KIP-1251).
+    /// Checks whether a valid commit may include this partition. A member may commit with an older
+    /// epoch if it has owned the partition ever since, because no other member can have consumed it
+    /// (KIP-1251).
     ///
     /// # Errors
-    /// `StaleMemberEpoch` where it has not.
+    /// `StaleMemberEpoch` otherwise.
     pub(crate) fn may_commit_of(
         &self,
         member: &str,
@@ -281,8 +277,8 @@ impl Group {
         Err(ErrorCode::STALE_MEMBER_EPOCH)
     }
 
-    /// Whether offsets may be told to whoever asks: a member must be of its epoch; an admin tool
-    /// names none.
+    /// Validates an offset fetch. A member must send its current epoch; an admin tool sends no
+    /// member id.
     ///
     /// # Errors
     /// `UnknownMemberId` or `StaleMemberEpoch`.
@@ -295,7 +291,7 @@ impl Group {
         if known.current.epoch == epoch { Ok(()) } else { Err(ErrorCode::STALE_MEMBER_EPOCH) }
     }
 
-    /// The records that end a group without members.
+    /// The tombstones that delete a group without members.
     #[must_use]
     pub fn tombstones(&self) -> Vec<Change> {
         let mut changes: Vec<Change> =
@@ -306,11 +302,11 @@ impl Group {
         changes
     }
 
-    /// What must hold between calls. It reads every member, so tests and simulations only ask:
-    /// groups may be large, and heartbeats many.
+    /// Checks the invariants that hold between calls. This scans every member, so it runs only in
+    /// tests and simulations: groups can be large and heartbeats are frequent.
     ///
     /// # Panics
-    /// If it does not.
+    /// If an invariant is violated.
     pub fn check(&self) {
         self.check_with(|_| true);
     }
@@ -347,7 +343,7 @@ impl Group {
         );
     }
 
-    /// The subscriptions as they will be when `updated` is the member's, and `without` is gone.
+    /// The subscriptions after applying `updated` and removing the member `without`.
     fn subscriptions<'a>(
         &'a self,
         updated: Option<(&'a MemberId, &'a Subscription)>,

@@ -1,35 +1,35 @@
-//! The next step of one member towards its target. Source: Kafka's `CurrentAssignmentBuilder`.
+//! Computes one member's next step towards its target. Source: Kafka's `CurrentAssignmentBuilder`.
 //!
 //! ```text
-//!                      must give up            has given up
+//!                      must revoke             has revoked
 //!   Stable ───────────────────────► Unrevoked ──────────────┐
 //!     ▲  ▲                                                  │
 //!     │  └──────────────────────────────────────────────────┤
-//!     │   others have given up                              │ others hold something of its target
+//!     │   others have revoked                               │ others own part of its target
 //!     └──────────────────────── Unreleased ◄────────────────┘
 //! ```
 //!
-//! A partition goes from one member to another only by way of nobody: the one says that it no
-//! longer has it, and then the other is told of it.
+//! A partition never has two owners: the old owner must acknowledge its revocation before it is
+//! assigned to the new one.
 
 use super::member::{Current, Holding, Parts, Progress, overlaps};
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::{mutant, probe};
 
-/// What a member is to come to.
+/// A member's target assignment.
 pub(super) struct Target<'a> {
     /// The assignment epoch.
     pub(super) epoch: i32,
-    /// Its share in it.
+    /// The member's partitions in that epoch.
     pub(super) parts: &'a Parts,
 }
 
-/// The member is to give up everything and to come back.
+/// The member must abandon all its partitions and rejoin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MustRejoin;
 
-/// Where a member is after this heartbeat. `owned` is what it says it has; nothing, where it does
-/// not say. `is_free` tells whether nobody holds a partition.
+/// The member's assignment after this heartbeat. `owned` is the partitions that the heartbeat
+/// reports, if it has that field. `is_free` returns whether a partition has no owner.
 pub(super) fn reconcile(
     current: &Current,
     target: &Target<'_>,
@@ -87,15 +87,15 @@ pub(super) fn revoke_unsubscribed(current: &mut Current, is_subscribed: impl Fn(
     });
 }
 
-/// What a member has and what it is to have, sorted.
+/// The difference between a member's assignment and its target.
 struct Split {
-    /// In both.
+    /// Assigned and in the target.
     kept: Holding,
     /// No longer in its target.
     revoking: Holding,
-    /// New, and nobody's.
+    /// New in the target, and without an owner.
     free: Vec<(Uuid, PartitionIndex)>,
-    /// Something of its target is held still.
+    /// Whether another member still owns a partition of the target.
     waits: bool,
 }
 

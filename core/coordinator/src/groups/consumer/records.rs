@@ -1,4 +1,4 @@
-//! The records of consumer groups in `__consumer_offsets`, as changes. Never decides anything.
+//! Converts between the records of consumer groups in `__consumer_offsets` and their changes.
 
 use super::{Change, Classic, Current, Epoch, Holding, Parts, Progress, Subscription};
 use crate::groups::Client;
@@ -61,8 +61,8 @@ pub fn encode(group_id: String, change: Change) -> Record {
     }
 }
 
-/// The group and the change that a record tells; `None` where it is not of a consumer group, or of
-/// no use here.
+/// The group id and change of a record. `None` if it is not a consumer group record, or is not used
+/// here.
 #[must_use]
 pub fn decode(record: Record) -> Option<(String, Change)> {
     Some(match record {
@@ -205,8 +205,8 @@ fn read_current(value: wire::ConsumerGroupCurrentMemberAssignmentValue) -> Curre
     }
 }
 
-/// Kafka before KIP-1251 does not say when a partition was given: then it counts from the member's
-/// epoch, so that older commits are refused as there.
+/// Before KIP-1251, Kafka did not record the epoch in which a partition was assigned. The member
+/// epoch is used then, so older commits are rejected as they were there.
 fn read_holding(topics: Vec<wire::TopicPartitions>, member_epoch: i32) -> Holding {
     let mut holding = Holding::new();
     for topic in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {

@@ -15,7 +15,7 @@ use klamm_protocol::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What is `None` has not changed.
+/// A field that is `None` has not changed.
 #[derive(Clone, Debug)]
 pub(in crate::groups) struct ShareHeartbeat {
     pub(in crate::groups) member: MemberId,

@@ -1,4 +1,4 @@
-//! When a consumer group must be looked at again. Never reads a clock.
+//! The session and revocation timeouts of a consumer group. The caller supplies the time.
 
 use super::{Group, Progress, Turn};
 use crate::groups::GroupConfig;
@@ -9,14 +9,14 @@ use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 impl Group {
-    /// When to ask `overdue` next.
+    /// When to call `overdue` next.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         [self.sessions.first(), self.revocations.first()].into_iter().flatten().min()
     }
 
-    /// Begins the sessions of a loaded group, for the first time as long as those of all groups,
-    /// and the time in which its members are to give up what they must.
+    /// Starts the sessions and revocation timeouts of a loaded group. The first sessions use the
+    /// broker's default timeout.
     pub fn resume(&mut self, now: Instant, config: &GroupConfig) {
         self.check();
         self.start_timers(now, config);
@@ -65,7 +65,7 @@ impl Group {
         }
     }
 
-    /// The members whose time is over.
+    /// Removes and returns the members whose session or revocation timeout has expired.
     pub fn overdue(&mut self, now: Instant) -> Vec<MemberId> {
         let mut over = Vec::new();
         while let Some(id) = self.sessions.pop(now) {
@@ -80,7 +80,7 @@ impl Group {
         over
     }
 
-    /// A classic member has chosen its session itself.
+    /// Restarts a member's session. A classic member has its own session timeout.
     pub(super) fn extend_session(&mut self, id: &MemberId, now: Instant, session: Duration) {
         let Some(member) = self.members.get(id) else { return };
         let own =

@@ -1,5 +1,5 @@
-//! Which topics members want: those that they name, and those whose whole names match their
-//! expression.
+//! Resolves subscriptions to topics: those that members name, and those whose full name matches
+//! their regular expression.
 //!
 //! Matches are not cached: the caller passes the current topics.
 
@@ -8,15 +8,16 @@ use crate::groups::Topics;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::pattern::{Matcher, SHARES_MAX, TOO_COMPLEX};
 
-/// Different expressions in one group.
+/// The maximum number of distinct expressions in one group.
 const EXPRESSIONS_MAX: usize = SHARES_MAX;
-/// Their lengths together.
+/// Their maximum total length.
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a member may subscribe to `expression` in a group with the subscriptions `others`.
+/// Checks whether a member may subscribe to `expression` in a group with the subscriptions
+/// `others`.
 ///
 /// # Errors
-/// Why not.
+/// The reason for the rejection.
 pub(super) fn validate<'a>(
     expression: &'a str,
     others: impl Iterator<Item = &'a Subscription>,
@@ -103,7 +104,7 @@ impl<'a> Matches<'a> {
         )
     }
 
-    /// What one member wants, whether it is there or not.
+    /// The topics that one member subscribes to, whether or not they exist.
     pub(super) fn wanted(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
         let matching = subscription
             .regex
@@ -116,7 +117,7 @@ impl<'a> Matches<'a> {
     }
 }
 
-/// What any of them wants.
+/// The topics that any of the subscriptions includes.
 pub(super) fn wanted<'a>(
     subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
     topics: &'a dyn Topics,

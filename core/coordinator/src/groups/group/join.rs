@@ -1,4 +1,4 @@
-//! `JoinGroup`: who is let in, under which id. Never ends a rebalance itself.
+//! `JoinGroup`: admits members and assigns their ids. `rebalance` completes the join.
 
 use super::{Answer, Group, Joined, Member, MemberId, Preparing, Protocol, Refused, State, Turn};
 use crate::groups::Client;
@@ -16,29 +16,27 @@ use std::time::Duration;
 /// A request to join.
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// Gets the answer, now or when the rebalance is through.
+    /// Identifies the request, which is answered immediately or when the join completes.
     pub token: Token,
-    /// The version of the request: what the client understands depends on it.
+    /// The request version, which determines the features that the client supports.
     pub version: i16,
-    /// Who connected.
     pub client: Client,
-    /// The id it was given; empty at first.
+    /// The member id. Empty in the first join.
     pub member: String,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Without a sign of life for so long it is removed.
+    /// The session timeout.
     pub session: Duration,
-    /// How long a rebalance waits for it.
+    /// The rebalance timeout.
     pub rebalance: Duration,
-    /// What kind of group it wants.
     pub protocol_type: String,
-    /// What it supports, in order of preference.
+    /// The supported protocols, in order of preference.
     pub protocols: Vec<Protocol>,
 }
 
 impl Join {
-    /// KIP-394: a dynamic member first gets an id and comes back with it, so that a client that
-    /// vanishes leaves no ghost.
+    /// KIP-394: a dynamic member must rejoin with the id that it is issued, so a client that
+    /// disappears leaves no member behind.
     fn needs_id_first(&self) -> bool {
         self.version >= 4
     }
@@ -64,7 +62,7 @@ impl Join {
 }
 
 impl Group {
-    /// Decides a request to join.
+    /// Handles a join request.
     pub fn join(&mut self, join: Join, turn: &mut Turn<'_>) {
         if !self.has_room_for(&join.member, turn) {
             probe!("a member was refused for the group's size");
@@ -78,8 +76,8 @@ impl Group {
         if join.member.is_empty() { self.join_new(join, turn) } else { self.join_known(join, turn) }
     }
 
-    /// Whether one more fits. While members join, those count that have; so the last ones to come
-    /// back are sent away.
+    /// Whether the group has room for the member. During a rebalance only members that have
+    /// rejoined count, so the last to rejoin are rejected.
     fn has_room_for(&self, member: &str, turn: &Turn<'_>) -> bool {
         let found = self.members.get(member);
         match self.state {
@@ -94,7 +92,7 @@ impl Group {
         }
     }
 
-    /// Whether it wants the same kind of group, and knows a protocol that all members know.
+    /// Whether the join has the group's protocol type, and a protocol that all members support.
     fn accepts(&self, join: &Join) -> bool {
         if self.state == State::Empty {
             return !join.protocol_type.is_empty() && !join.protocols.is_empty();
@@ -135,9 +133,9 @@ impl Group {
         let changed = member.protocols != join.protocols;
         let goes_on = match self.state {
             State::Preparing(_) => false,
-            // The answer to its join was lost.
+            // Its join response was lost.
             State::Completing(_) => !changed,
-            // A leader that joins again wants to assign anew, because topics have changed.
+            // The leader rejoins to trigger a new assignment, because topics have changed.
             State::Stable(_) => !changed && !self.is_leader(&id.0),
             State::Empty => unreachable!("an empty group has no members, so validation failed"),
         };
@@ -163,7 +161,7 @@ impl Group {
         self.rebalance(turn);
     }
 
-    /// Takes over what a member brought now, and lets its request wait.
+    /// Updates a member from its join request, which then waits.
     fn update(&mut self, id: &MemberId, join: Join, turn: &mut Turn<'_>) {
         let before = self.members.change(&id.0, |member| {
             member.session = join.session;
@@ -179,8 +177,8 @@ impl Group {
         }
     }
 
-    /// A static member came back without its id (KIP-345): it takes its own place under a new id,
-    /// and the old id is fenced from now on.
+    /// Replaces a static member that rejoined without its member id (KIP-345). It gets a new id,
+    /// and the old one is fenced.
     fn replace_static(&mut self, old: &MemberId, id: MemberId, join: Join, turn: &mut Turn<'_>) {
         probe!("a static member took its place under a new id");
         let led = self.leader.clone().expect("a group with members has a leader");
@@ -193,14 +191,14 @@ impl Group {
             State::Preparing(_) => return self.go_on_after_initial(turn),
             State::Empty => unreachable!("an empty group has no static members"),
         }
-        // Nothing that matters to the others has changed: no rebalance.
+        // Nothing has changed for the other members, so there is no rebalance.
         self.members.change(&id.0, |member| member.joining.take());
         self.subscribed = self.subscriptions();
         turn.out.store = true;
         let joined = self.joined(&id);
         let leads = joined.leader == id;
-        // An old client that hears it leads would assign, and be refused; so it hears of the leader
-        // that was.
+        // An old client would compute an assignment as the leader, and be rejected. So it gets the
+        // previous leader's id.
         let joined = if skips {
             Joined { skip_assignment: leads, ..joined }
         } else {
@@ -241,7 +239,7 @@ impl Group {
         self.extend_session(new, turn);
     }
 
-    /// Ids given out that have not come back.
+    /// Member ids that were issued but not used to join yet.
     #[must_use]
     pub fn pending(&self) -> &BTreeSet<MemberId> {
         &self.pending
@@ -254,12 +252,13 @@ fn refuse(join: &Join, error: ErrorCode, member: &str, turn: &mut Turn<'_>) {
         .push((join.token, Answer::Join(Err(Refused { error, member: member.to_owned() }))));
 }
 
-/// Kafka's form: the client's or instance's name, a dash, and a random UUID (version 4) in hex.
+/// Generates a member id in Kafka's format: the client or instance id, a dash, and a random UUID
+/// (version 4) in hex.
 fn new_id(prefix: &str, rng: &mut Rng) -> MemberId {
     let mut uuid = Uuid(rng.random());
     uuid.0[6] = uuid.0[6] & 0x0f | 0x40;
     uuid.0[8] = uuid.0[8] & 0x3f | 0x80;
-    // With the UUID it must fit into a string.
+    // Truncate the prefix so that the id fits into a protocol string.
     let mut id = format!("{}-", &prefix[..prefix.floor_char_boundary(STRING_MAX - 37)]);
     for (i, byte) in uuid.0.iter().enumerate() {
         let dash = if matches!(i, 4 | 6 | 8 | 10) { "-" } else { "" };
@@ -272,7 +271,7 @@ fn new_id(prefix: &str, rng: &mut Rng) -> MemberId {
 mod tests {
     use super::*;
 
-    /// It is written into a record, whatever a client calls itself.
+    /// The id is written to a record, however long the client id is.
     #[test]
     fn an_id_fits_into_a_string_however_long_the_name() {
         let mut rng = klamm_protocol::rng::stream(1, "ids");

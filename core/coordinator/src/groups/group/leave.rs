@@ -1,11 +1,12 @@
-//! `LeaveGroup`: members go of their own will, or an operator removes static ones. Never waits.
+//! `LeaveGroup`: members leave, or an admin client removes static members. The request never waits
+//! in the group.
 
 use super::{Group, State, Turn};
 use klamm_protocol::error::ErrorCode;
 
 impl Group {
-    /// Takes members out: each is a member id, an instance id, or both. In order, the outcome for
-    /// each.
+    /// Removes members, each identified by a member id, an instance id or both. Returns the results
+    /// in the same order.
     pub fn leave(
         &mut self,
         leavers: &[(String, Option<String>)],

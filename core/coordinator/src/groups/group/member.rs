@@ -1,5 +1,5 @@
-//! One member of a classic group, and all members with what is counted over them. Never decides
-//! when a rebalance begins or ends.
+//! The members of a classic group, and the counts that are maintained over them. Rebalances are
+//! driven elsewhere.
 
 use super::size::Size;
 use crate::groups::Client;
@@ -13,12 +13,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A member's name within its group, given by the coordinator. Cheap to clone.
+/// A member's id within its group. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub Arc<str>);
 
 impl MemberId {
-    /// The id `text`.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self(text.into())
@@ -37,7 +36,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// One way of assigning that a member can take part in. What it carries is opaque here.
+/// An assignment protocol that a member supports. Its metadata is opaque here.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Protocol {
     /// Its name, such as `range`.
@@ -46,31 +45,30 @@ pub struct Protocol {
     pub metadata: Bytes,
 }
 
-/// What a member brought with its last `JoinGroup`, and what waits for it.
+/// A member: the fields of its latest `JoinGroup`, and its waiting requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member {
     /// Its `group.instance.id`, if it is static.
     pub instance: Option<String>,
-    /// Who connected.
     pub client: Client,
-    /// Without a sign of life for so long it is removed.
+    /// The session timeout.
     pub session: Duration,
-    /// How long a rebalance waits for it.
+    /// The rebalance timeout.
     pub rebalance: Duration,
-    /// In its order of preference.
+    /// The supported protocols, in order of preference.
     pub protocols: Vec<Protocol>,
-    /// What the leader gave it in the last generation.
+    /// Its assignment from the leader in the last generation.
     pub assignment: Bytes,
-    /// Its `JoinGroup` waits for the end of the rebalance.
+    /// Its `JoinGroup` request, while that waits for the join to complete.
     pub joining: Option<Token>,
-    /// Its `SyncGroup` waits for the leader's.
+    /// Its `SyncGroup` request, while that waits for the leader's.
     pub syncing: Option<Token>,
     /// It was added in this rebalance, so its client may not know its id yet.
     pub new: bool,
 }
 
 impl Member {
-    /// What it brought for `protocol`; empty if it does not know it.
+    /// Its metadata for `protocol`. Empty if it does not support the protocol.
     #[must_use]
     pub fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
@@ -79,11 +77,11 @@ impl Member {
             .map_or_else(Bytes::new, |p| p.metadata.clone())
     }
 
-    /// Whether it needs no heartbeat now, because a request of it waits here.
+    /// Whether it needs no heartbeats now, because one of its requests is waiting.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        // A new member's client may have gone without ever hearing its id; so it can expire even
-        // while its join waits.
+        // A new member's client may have disconnected without learning its id, so it can expire
+        // even while its join waits.
         !self.new && (self.joining.is_some() || self.syncing.is_some())
     }
 
@@ -96,31 +94,29 @@ impl Member {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Members {
     all: BTreeMap<MemberId, Member>,
-    /// By instance id.
+    /// The static members, by instance id.
     statics: SortedMap<String, MemberId>,
-    /// How many members support each protocol; none is zero.
+    /// The number of members that support each protocol. No count is zero.
     support: BTreeMap<String, usize>,
-    /// How many have a join waiting.
+    /// The number of members with a waiting join.
     joining: usize,
     size: Size,
-    /// How many ids have each length; none is zero.
+    /// The number of ids of each length. No count is zero.
     id_lengths: SortedMap<usize, usize>,
 }
 
 impl Members {
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// How many have a join waiting.
+    /// The number of members with a waiting join.
     #[must_use]
     pub fn joining(&self) -> usize {
         self.joining
@@ -135,13 +131,12 @@ impl Members {
         self.id_lengths.last_key_value().map_or(0, |(length, _)| *length)
     }
 
-    /// The member of that id.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Member> {
         self.all.get(id)
     }
 
-    /// All, by id.
+    /// Iterates over the members in id order.
     pub fn iter(&self) -> impl Iterator<Item = (&MemberId, &Member)> {
         self.all.iter()
     }
@@ -152,7 +147,7 @@ impl Members {
         self.all.keys().cloned().collect()
     }
 
-    /// Who holds that instance id.
+    /// The member that owns an instance id.
     #[must_use]
     pub fn holder(&self, instance: &str) -> Option<&MemberId> {
         self.statics.get(instance)
@@ -173,7 +168,7 @@ impl Members {
         assert!(before.is_none(), "a member is added once");
     }
 
-    /// Takes a member away, with whatever waits for it.
+    /// Removes a member and returns it, including the tokens of its waiting requests.
     pub fn remove(&mut self, id: &str) -> Option<Member> {
         let (id, member) = self.all.remove_entry(id)?;
         if let Some(instance) = &member.instance {
@@ -197,7 +192,7 @@ impl Members {
         Some(result)
     }
 
-    /// The longest time that a rebalance must give.
+    /// The longest rebalance timeout of any member.
     #[must_use]
     pub(crate) fn longest_rebalance(&self) -> Duration {
         self.all.values().map(|m| m.rebalance).max().unwrap_or_default()
@@ -209,11 +204,11 @@ impl Members {
         self.support.get(protocol).copied().unwrap_or(0) == self.len()
     }
 
-    /// The protocol with the most votes: each member votes for the first in its list that all
-    /// members support. Ties go to the protocol whose name comes first.
+    /// The protocol with the most votes. Each member votes for the first protocol in its list that
+    /// all members support. Ties go to the name that sorts first.
     ///
     /// # Panics
-    /// If the members have nothing in common: they would not have been accepted.
+    /// If the members have no protocol in common, which `Group::join` prevents.
     #[must_use]
     pub(crate) fn elect_protocol(&self) -> String {
         let mut votes: SortedMap<&str, usize> = SortedMap::new();
@@ -291,8 +286,8 @@ impl Member {
     }
 }
 
-/// The topics in a consumer's subscription: version, then an array of strings (version 0, the
-/// prefix of all later ones). `None` if it is no such thing.
+/// Parses the topics of a consumer's subscription: a version, then an array of strings (version 0,
+/// which is a prefix of all later ones). `None` if it is malformed.
 pub(super) fn subscribed_topics(metadata: &[u8]) -> Option<BTreeSet<String>> {
     let mut rest = metadata;
     rest.try_get_i16().ok()?;

@@ -1,19 +1,20 @@
-//! A classic group: who is in it, in which generation, and how far its rebalance is. Source:
-//! Kafka's `ClassicGroup` and KIP-62, 134, 345, 394, 814.
+//! A classic group: its members, generation and rebalance state. Source: Kafka's `ClassicGroup` and
+//! KIP-62, 134, 345, 394, 814.
 //!
-//! Pure: time and chance come with each call, answers and the wish to be written go out by
-//! `Outcome`. Never sees the wire, a log or an offset.
+//! Each call is passed the time and the random number generator, and returns responses and requests
+//! to write the group in an `Outcome`. This module does no I/O and knows no wire messages, logs or
+//! offsets.
 //!
 //! ```text
-//!            first join             all joined, or time is up       the leader's sync
+//!            first join             all joined, or timeout          the leader's sync
 //!  Empty ───────────────► Preparing ─────────────────────► Completing ────────────► Stable
 //!    ▲                    │  ▲                                  │                     │
 //!    └────────────────────┘  └──────────────────────────────────┴─────────────────────┘
-//!       nobody is left          a member comes, goes, or changes what it supports
+//!       no members left         a member joins, leaves or changes its protocols
 //! ```
 //!
-//! Only `Empty` and `Stable` are written, so only they survive a restart. What lies between
-//! promises nobody a partition: assignments are handed out when the record of `Stable` is safe.
+//! Only `Empty` and `Stable` are written, so only they survive a restart. The states in between
+//! assign no partitions: assignments are sent once the record of `Stable` is committed.
 
 mod join;
 mod leave;
@@ -40,106 +41,97 @@ use klamm_protocol::{mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use timers::Sessions;
 
-/// What the clients of Kafka call themselves; other types are free text, and their metadata is
+/// The protocol type of Kafka's consumers. Other types are arbitrary strings, and their metadata is
 /// opaque.
 pub const CONSUMER: &str = "consumer";
 
-/// What every call on a group is given.
+/// The context of a call on a group.
 pub struct Turn<'a> {
-    /// When.
     pub now: Now,
-    /// The limits.
     pub config: &'a GroupConfig,
-    /// For member ids.
+    /// Generates member ids.
     pub rng: &'a mut Rng,
     /// Filled by the call.
     pub out: &'a mut Outcome,
 }
 
-/// What a call decided.
+/// The effects of a call.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Requests that can be answered now; what is good news waits until the group's last record is
-    /// safe.
+    /// The responses to send. Successful ones are held until the group's latest record is
+    /// committed.
     pub answers: Vec<(Token, Answer)>,
-    /// The group is to be written as it is now.
+    /// Whether the group's current state must be written.
     pub store: bool,
 }
 
-/// The answer to a request that may have waited.
+/// The response to a request that may have waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To `JoinGroup`.
     Join(Result<Joined, Refused>),
-    /// To `SyncGroup`.
     Sync(Result<Synced, ErrorCode>),
 }
 
-/// A member is in the generation.
+/// The result of a successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
-    /// Its id.
     pub member: MemberId,
-    /// Which generation.
     pub generation: i32,
-    /// What kind of group.
     pub protocol_type: Option<String>,
-    /// Which protocol won.
+    /// The selected protocol.
     pub protocol: Option<String>,
-    /// Who assigns.
+    /// The member that computes the assignment.
     pub leader: MemberId,
-    /// The leader shall not assign: it came back as a static member and nothing changed (KIP-814).
+    /// Set if the leader must not assign, because it rejoined as a static member and nothing
+    /// changed (KIP-814).
     pub skip_assignment: bool,
-    /// For the leader: everybody.
+    /// All members, if this is the leader. Otherwise empty.
     pub members: Vec<JoinedMember>,
 }
 
-/// What the leader learns of a member.
+/// A member, as listed in the leader's join response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its id.
     pub id: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// What it brought for the protocol that won.
+    /// Its metadata for the selected protocol.
     pub metadata: Bytes,
 }
 
-/// Not in, and why.
+/// A rejected join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Why.
     pub error: ErrorCode,
-    /// The id to come back with; empty to come without.
+    /// The member id to rejoin with, or empty to rejoin without one.
     pub member: String,
 }
 
 /// A member's assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// What kind of group.
     pub protocol_type: Option<String>,
-    /// Which protocol won.
+    /// The selected protocol.
     pub protocol: Option<String>,
-    /// Opaque.
+    /// Opaque to the coordinator.
     pub assignment: Bytes,
 }
 
-/// How far the group is.
+/// The state of a classic group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum State {
     /// No members. May hold offsets.
     Empty,
-    /// Members are to join.
+    /// Waiting for members to join.
     Preparing(Preparing),
-    /// All have joined; the leader's assignment is awaited.
+    /// All members have joined. Waiting for the leader's assignment.
     Completing(Unsynced),
-    /// The assignment is there.
+    /// The leader has sent the assignment.
     Stable(Unsynced),
 }
 
 impl State {
-    /// As Kafka's tools print it.
+    /// The name that Kafka's tools print.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -151,26 +143,26 @@ impl State {
     }
 }
 
-/// A rebalance whose members are to join.
+/// The join phase of a rebalance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Preparing {
-    /// When those who have joined go on without the others.
+    /// When the join completes without the missing members.
     until: Instant,
-    /// Set in the first rebalance of an empty group, which waits for more members to come.
+    /// Set in the first rebalance of an empty group, which waits for more members.
     initial: Option<Initial>,
 }
 
-/// `group.initial.rebalance.delay.ms`, prolonged while members come, at most to the rebalance
-/// time-out.
+/// `group.initial.rebalance.delay.ms`, extended while members keep joining, up to the rebalance
+/// timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Initial {
     delay: std::time::Duration,
     remaining: std::time::Duration,
-    /// Somebody came since the delay began.
+    /// Whether a member has joined since the delay began.
     came: bool,
 }
 
-/// Who has joined this generation and not yet asked for its assignment.
+/// The members that have joined this generation but not sent `SyncGroup` yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Unsynced {
     members: BTreeSet<MemberId>,
@@ -178,39 +170,36 @@ pub struct Unsynced {
     until: Instant,
 }
 
-/// A group as the log holds it.
+/// A group as stored in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Snapshot {
-    /// Empty for a group that only keeps offsets.
+    /// Empty for a group that only stores offsets.
     pub protocol_type: String,
-    /// Which generation.
     pub generation: i32,
-    /// Which protocol won, if there are members.
+    /// The selected protocol, if there are members.
     pub protocol: Option<String>,
-    /// Who assigns, if there are members.
+    /// The leader's member id, if there are members.
     pub leader: Option<String>,
-    /// Since when it is as it is; `Timestamp::NONE` in old records.
+    /// The time of the last state change. `Timestamp::NONE` in old records.
     pub since: Timestamp,
-    /// By id.
+    /// Sorted by id.
     pub members: Vec<SnapshotMember>,
 }
 
-/// A member as the log holds it.
+/// A member as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMember {
-    /// Its id.
     pub id: String,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Who connected.
     pub client: crate::groups::Client,
-    /// How long a rebalance waits for it, in milliseconds.
+    /// Its rebalance timeout.
     pub rebalance_ms: i32,
-    /// Its session time-out, in milliseconds.
+    /// Its session timeout.
     pub session_ms: i32,
-    /// What it brought for the protocol that won.
+    /// Its metadata for the selected protocol.
     pub subscription: Bytes,
-    /// What the leader gave it.
+    /// Its assignment from the leader.
     pub assignment: Bytes,
 }
 
@@ -218,25 +207,25 @@ pub struct SnapshotMember {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Group {
     state: State,
-    /// When it came to this state.
+    /// The time of the last state change.
     since: Timestamp,
     protocol_type: Option<String>,
     protocol: Option<String>,
     generation: i32,
-    /// The epochs of members that came from a consumer group: by those they are known until the
-    /// next generation begins.
+    /// The member epochs from before a downgrade. They are accepted as generations until the next
+    /// generation begins.
     former: BTreeMap<String, i32>,
     leader: Option<MemberId>,
     members: Members,
-    /// Ids that were given out and have not come back (KIP-394).
+    /// Member ids that were issued but not used to join yet (KIP-394).
     pending: BTreeSet<MemberId>,
-    /// The topics that a group of consumers reads; `None` where that cannot be known.
+    /// The topics that a group of consumers subscribes to. `None` if unknown.
     subscribed: Option<BTreeSet<String>>,
     sessions: Sessions,
 }
 
 impl Group {
-    /// A group without members, as a first join or a bare offset commit makes it.
+    /// An empty group, as created by a first join or an offset commit without a member.
     #[must_use]
     pub fn new(now: Timestamp) -> Self {
         Self {
@@ -254,7 +243,7 @@ impl Group {
         }
     }
 
-    /// The group that a record holds. Sessions begin with `resume`.
+    /// Restores a group from its record. `resume` starts the sessions.
     #[must_use]
     pub fn restore(snapshot: &Snapshot) -> Self {
         let mut group = Self::new(snapshot.since);
@@ -283,7 +272,7 @@ impl Group {
         group
     }
 
-    /// The group as it is to be written. Meaningful in `Empty` and `Stable` only.
+    /// The group's record. Meaningful only in `Empty` and `Stable`.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let protocol = self.protocol.as_deref().unwrap_or_default();
@@ -301,44 +290,42 @@ impl Group {
         }
     }
 
-    /// How far it is.
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Its generation: one more with each rebalance that ended.
+    /// The generation, which each completed rebalance increments.
     #[must_use]
     pub fn generation(&self) -> i32 {
         self.generation
     }
 
-    /// Its type; empty where it only keeps offsets.
+    /// The protocol type. Empty if the group only stores offsets.
     #[must_use]
     pub fn protocol_type(&self) -> &str {
         self.protocol_type.as_deref().unwrap_or_default()
     }
 
-    /// The protocol that won the last rebalance.
+    /// The protocol selected in the last rebalance.
     #[must_use]
     pub fn protocol(&self) -> &str {
         self.protocol.as_deref().unwrap_or_default()
     }
 
-    /// Its members.
     #[must_use]
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// No members, and no ids given out that may come back.
+    /// Whether it has neither members nor pending member ids.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.state == State::Empty && self.pending.is_empty()
     }
 
-    /// Whether it reads `topic` now. A group of consumers whose subscriptions cannot be read may
-    /// read anything.
+    /// Whether it subscribes to `topic`. A group of consumers whose subscriptions cannot be parsed
+    /// counts as subscribed to every topic.
     #[must_use]
     pub fn reads(&self, topic: &str) -> bool {
         self.subscribed
@@ -346,7 +333,7 @@ impl Group {
             .map_or_else(|| self.is_of_consumers(), |topics| topics.contains(topic))
     }
 
-    /// Since when offsets may expire: `None` while they may not at all.
+    /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
     #[must_use]
     pub(crate) fn offsets_age(&self) -> Option<Age> {
         if mutant!(OffsetsExpireLive) {
@@ -367,13 +354,13 @@ impl Group {
         }
     }
 
-    /// Whether its members are consumers, whose metadata can be read.
+    /// Whether its members are consumers, whose metadata can be parsed.
     #[must_use]
     pub fn is_of_consumers(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER)
     }
 
-    /// Every request that waits here, to be answered elsewhere because the group is given up.
+    /// `NOT_COORDINATOR` responses for all waiting requests, for when the group is unloaded.
     #[must_use]
     pub fn waiting(&self) -> Vec<(Token, Answer)> {
         let refuse = |member: &MemberId| Refused {
@@ -390,11 +377,11 @@ impl Group {
         waiting
     }
 
-    /// What must hold between calls. Who is where is counted in tests and simulations only: groups
-    /// may be large, and heartbeats many.
+    /// Checks the invariants that hold between calls. Those that scan all members run only in tests
+    /// and simulations: groups can be large and heartbeats are frequent.
     ///
     /// # Panics
-    /// If it does not.
+    /// If an invariant is violated.
     pub fn check(&self) {
         let members = self.members.len();
         assert_eq!(self.leader.is_some(), members > 0, "a group with members has a leader");
@@ -447,10 +434,10 @@ impl Group {
         self.since = now.wall;
     }
 
-    /// Whether `member` may speak for itself, and for `instance` where it names one (KIP-345).
+    /// Checks that `member` exists, and owns `instance` if one is given (KIP-345).
     ///
     /// # Errors
-    /// `UnknownMemberId`, or `FencedInstanceId` where another member holds the instance.
+    /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
     pub(crate) fn validate_member(
         &self,
         member: &str,
@@ -466,7 +453,7 @@ impl Group {
         self.members.get(member).map(|_| ()).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)
     }
 
-    /// Whether a commit by this member of this generation may be written.
+    /// Checks whether this member may commit offsets in this generation.
     ///
     /// # Errors
     /// `UnknownMemberId`, `FencedInstanceId`, `IllegalGeneration`, or `RebalanceInProgress` between
@@ -481,8 +468,8 @@ impl Group {
             return Ok(());
         }
         if generation < 0 && member.is_empty() && instance.is_none() {
-            // Admin tools and consumers without a group may only write where no member's progress
-            // can be overwritten.
+            // Admin tools and consumers without group management may commit only when they cannot
+            // overwrite a member's progress.
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
         self.validate_member(member, instance)?;
@@ -491,18 +478,18 @@ impl Group {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         match self.state {
-            // The member has heard of the new generation but owns nothing in it yet.
+            // The member knows the new generation but has no assignment in it yet.
             State::Completing(_) => Err(ErrorCode::REBALANCE_IN_PROGRESS),
             State::Empty | State::Preparing(_) | State::Stable(_) => Ok(()),
         }
     }
 
-    /// Whether a member may speak in this generation.
+    /// Whether `generation` is valid for this member.
     fn is_current(&self, member: &str, generation: i32) -> bool {
         generation == self.generation || self.former.get(member) == Some(&generation)
     }
 
-    /// Reads the members' subscriptions, if they are consumers' and have chosen a protocol.
+    /// Parses the members' subscriptions, if they are consumers and a protocol is selected.
     fn subscriptions(&self) -> Option<BTreeSet<String>> {
         if !self.is_of_consumers() {
             return None;
@@ -519,11 +506,11 @@ impl Group {
     }
 }
 
-/// What the age of an offset is counted from.
+/// The point from which an offset's retention is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
     /// Each offset's own commit.
     OfCommit,
-    /// The moment at which the group became empty.
+    /// The time at which the group became empty.
     Since(Timestamp),
 }

@@ -1,4 +1,4 @@
-//! A rebalance from its beginning to the new generation. Never reads a request.
+//! The steps of a rebalance, from its start to the new generation. Requests are handled elsewhere.
 
 use super::{
     Answer, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused, State,
@@ -13,8 +13,7 @@ use std::time::Duration;
 pub(super) const NEW_MEMBER_JOIN: Duration = Duration::from_secs(5 * 60);
 
 impl Group {
-    /// Something changed that a rebalance must take up: begins one, or goes on with the one under
-    /// way.
+    /// Starts a rebalance, or continues the one in progress.
     pub(super) fn rebalance(&mut self, turn: &mut Turn<'_>) {
         match self.state {
             State::Preparing(_) => self.go_on_after_initial(turn),
@@ -39,7 +38,7 @@ impl Group {
         }
     }
 
-    /// Who waits for an assignment of a generation that will not get one joins again.
+    /// Aborts a generation that has no assignment yet. Members with a waiting sync must rejoin.
     fn send_back_to_join(&mut self, turn: &mut Turn<'_>) {
         for id in self.members.ids() {
             let token = self.members.change(&id.0, |member| {
@@ -57,7 +56,7 @@ impl Group {
         self.members.len() == self.members.joining() && self.pending.is_empty()
     }
 
-    /// Completes the join if everybody is there, the initial delay excepted.
+    /// Completes the join if all members have joined, except during the initial delay.
     pub(super) fn go_on_after_initial(&mut self, turn: &mut Turn<'_>) {
         let State::Preparing(Preparing { initial: None, .. }) = self.state else { return };
         if self.all_joined() {
@@ -65,14 +64,15 @@ impl Group {
         }
     }
 
-    /// Completes the join if everybody is there, even in the initial delay: somebody was given up.
+    /// Completes the join if all members have joined, even during the initial delay. Called after a
+    /// member has expired.
     pub(super) fn go_on_if_all_joined(&mut self, turn: &mut Turn<'_>) {
         if matches!(self.state, State::Preparing(_)) && self.all_joined() {
             self.complete_join(turn);
         }
     }
 
-    /// The time of `Preparing` is up.
+    /// Handles the timeout of `Preparing`.
     pub(super) fn joining_over(&mut self, turn: &mut Turn<'_>) {
         let State::Preparing(Preparing { until, initial }) = &mut self.state else { return };
         if let Some(initial) = initial
@@ -89,7 +89,7 @@ impl Group {
         self.complete_join(turn);
     }
 
-    /// The time to sync is up: those who have not are removed.
+    /// Removes the members that did not sync in time.
     pub(super) fn syncing_over(&mut self, turn: &mut Turn<'_>) {
         let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else {
             return;
@@ -101,8 +101,8 @@ impl Group {
         self.prepare_rebalance(turn);
     }
 
-    /// Ends `Preparing`: who has not joined is out (static members stay), and a new generation
-    /// begins.
+    /// Ends `Preparing`: removes the dynamic members that have not joined, and starts a new
+    /// generation.
     fn complete_join(&mut self, turn: &mut Turn<'_>) {
         let late = self.members.iter().filter(|(_, m)| m.joining.is_none() && m.instance.is_none());
         for id in late.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
@@ -110,7 +110,7 @@ impl Group {
         }
         if !self.members.is_empty() && !self.elect_joined_leader() {
             probe!("nobody joined but absent static members");
-            // Their sessions will end, or they come: the rebalance stays open until then.
+            // The rebalance continues until they rejoin or their sessions expire.
             let until =
                 turn.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
             self.state = State::Preparing(Preparing { until, initial: None });
@@ -128,8 +128,8 @@ impl Group {
         self.begin_generation(turn);
     }
 
-    /// A leader that did not join leads no more, if anybody did. Whether there is a leader that
-    /// joined.
+    /// Replaces a leader that has not joined with a member that has. Returns whether there is a
+    /// joined leader.
     fn elect_joined_leader(&mut self) -> bool {
         let joined = |member: Option<&Member>| member.is_some_and(|m| m.joining.is_some());
         if self.leader.as_ref().is_some_and(|id| joined(self.members.get(&id.0))) {
@@ -163,7 +163,7 @@ impl Group {
         }
     }
 
-    /// What `member` is told of the generation.
+    /// The join response for `member`.
     pub(super) fn joined(&self, member: &MemberId) -> Joined {
         let leader = self.leader.clone().expect("a generation has a leader");
         let members = if leader == *member { self.joined_members() } else { Vec::new() };
@@ -196,8 +196,8 @@ impl Group {
         }
     }
 
-    /// Takes a member or pending id away, answers what waits for it, and passes on the lead. Begins
-    /// no rebalance.
+    /// Removes a member or pending id, fails its waiting requests, and replaces it as leader. Does
+    /// not start a rebalance.
     pub(super) fn remove_member(&mut self, id: &str, turn: &mut Turn<'_>) {
         self.sessions.cancel(id);
         self.pending.remove(id);
@@ -205,7 +205,7 @@ impl Group {
             unsynced.members.remove(id);
         }
         let Some(member) = self.members.remove(id) else { return };
-        // If its client is still there, it begins again.
+        // If its client is still alive, it rejoins as a new member.
         let refused = Refused { error: ErrorCode::UNKNOWN_MEMBER_ID, member: String::new() };
         turn.out.answers.extend(member.joining.map(|token| (token, Answer::Join(Err(refused)))));
         turn.out.answers.extend(
@@ -216,7 +216,7 @@ impl Group {
         }
     }
 
-    /// Goes on after a member was removed because its session ended.
+    /// Starts or continues the rebalance after a member's session has expired.
     pub(super) fn after_removal(&mut self, turn: &mut Turn<'_>) {
         match self.state {
             State::Completing(_) | State::Stable(_) => self.prepare_rebalance(turn),

@@ -5,7 +5,7 @@ use super::{CONSUMER, Group, Join, Member, MemberId, Protocol, State, Sync};
 use crate::groups::capacity::{ENTRY_BYTES, MEMBER_BYTES};
 use bytes::{Buf as _, Bytes};
 
-/// What a generated member id has besides the client or instance id: a dash and a UUID.
+/// The length that a generated member id adds to the client or instance id: a dash and a UUID.
 const ID_SUFFIX: usize = 37;
 
 impl Protocol {

@@ -1,5 +1,5 @@
-//! `SyncGroup` and `Heartbeat`: members of a generation ask for their assignment, and show that
-//! they live. Never begins a rebalance.
+//! `SyncGroup` and `Heartbeat`: members fetch their assignment and keep their session alive.
+//! Neither starts a rebalance.
 
 use super::{Answer, Group, MemberId, State, Turn};
 use bytes::Bytes;
@@ -8,27 +8,25 @@ use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use std::collections::BTreeMap;
 
-/// A request for an assignment; the leader's brings everybody's.
+/// A request for an assignment. The leader's request contains the assignments of all members.
 #[derive(Clone, Debug)]
 pub struct Sync {
-    /// Gets the answer, now or when the leader has synced.
+    /// Identifies the request, which is answered immediately or when the leader has synced.
     pub token: Token,
-    /// Who asks.
     pub member: String,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
-    /// Of which generation.
     pub generation: i32,
-    /// What kind of group it takes this for, from version 5 on.
+    /// The protocol type that the member expects, from version 5.
     pub protocol_type: Option<String>,
-    /// Which protocol it takes for chosen, from version 5 on.
+    /// The protocol that the member expects, from version 5.
     pub protocol: Option<String>,
-    /// By member id; empty but for the leader.
+    /// The assignments by member id. Only the leader sends any.
     pub assignments: BTreeMap<String, Bytes>,
 }
 
 impl Group {
-    /// Decides a request for an assignment.
+    /// Handles a sync request.
     pub fn sync(&mut self, mut sync: Sync, turn: &mut Turn<'_>) {
         if let Err(error) = self.validate_sync(&sync) {
             return turn.out.answers.push((sync.token, Answer::Sync(Err(error))));
@@ -78,7 +76,7 @@ impl Group {
         }
     }
 
-    /// Whom the leader left out gets an empty assignment.
+    /// Stores the leader's assignments. A member that it omitted gets an empty one.
     fn assign(&mut self, assignments: &mut BTreeMap<String, Bytes>) {
         for id in self.members.ids() {
             // A slice would keep the whole request alive.
@@ -96,15 +94,15 @@ impl Group {
             .expect("its sync waits");
         let synced = self.synced(self.members.get(&id.0).expect("changed above"));
         turn.out.answers.push((token, Answer::Sync(Ok(synced))));
-        // Its session may have ended unnoticed while it waited.
+        // Its session timer may have fired, and been ignored, while it waited.
         self.extend_session(id, turn);
     }
 
-    /// Decides a heartbeat.
+    /// Handles a heartbeat.
     ///
     /// # Errors
-    /// `RebalanceInProgress` asks the member to join again; all others say that it is no member of
-    /// this generation.
+    /// `RebalanceInProgress` asks the member to rejoin. Any other error means that it is not a
+    /// member of this generation.
     pub fn heartbeat(
         &mut self,
         member: &str,
@@ -124,8 +122,8 @@ impl Group {
         }
     }
 
-    /// A commit keeps the session alive where it is not the sign that the member missed a
-    /// rebalance.
+    /// Extends the session for an offset commit, unless the commit indicates that the member missed
+    /// a rebalance.
     pub fn committed(&mut self, member: &str, turn: &Turn<'_>) {
         if matches!(self.state, State::Stable(_) | State::Preparing(_)) {
             self.extend_session(&MemberId::new(member), turn);

@@ -1,5 +1,5 @@
-//! When a group must be looked at again: sessions by member, and the one deadline of its state.
-//! Never reads a clock.
+//! The timeouts of a classic group: a session per member, and the deadline of the current state.
+//! The caller supplies the time.
 
 use super::rebalance::NEW_MEMBER_JOIN;
 use super::{Group, MemberId, State, Turn};
@@ -10,7 +10,7 @@ use klamm_protocol::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// When each member, or pending member id, is given up.
+/// The deadline of each member or pending member id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::groups) struct Sessions {
     by_member: SortedMap<MemberId, Instant>,
@@ -74,7 +74,7 @@ impl Group {
         [state, self.sessions.first()].into_iter().flatten().min()
     }
 
-    /// Does what is due.
+    /// Handles the expired timeouts.
     pub fn tick(&mut self, turn: &mut Turn<'_>) {
         while let Some(member) = self.sessions.pop(turn.now.at) {
             self.session_over(&member, turn);
@@ -92,8 +92,8 @@ impl Group {
         }
     }
 
-    /// Begins the sessions of a restored group. One that has outgrown its limit rebalances, so that
-    /// members can commit before they are sent away.
+    /// Starts the sessions of a restored group. A group that exceeds its size limit rebalances, so
+    /// that members can commit before they are removed.
     pub fn resume(&mut self, turn: &mut Turn<'_>) {
         for id in self.members.ids() {
             self.extend_session(&id, turn);
@@ -104,8 +104,8 @@ impl Group {
         }
     }
 
-    /// Goes on with the members of a consumer group that is no more: they join anew. Until then
-    /// they commit by the epochs that they had there.
+    /// Starts a rebalance after a downgrade from a consumer group. Until they have rejoined, the
+    /// members commit with their old member epochs.
     pub fn take_over(&mut self, epochs: BTreeMap<String, i32>, turn: &mut Turn<'_>) {
         self.former = epochs;
         for id in self.members.ids() {
@@ -114,14 +114,14 @@ impl Group {
         self.prepare_rebalance(turn);
     }
 
-    /// A sign of life.
+    /// Restarts a member's session.
     pub(crate) fn extend_session(&mut self, member: &MemberId, turn: &Turn<'_>) {
         let Some(found) = self.members.get(&member.0) else { return };
         self.sessions.set(member.clone(), turn.now.at.after(found.session));
     }
 
-    /// A new member cannot send heartbeats before it knows its id; so its join may wait long, but
-    /// not for ever.
+    /// A new member cannot send heartbeats before it knows its id, so its join gets a long but
+    /// finite timeout.
     pub(super) fn begin_new_session(&mut self, member: MemberId, turn: &Turn<'_>) {
         self.sessions.set(member, turn.now.at.after(NEW_MEMBER_JOIN));
     }
@@ -141,7 +141,7 @@ impl Group {
             return self.go_on_if_all_joined(turn);
         }
         let Some(found) = self.members.get(&member.0) else { return };
-        // It counts again from when its request is answered.
+        // Its session restarts when its request is answered.
         if found.is_waiting() {
             return;
         }

@@ -219,8 +219,8 @@ impl Coordinator {
                 });
             }
         } else {
-            // A heartbeat initializes a topic as a whole. Its retry would otherwise take the failed
-            // partitions for new ones.
+            // A heartbeat initializes a topic as a whole. Its retry would otherwise mistake the
+            // failed partitions for new ones.
             let failed: SortedSet<Uuid> = errors
                 .keys()
                 .map(|id| id.topic)

@@ -243,7 +243,7 @@ impl StreamsGroup {
     }
 }
 
-/// Takes out of a request what a consumer group's heartbeat has too.
+/// Extracts the fields that the request shares with a consumer group heartbeat.
 fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> Beat {
     let owned = body.active_tasks.as_ref().zip(body.standby_tasks.as_ref());
     let Subscription { instance, regex, assignor, classic, .. } = Subscription::default();

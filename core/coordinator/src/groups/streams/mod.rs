@@ -29,7 +29,7 @@ use topology::Topology;
 /// The group epoch and assignment epoch before the first join. Member epoch 0 would mean a join.
 const FIRST_EPOCH: i32 = 1;
 
-/// What a member has sent about itself, in addition to its `Subscription`.
+/// A member's metadata, in addition to its `Subscription`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Details {
     topology_epoch: i32,
@@ -53,7 +53,7 @@ impl Details {
 /// What the assignment of a group epoch depends on, apart from the members and the topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Inputs {
-    /// The topology's epoch, if its topics are as it needs them.
+    /// The topology's epoch, if the topics meet its requirements.
     validated_topology: Option<i32>,
     standby_replicas: Option<usize>,
 }

@@ -1,4 +1,4 @@
-//! Consumer groups by their requests: what is answered, when, and what the log holds.
+//! Consumer groups at the request level: responses, their timing, and the records written.
 
 use super::*;
 use klamm_protocol::passes;
@@ -405,8 +405,8 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
     );
 }
 
-/// Seed 390: the member never heard that its later subscription was taken back, and nobody read
-/// that topic.
+/// Seed 390: a delayed join reverted a member's later subscription without its knowledge, so no
+/// member consumed that topic.
 #[test]
 fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
     passes!("a consumer is asked whether it wants what its join said");

@@ -1,4 +1,4 @@
-//! Groups that change their protocol while members live (KIP-848).
+//! Online migration between the group protocols (KIP-848).
 
 use super::consumers::{at_epoch, joining};
 use super::*;
@@ -6,7 +6,7 @@ use klamm_config::consumer_groups::Migration;
 use klamm_protocol::wire::records::consumer::{ConsumerProtocolAssignment, TopicPartition};
 
 impl Bench {
-    /// A classic member by its id, alone in its group and with all of topic `t`.
+    /// The id of a classic member that is alone in its group and owns all of topic `t`.
     fn has_all(&mut self, group: &str) -> String {
         let first = self.join(group, "");
         let member = self.joined(first).member_id.clone();
@@ -32,7 +32,7 @@ impl Bench {
         member
     }
 
-    /// What a classic member is given in a generation, by the indexes of its partitions of `t`.
+    /// The partitions of `t` that a classic member is assigned in a generation.
     fn given(&mut self, group: &str, member: &str, generation: i32) -> Result<Vec<i32>, ErrorCode> {
         let token = self.sync(group, member, generation);
         let Response::SyncGroup(body) = self.answer(token) else { panic!("no sync") };

@@ -1,4 +1,4 @@
-//! The coordinator over a log in memory, whose high watermark moves when the test says so.
+//! Tests of the coordinator on an in-memory log whose high watermark the test controls.
 
 mod consumers;
 mod migration;
@@ -87,7 +87,7 @@ struct Bench {
     safe_at_once: bool,
     /// The next appends are refused by the log.
     refusing: bool,
-    /// Loads are not answered until the test says so.
+    /// Reads are held until the test releases them.
     loads_wait: bool,
     loads: VecDeque<(PartitionIndex, u64, Offset, Offset)>,
     asked: u64,
@@ -179,7 +179,7 @@ impl Bench {
         (0..3).for_each(|index| self.make_safe(PartitionIndex(index)));
     }
 
-    /// The process ends, and another begins: what is not safe may be gone.
+    /// Restarts the process. Uncommitted records may be lost.
     fn crash(&mut self, keep_unsafe: bool) {
         let config = self.coordinator.config.clone();
         self.asked += 1;
@@ -216,7 +216,7 @@ impl Bench {
         Caller { token, version, client: Client { id: "app".into(), host: "/10.0.0.1".into() } }
     }
 
-    /// Asks, and returns the token of the answer to come.
+    /// Sends a request, and returns the token of its response.
     fn ask(
         &mut self,
         version: i16,
@@ -276,7 +276,7 @@ impl Bench {
         body.topics[0].partitions[0].error_code
     }
 
-    /// Asks for t-0.
+    /// Fetches the offset of t-0.
     fn fetch(&mut self, group: &str) -> Token {
         let topic = OffsetFetchRequestTopics {
             name: "t".into(),
@@ -303,7 +303,7 @@ impl Bench {
         })
     }
 
-    /// The offset of t-0, or why not.
+    /// The offset of t-0, or the error.
     fn fetched(&self, token: Token) -> Result<i64, ErrorCode> {
         let Response::OffsetFetch(body) = self.answer(token) else {
             panic!("no fetch: {:?}", self.answer(token))
@@ -384,7 +384,7 @@ impl Bench {
         body.error_code
     }
 
-    /// A member id and its generation, in a group that is stable with it alone.
+    /// The id and generation of the only member of a stable group.
     fn stable(&mut self, group: &str) -> (String, i32) {
         let first = self.join(group, "");
         let member = self.joined(first).member_id.clone();

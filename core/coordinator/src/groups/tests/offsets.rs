@@ -1,4 +1,4 @@
-//! What may be committed, what is fetched, and when offsets go.
+//! Offset commits, fetches, deletion and expiration.
 
 use super::*;
 use klamm_protocol::passes;
@@ -16,7 +16,7 @@ fn part(index: i32, offset: i64, metadata: &str) -> OffsetCommitRequestPartition
     }
 }
 
-/// Commits by admin; the codes in order.
+/// Commits as an admin client. Returns the error codes in order.
 fn commit_topics(
     bench: &mut Bench,
     version: i16,
@@ -164,8 +164,8 @@ fn topics_go_by_id_from_version_10_on() {
     assert_eq!(body.groups[0].topics[0].topic_id, Uuid([1; 16]));
 }
 
-/// Group and topic stand beside each offset: what is written may be thousands of times what was
-/// asked.
+/// Each record repeats the group and topic, so a batch can be thousands of times larger than its
+/// request.
 #[test]
 fn a_commit_that_would_be_too_large_to_be_written_is_refused() {
     let mut bench = Bench::new();
@@ -310,7 +310,7 @@ fn the_offsets_of_members_expire_only_where_they_do_not_read_any_more() {
     let all = bench.fetch_topics(8, "g", None);
     let Response::OffsetFetch(fetched) = bench.answer(all) else { panic!("no fetch") };
     assert_eq!(fetched.groups[0].topics.len(), 1, "u is read no more");
-    // Its members gone, the group keeps its offsets for the whole retention.
+    // After its members have left, the group keeps its offsets for the whole retention period.
     bench.pass(Duration::from_secs(6 * 24 * 3600));
     assert_eq!(bench.offset("g"), Ok(5));
     bench.pass(Duration::from_secs(24 * 3600 + 700));

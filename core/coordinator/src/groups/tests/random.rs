@@ -1,4 +1,4 @@
-//! Commits, members, crashes and lost leaderships at random: what was accepted is there, and the
+//! Random commits, members, crashes and leadership losses. No acknowledged commit is lost, and the
 //! log rebuilds the state.
 
 use super::*;
@@ -39,13 +39,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What is known of one group's offset of t-0.
+/// The model of one group's offset for t-0.
 #[derive(Clone, Debug, Default)]
 struct Known {
-    /// The place in `asked` of the newest that was accepted: nothing before it may be seen any
-    /// more.
+    /// The index in `asked` of the latest accepted offset. No earlier one may be fetched.
     accepted: Option<usize>,
-    /// Commits and deletions asked for, not answered. A deletion is −1.
+    /// Commits and deletions that have no response yet. A deletion is -1.
     asked: Vec<(Token, i64)>,
     member: String,
     generation: i32,
@@ -56,7 +55,7 @@ struct World {
     bench: Bench,
     groups: Vec<Known>,
     next: i64,
-    /// With the place of the newest accepted offset when each was asked.
+    /// Each has the index of the latest accepted offset at the time it was sent.
     fetches: Vec<(Token, usize, Option<usize>)>,
 }
 
@@ -91,7 +90,7 @@ impl World {
             Step::Safe(at) => self.bench.make_safe(PartitionIndex(at)),
             Step::Pass(ms) => self.bench.pass(Duration::from_millis(ms.into())),
             Step::Crash { keep_unsafe } => {
-                // Connections break with the process: nobody hears what was not said.
+                // Connections close with the process, so unsent responses are lost.
                 self.groups.iter_mut().for_each(|known| known.join = None);
                 self.bench.crash(keep_unsafe);
             }
@@ -132,7 +131,7 @@ impl World {
                 known.generation = body.generation_id;
                 known.join = None;
             }
-            // In the order of their plans: what was accepted later counts more.
+            // In planning order: a later accepted offset supersedes an earlier one.
             for (place, (token, _)) in known.asked.iter().enumerate() {
                 let accepted = match self.bench.answers.get(token) {
                     Some(Response::OffsetCommit(body)) => {
@@ -159,7 +158,7 @@ impl World {
         }
     }
 
-    /// What is fetched was asked for, and nothing that was accepted before the fetch is behind it.
+    /// A fetched offset must have been sent, and be no older than any accepted before the fetch.
     fn check_seen(&self, group: usize, offset: i64, accepted: Option<usize>) {
         let known = &self.groups[group];
         let mut allowed = known.asked.iter().skip(accepted.unwrap_or(0)).map(|(_, offset)| *offset);
@@ -205,7 +204,7 @@ impl World {
     }
 }
 
-/// What the cleaner leaves of a log, tombstones not among it.
+/// The log after compaction, with tombstones removed.
 fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
     let producers = Default::default();
     let terms = Terms {

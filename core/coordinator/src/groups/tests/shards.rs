@@ -1,4 +1,4 @@
-//! Plan, append, replay, reply; loading, loss, and the answers that wait.
+//! Plan, append, replay and reply; loading, unloading and held responses.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! One test for each behaviour of a consumer group, in the words of the protocol.
+//! Tests of a consumer group's behavior at the protocol level.
 
 mod batching;
 mod random;
@@ -13,7 +13,7 @@ use klamm_protocol::time::{Instant, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The topics that there are.
+/// The existing topics.
 #[derive(Clone, Debug)]
 struct Catalog(SortedMap<String, (Uuid, i32)>);
 
@@ -116,7 +116,7 @@ impl Table {
     }
 }
 
-/// A member's client: it does what it is told.
+/// A client that follows the coordinator's assignments.
 #[derive(Clone, Debug)]
 struct Consumer {
     beat: Beat,
@@ -168,7 +168,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// A heartbeat that says what it has, and nothing else.
+    /// A heartbeat that reports only the owned partitions.
     fn tell(&mut self, table: &mut Table) -> Result<(), Refused> {
         let beaten = table.send(&Beat { owned: Some(self.owned.clone()), ..self.short() })?;
         self.hear(beaten);
@@ -207,7 +207,7 @@ impl Consumer {
     }
 }
 
-/// Everybody tells what it has until nothing changes any more.
+/// All members send heartbeats until the group stops changing.
 fn settle(table: &mut Table, consumers: &mut [&mut Consumer]) {
     for _ in 0..10 {
         let before = table.log.len();
@@ -599,7 +599,7 @@ fn offsets_are_told_to_members_of_their_epoch_and_to_tools() {
     assert_eq!(table.group.validate_fetch(None, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
 }
 
-/// A group in which `a` has been told to revoke three of its six partitions for `b`.
+/// A group in which `a` must revoke three of its six partitions for `b`.
 fn revoking() -> (Table, Consumer, Consumer) {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));

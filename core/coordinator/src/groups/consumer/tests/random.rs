@@ -1,5 +1,5 @@
-//! Many members, topics that change, lost answers, restarts: no partition is ever read by two, the
-//! log is the state, and in the end all is read.
+//! Random members, topic changes, lost responses and restarts. No partition ever has two consumers,
+//! the log rebuilds the state, and all partitions are eventually consumed.
 
 use super::records::{compacted, without_timers};
 use super::*;
@@ -8,21 +8,21 @@ use std::collections::BTreeSet;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A heartbeat that says everything it has; the answer may be lost.
+    /// A heartbeat that reports the owned partitions. Its response may be lost.
     Tell {
         who: usize,
         heard: bool,
     },
-    /// A heartbeat that says nothing.
+    /// A heartbeat without optional fields.
     Short(usize),
-    /// Gives up, at last, what it was told to.
+    /// Completes a pending revocation.
     GiveUp(usize),
     Subscribe(usize, Vec<usize>),
     Leave {
         who: usize,
         for_a_while: bool,
     },
-    /// It is no more, and a new process begins.
+    /// The client crashes, and a new process starts.
     Crash(usize),
     Grow(usize, i32),
     Pass(u64),
@@ -52,16 +52,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A client as it is: what it was told, and what it still reads.
+/// A client's state: its latest assignment, and the partitions that it still consumes.
 #[derive(Clone, Debug)]
 struct Client {
     consumer: Consumer,
     is_in: bool,
-    /// What it is still to stop reading.
+    /// The partitions that it has yet to revoke.
     reads: BTreeSet<(Uuid, PartitionIndex)>,
-    /// When it knows by itself that its session is over, and stops.
+    /// When the client considers its session expired, and stops consuming.
     lives_until: Instant,
-    /// Until when it has to say what it has, once it was told what to have; then it stops, too.
+    /// The deadline for acknowledging a new assignment, after which it also stops.
     says_until: Option<Instant>,
     lives: u32,
 }
@@ -93,7 +93,7 @@ fn grouped(set: &BTreeSet<(Uuid, PartitionIndex)>) -> Parts {
 }
 
 impl World {
-    /// Of five members the first two are static, and two like `range`.
+    /// The first two of the five members are static, and two prefer `range`.
     fn new() -> Self {
         let mut table = Table::new();
         table.catalog.0.insert("v".into(), (Uuid([3; 16]), 3));
@@ -163,7 +163,7 @@ impl World {
                 ..client.consumer.beat.clone()
             }
         } else {
-            // Who joins has stopped reading first.
+            // A member stops consuming before it joins.
             client.stop();
             Beat { epoch: 0, owned: Some(Parts::new()), ..client.consumer.beat.clone() }
         };
@@ -189,8 +189,7 @@ impl World {
                 } else if has_said {
                     client.says_until = None;
                 }
-                // What is new it reads at once; what it is to give up it goes on reading for a
-                // while.
+                // It consumes new partitions immediately, and revoked ones for a while longer.
                 client.reads.extend(flat(&client.consumer.owned));
             }
             Err(refused) => {
@@ -211,7 +210,7 @@ impl World {
         client.reads.clear();
         let is_static = client.consumer.beat.instance.is_some();
         let leave = Leave { for_a_while: for_a_while && is_static, ..client.consumer.leave() };
-        // Whoever is not in any more hears so.
+        // A member that was removed gets an error.
         let _ = self.table.leave(&leave);
         self.begin_anew(who);
     }
@@ -223,8 +222,8 @@ impl World {
         client.stop();
     }
 
-    /// A client that was not answered for a session's time, did not say what it has, or holds on to
-    /// what it is to give up, stops by itself.
+    /// A client stops by itself if it gets no response for a session timeout, or does not
+    /// acknowledge or revoke partitions in time.
     fn pass(&mut self, seconds: u64) {
         let end = self.table.now.at.after(Duration::from_secs(seconds));
         for client in &mut self.clients {
@@ -257,7 +256,7 @@ impl World {
         }
     }
 
-    /// Everybody lives and does as told.
+    /// All members are alive and follow their assignments.
     fn heal(&mut self) {
         self.pass(100);
         for _ in 0..10 {

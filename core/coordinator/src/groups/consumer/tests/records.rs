@@ -1,5 +1,5 @@
-//! What is written can be read, looks as Kafka's, and rebuilds the group in whatever order the
-//! cleaner left it.
+//! Records round-trip, match Kafka's format, and rebuild the group in any order that compaction
+//! leaves.
 
 use super::*;
 use crate::groups::consumer::records::{decode, encode};
@@ -125,7 +125,7 @@ fn holdings_of_older_versions_count_from_the_members_epoch() {
     assert_eq!(current.given(T, PartitionIndex(1)), Some(6));
 }
 
-/// The group that the records rebuild, without what only a live one has.
+/// The group that the records rebuild, without its in-memory state.
 fn rebuilt<'a>(changes: impl IntoIterator<Item = &'a Change>) -> Group {
     let mut group = Group::default();
     changes.into_iter().for_each(|change| group.replay(change));

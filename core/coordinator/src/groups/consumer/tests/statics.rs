@@ -1,5 +1,4 @@
-//! Static members (KIP-345 under KIP-848): they leave for a while, come back to their place, and
-//! fence who is not them.
+//! Static members (KIP-345 under KIP-848): temporary leaves, rejoins and fencing.
 
 use super::*;
 

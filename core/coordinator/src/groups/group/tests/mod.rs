@@ -1,4 +1,4 @@
-//! One test for each behaviour of a classic group, in the words of the protocol.
+//! Tests of a classic group's behavior at the protocol level.
 
 mod random;
 mod rebalance;
@@ -13,7 +13,7 @@ use klamm_protocol::rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A group, its clock, and everything it answered and wrote.
+/// A group with its clock, responses and written records.
 struct Table {
     group: Group,
     config: GroupConfig,
@@ -62,7 +62,7 @@ impl Table {
         result
     }
 
-    /// Lets time pass, deadline by deadline.
+    /// Advances the clock, firing each deadline in order.
     fn pass(&mut self, by: Duration) {
         let end = self.now.at.after(by);
         while let Some(at) = self.group.deadline().filter(|at| *at <= end) {
@@ -144,7 +144,7 @@ impl Table {
         }
     }
 
-    /// Joins by the two steps of KIP-394; the second one's token, and the id.
+    /// Joins in the two steps of KIP-394. Returns the second request's token and the member id.
     fn arrive(&mut self) -> (Token, MemberId) {
         let first = self.join(consumer(""));
         let (error, id) = self.refused(first);
@@ -181,7 +181,7 @@ impl Table {
     }
 }
 
-/// A consumer's join with the id it has, session 10 s, rebalance time-out 60 s.
+/// A consumer's join with a session timeout of 10 s and a rebalance timeout of 60 s.
 fn consumer(member: &str) -> Join {
     Join {
         token: Token { conn: ConnId(0), seq: 0 },

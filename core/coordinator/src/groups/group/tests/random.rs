@@ -1,11 +1,11 @@
-//! Members at random: whatever they do, a group keeps its promises, and its records rebuild it.
+//! Random member actions. The group must maintain its invariants, and its records must rebuild it.
 
 use super::*;
 use klamm_protocol::collections::SortedMap;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// What one of five clients, or time, does next.
+/// An action of one of five clients, or an advance of the clock.
 #[derive(Clone, Debug)]
 enum Step {
     Join(usize),
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a client knows. Clients 3 and 4 are static.
+/// A client's state. Clients 3 and 4 are static.
 #[derive(Clone, Debug, Default)]
 struct Known {
     member: String,
@@ -46,7 +46,7 @@ struct Known {
 struct World {
     table: Table,
     clients: Vec<Known>,
-    /// Who was given a part, by generation and part: assignments are member ids, so a part has one
+    /// The recipient of each assignment, by generation. Assignments are member ids, so each has one
     /// owner.
     owners: SortedMap<i32, BTreeMap<String, usize>>,
     newest: i32,
@@ -130,7 +130,7 @@ impl World {
         self.clients[who].sync = Some(token);
     }
 
-    /// Clients read their answers.
+    /// Delivers the responses to the clients.
     fn hear(&mut self) {
         for who in 0..self.clients.len() {
             let known = &mut self.clients[who];
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// What is written is what a reader of the log would rebuild.
+    /// Checks that the written records rebuild the group.
     fn check_records(&mut self) {
         let group = &self.table.group;
         let Some(last) = self.table.written.last() else { return };
@@ -203,7 +203,7 @@ impl World {
         self.newest = self.newest.max(last.generation);
     }
 
-    /// The coordinator is gone: what was written comes back, what waited is answered.
+    /// Fails over: restores the group from its record, and fails the waiting requests.
     fn crash(&mut self) {
         for (token, answer) in self.table.group.waiting() {
             assert!(self.table.answers.insert(token, answer).is_none());
@@ -215,7 +215,7 @@ impl World {
             .map_or_else(|| Group::new(self.table.now.wall), Group::restore);
         self.table.turn(Group::resume);
         for known in &mut self.clients {
-            // A client whose generation never was is told so by its next request.
+            // A client whose generation was never written gets an error for its next request.
             known.generation = known.generation.min(self.newest);
         }
     }
@@ -230,7 +230,7 @@ proptest! {
         for step in &steps {
             world.step(step);
         }
-        // Once everybody is quiet the group empties itself, and nothing waits for ever.
+        // Once all clients stop, the group becomes empty and no request waits forever.
         world.table.pass(seconds(2000));
         world.hear();
         prop_assert!(world.table.group.is_idle());

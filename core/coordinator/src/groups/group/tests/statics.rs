@@ -1,4 +1,4 @@
-//! Static members: they come back without a rebalance, and fence who they were.
+//! Static members rejoin without a rebalance, and fence their previous incarnation.
 
 use super::*;
 use klamm_protocol::passes;
@@ -68,7 +68,7 @@ fn a_leader_that_comes_back_is_told_not_to_assign() {
     let joined = table.joined(back);
     assert!(joined.skip_assignment);
     assert_eq!((joined.leader, joined.members.len()), (joined.member, 2));
-    // A client that knows no such flag hears of a leader that is gone, so that it does not assign.
+    // A client without that flag gets the previous leader's id, so that it does not assign.
     let old = table.join(Join { version: 8, ..fixed("", "a") });
     let joined = table.joined(old);
     assert!(!joined.skip_assignment && joined.members.is_empty());
@@ -139,7 +139,7 @@ fn a_generation_of_absent_static_members_stays_open() {
         table.join(Join { protocols: vec![protocol("range", "u")], ..patient(id, instance) });
     }
     table.settle(&ids);
-    // A dynamic member comes, and is gone before anybody else has joined.
+    // A dynamic member joins, and leaves before any other member has rejoined.
     let first = table.join(consumer(""));
     let (_, pending) = table.refused(first);
     table.join(consumer(&pending));
