@@ -2,9 +2,9 @@
 
 use super::capacity::Allowance;
 use super::consumers::tombstones;
+use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Member, MemberId, State};
 use super::held::Body;
-use super::kept::{AnyGroup, Kept};
 use super::records::Event;
 use super::{Caller, Coordinator, Mark, Slot};
 use bytes::Bytes;
@@ -32,13 +32,15 @@ impl Coordinator {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
         let mut allowance = self.allowance(body.groups.iter());
-        for group_id in not_too_often(body.groups) {
+        for group_id in limit_repeats(body.groups) {
             let found = self
                 .ready(&group_id)
                 .and_then(|at| self.allow_description(at, &group_id, &mut allowance));
-            needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
-            let mut described = match found.map(|at| self.kept(at, &group_id)) {
-                Ok(Some(Kept { group: AnyGroup::Classic(group), .. })) => describe_group(group),
+            needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
+            let mut described = match found.map(|at| self.group_entry(at, &group_id)) {
+                Ok(Some(GroupEntry { group: AnyGroup::Classic(group), .. })) => {
+                    describe_group(group)
+                }
                 Ok(Some(_)) => describe_absent(
                     format!("Group {group_id} is not a classic group."),
                     caller.version,
@@ -62,7 +64,9 @@ impl Coordinator {
         group: &str,
         allowance: &mut Allowance,
     ) -> Result<PartitionIndex, ErrorCode> {
-        allowance.take(self.kept(at, group).map_or(0, |kept| kept.group.bytes(group))).map(|()| at)
+        allowance
+            .take(self.group_entry(at, group).map_or(0, |entry| entry.group.bytes(group)))
+            .map(|()| at)
     }
 
     /// `ListGroups`. The result is a snapshot without durability guarantees, so the response is not
@@ -84,14 +88,14 @@ impl Coordinator {
                 };
                 break;
             };
-            let is_among = |words: &BTreeSet<String>, word: &str| {
-                words.is_empty() || words.contains(&word.to_lowercase())
+            let is_among = |names: &BTreeSet<String>, name: &str| {
+                names.is_empty() || names.contains(&name.to_lowercase())
             };
             let wanted = |group: &AnyGroup| {
                 is_among(&types, group.type_name()) && is_among(&states, group.state_name())
             };
-            let listed = shard.groups.iter().filter(|(_, kept)| wanted(&kept.group));
-            answer.groups.extend(listed.map(|(id, kept)| list_group(id, &kept.group)));
+            let listed = shard.groups.iter().filter(|(_, entry)| wanted(&entry.group));
+            answer.groups.extend(listed.map(|(id, entry)| list_group(id, &entry.group)));
         }
         self.reply(caller.token, answer.into());
     }
@@ -117,7 +121,7 @@ impl Coordinator {
         for group_id in body.groups_names.into_iter().filter(|group| seen.insert(group.clone())) {
             let outcome = self.delete_group(now, &group_id);
             needs.extend(
-                self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))),
+                self.ready(&group_id).ok().map(|at| (at, self.shard(at).last_append(&group_id))),
             );
             results.push(DeletableGroupResult {
                 group_id,
@@ -130,15 +134,15 @@ impl Coordinator {
 
     fn delete_group(&mut self, now: Now, group: &str) -> Result<(), ErrorCode> {
         let at = self.ready(group)?;
-        let kept = self.kept(at, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
-        if !kept.group.is_empty() && !mutant!(LivingDeleted) {
+        let entry = self.group_entry(at, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
+        if !entry.group.is_empty() && !mutant!(LivingDeleted) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
-        if kept.share().is_some() {
+        if entry.share().is_some() {
             return self.delete_share_group(now, at, group);
         }
         let mut events = Vec::new();
-        for (topic, partitions) in kept.offsets.iter() {
+        for (topic, partitions) in entry.offsets.iter() {
             for partition in partitions.keys() {
                 events.push(Event::Offset {
                     group: group.to_owned(),
@@ -152,14 +156,14 @@ impl Coordinator {
             .shard(at)
             .pending
             .of_group(group)
-            .filter(|(topic, partition)| kept.offsets.get(topic, *partition).is_none());
+            .filter(|(topic, partition)| entry.offsets.get(topic, *partition).is_none());
         events.extend(pending.map(|(topic, partition)| Event::Offset {
             group: group.to_owned(),
             topic: topic.to_owned(),
             partition,
             value: None,
         }));
-        events.extend(tombstones(group, kept));
+        events.extend(tombstones(group, entry));
         self.write(now, at, &events);
         self.delete_if_streams_group(now, at, group);
         Ok(())
@@ -168,13 +172,13 @@ impl Coordinator {
 
 /// Limits how often a group can be repeated in a request. Kafka describes a group once per
 /// occurrence, which lets a short request cause a very large response.
-pub(super) fn not_too_often(groups: Vec<String>) -> impl Iterator<Item = String> {
-    const TIMES_MAX: u32 = 10;
+pub(super) fn limit_repeats(groups: Vec<String>) -> impl Iterator<Item = String> {
+    const REPEATS_MAX: u32 = 10;
     let mut times: SortedMap<String, u32> = SortedMap::new();
     groups.into_iter().filter(move |group| {
         let count = times.entry(group.clone()).or_default();
         *count += 1;
-        *count <= TIMES_MAX
+        *count <= REPEATS_MAX
     })
 }
 
@@ -200,12 +204,12 @@ fn describe_group(group: &Group) -> DescribedGroup {
 }
 
 /// Kafka reports a missing group as `Dead`, and from version 6 also returns an error (KIP-1043).
-fn describe_absent(words: String, version: i16) -> DescribedGroup {
+fn describe_absent(names: String, version: i16) -> DescribedGroup {
     let dead = DescribedGroup { group_state: "Dead".to_owned(), ..DescribedGroup::default() };
     if version < 6 {
         return dead;
     }
-    DescribedGroup { error_code: ErrorCode::GROUP_ID_NOT_FOUND, error_message: Some(words), ..dead }
+    DescribedGroup { error_code: ErrorCode::GROUP_ID_NOT_FOUND, error_message: Some(names), ..dead }
 }
 
 fn list_group(id: &str, group: &AnyGroup) -> ListedGroup {

@@ -93,21 +93,21 @@ impl Coordinator {
         if more == 0 {
             return Ok(());
         }
-        let kept = self.kept(at, group);
-        let own = kept.map_or(0, |kept| match growth {
-            Growth::Members(_) | Growth::Assignments(_) => kept.group.bytes(group),
-            Growth::Offsets(_) => kept.offsets.bytes(group),
+        let entry = self.group_entry(at, group);
+        let own = entry.map_or(0, |entry| match growth {
+            Growth::Members(_) | Growth::Assignments(_) => entry.group.bytes(group),
+            Growth::Offsets(_) => entry.offsets.bytes(group),
         });
         self.check_limit(Limit::GroupBytes, own + more)?;
         let (groups, bytes) = self.usage();
-        if kept.is_none() {
+        if entry.is_none() {
             self.check_limit(Limit::Groups, groups + 1)?;
         }
         // A flood of new groups leaves room for existing ones to grow, and members that were
         // admitted still get their partitions.
         let limit = self.limits.get(Limit::GroupCoordinatorBytes);
         let usable = match growth {
-            _ if kept.is_none() => share_of_new(limit),
+            _ if entry.is_none() => share_of_new(limit),
             Growth::Members(_) | Growth::Offsets(_) => limit - limit / 8,
             Growth::Assignments(_) => limit,
         };
@@ -166,10 +166,11 @@ impl Coordinator {
         group: &str,
         growth: Growth,
     ) -> Result<(), Full> {
-        self.room_for(at, group, growth).inspect_err(|full| self.warn_of(now, group, *full))
+        self.room_for(at, group, growth)
+            .inspect_err(|full| self.warn_limit_reached(now, group, *full))
     }
 
-    pub(super) fn warn_of(&mut self, now: Now, group: &str, full: Full) {
+    pub(super) fn warn_limit_reached(&mut self, now: Now, group: &str, full: Full) {
         if self.warnings.allows(now.at) {
             let group = &group[..group.floor_char_boundary(256)];
             let text = format!(
@@ -184,8 +185,8 @@ impl Coordinator {
     /// partitions that are named repeatedly.
     pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
         let bytes = |id: &String| {
-            self.kept(self.ready(id).ok()?, id)
-                .map(|kept| kept.group.bytes(id) + kept.offsets.bytes(id))
+            self.group_entry(self.ready(id).ok()?, id)
+                .map(|entry| entry.group.bytes(id) + entry.offsets.bytes(id))
         };
         Allowance(
             groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>()
@@ -207,7 +208,7 @@ pub(super) fn used_by(shard: &Shard) -> [(Limit, usize); 3] {
     let largest = shard
         .groups
         .iter()
-        .map(|(id, kept)| kept.group.bytes(id).max(kept.offsets.bytes(id)))
+        .map(|(id, entry)| entry.group.bytes(id).max(entry.offsets.bytes(id)))
         .max()
         .unwrap_or(0);
     [

@@ -2,12 +2,14 @@
 //! the messages, finds the group and holds responses until their records are committed. The rules
 //! are in `consumer`.
 
-use super::admin::{ALL_OPERATIONS, not_too_often};
+use super::admin::{ALL_OPERATIONS, limit_repeats};
 use super::capacity::Growth;
-use super::consumer::{self, Beat, Beaten, Change, Leave, Member, Parts, Refused};
+use super::consumer::{
+    self, Change, Heartbeat, HeartbeatResult, Leave, Member, PartitionSet, Refused,
+};
+use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group as ClassicGroup, MemberId};
 use super::held::Body;
-use super::kept::{AnyGroup, Kept};
 use super::records::Event;
 use super::{Caller, Coordinator, GroupConfig, Mark, Slot, Topics};
 use klamm_config::consumer_groups::Pace;
@@ -27,9 +29,9 @@ use std::time::Duration;
 /// Member epochs with a special meaning.
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
-const LEAVE_FOR_A_WHILE: i32 = -2;
+const STATIC_LEAVE: i32 = -2;
 /// From this version, clients generate their own member ids.
-const VERSION_OF_OWN_IDS: i16 = 1;
+const CLIENT_MEMBER_ID_VERSION: i16 = 1;
 /// The `MemberType` values for the classic protocol and the consumer protocol.
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
@@ -44,24 +46,27 @@ impl Coordinator {
         topics: &dyn Topics,
     ) {
         let token = caller.token;
-        let outcome =
-            self.validate_beat(caller.version, &body).and_then(|at| match body.member_epoch {
-                LEAVE | LEAVE_FOR_A_WHILE => {
-                    self.leave_consumers(now, at, body, topics).map(|answer| (at, answer))
+        let outcome = self.validate_consumer_heartbeat(caller.version, &body).and_then(|at| {
+            match body.member_epoch {
+                LEAVE | STATIC_LEAVE => {
+                    self.leave_consumer_group(now, at, body, topics).map(|answer| (at, answer))
                 }
-                _ => self.beat(now, at, caller, body, topics).map(|answer| (at, answer)),
-            });
+                _ => self
+                    .on_consumer_heartbeat(now, at, caller, body, topics)
+                    .map(|answer| (at, answer)),
+            }
+        });
         match outcome {
             // The response may reflect records planned by another request, so it waits for the
             // group's latest append.
             Ok((at, (group, answer))) => {
-                let touched = self.shard(at).touched(&group);
-                self.hold(now, token, Body::Beat(answer), [(at, touched)]);
+                let last_append = self.shard(at).last_append(&group);
+                self.hold(now, token, Body::Heartbeat(answer), [(at, last_append)]);
             }
-            Err(Refused { error: error_code, words }) => {
+            Err(Refused { error: error_code, message }) => {
                 let answer = ConsumerGroupHeartbeatResponse {
                     error_code,
-                    error_message: Some(words),
+                    error_message: Some(message),
                     ..Default::default()
                 };
                 self.reply(token, answer.into());
@@ -71,7 +76,7 @@ impl Coordinator {
 
     /// Kafka's `throwIfConsumerGroupHeartbeatRequestIsInvalid`. Also checks that the group's shard
     /// is loaded.
-    fn validate_beat(
+    fn validate_consumer_heartbeat(
         &self,
         version: i16,
         body: &ConsumerGroupHeartbeatRequest,
@@ -82,16 +87,16 @@ impl Coordinator {
         {
             let names: Vec<&str> =
                 self.config.assignors.iter().map(|assignor| assignor.name()).collect();
-            let words = format!(
+            let message = format!(
                 "ServerAssignor {name} is not supported. Supported assignors: {}.",
                 names.join(", ")
             );
-            return Err(Refused::new(ErrorCode::UNSUPPORTED_ASSIGNOR, words));
+            return Err(Refused::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
         }
         self.ready(&body.group_id).map_err(|error| Refused::new(error, error.message()))
     }
 
-    fn beat(
+    fn on_consumer_heartbeat(
         &mut self,
         now: Now,
         at: PartitionIndex,
@@ -100,59 +105,68 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
         let group_id = body.group_id.clone();
-        let beat = self.read_beat(caller, body);
-        let turn = self.turn_of(now, &group_id, topics);
+        let heartbeat = self.to_heartbeat(caller, body);
+        let ctx = self.context_for(now, &group_id, topics);
         let (mut events, mut upgraded) = (Vec::new(), None);
-        let (changes, beaten) = match self.kept(at, &group_id) {
-            Some(Kept { group: AnyGroup::Consumer(group), .. }) => {
-                group.plan_heartbeat(&beat, turn)?
+        let (changes, result) = match self.group_entry(at, &group_id) {
+            Some(GroupEntry { group: AnyGroup::Consumer(group), .. }) => {
+                group.plan_heartbeat(&heartbeat, ctx)?
             }
-            Some(kept)
-                if beat.epoch == JOIN && kept.group.is_empty() && kept.classic().is_some() =>
+            Some(entry)
+                if heartbeat.epoch == JOIN
+                    && entry.group.is_empty()
+                    && entry.classic().is_some() =>
             {
                 probe!("a group without members became a consumer group");
                 events.push(Event::Group { group: group_id.clone(), value: None });
-                let generation = kept.classic().map_or(0, ClassicGroup::generation);
-                consumer::Group::after(generation).plan_heartbeat(&beat, turn)?
+                let generation = entry.classic().map_or(0, ClassicGroup::generation);
+                consumer::Group::after(generation).plan_heartbeat(&heartbeat, ctx)?
             }
-            None if beat.epoch == JOIN => consumer::Group::default().plan_heartbeat(&beat, turn)?,
-            Some(Kept { group: AnyGroup::Classic(classic), .. }) if beat.epoch == JOIN => {
+            None if heartbeat.epoch == JOIN => {
+                consumer::Group::default().plan_heartbeat(&heartbeat, ctx)?
+            }
+            Some(GroupEntry { group: AnyGroup::Classic(classic), .. })
+                if heartbeat.epoch == JOIN =>
+            {
                 let (consumers, converted) = self.plan_upgrade(&group_id, classic, topics)?;
                 events.extend(converted);
                 // Each member gets records of its own, and its subscription and assignment are
                 // parsed.
                 let more = consumers.bytes(&group_id).saturating_sub(classic.bytes());
                 self.room_for(at, &group_id, Growth::Members(more))?;
-                upgraded.insert(consumers).plan_heartbeat(&beat, turn)?
+                upgraded.insert(consumers).plan_heartbeat(&heartbeat, ctx)?
             }
-            Some(_) => return Err(is_no_consumer_group(&group_id)),
-            None => return Err(is_not_there(&group_id)),
+            Some(_) => return Err(not_a_consumer_group(&group_id)),
+            None => return Err(group_not_found(&group_id)),
         };
-        let growth = match (&upgraded, self.kept(at, &group_id).and_then(Kept::consumer)) {
-            (Some(group), _) | (None, Some(group)) => group.growth(&group_id, &changes),
-            (None, None) => consumer::Group::default().growth(&group_id, &changes),
-        };
+        let growth =
+            match (&upgraded, self.group_entry(at, &group_id).and_then(GroupEntry::consumer)) {
+                (Some(group), _) | (None, Some(group)) => group.growth(&group_id, &changes),
+                (None, None) => consumer::Group::default().growth(&group_id, &changes),
+            };
         self.admit(now, at, &group_id, growth)?;
-        if let Some(Kept { group: AnyGroup::Consumer(_), .. }) = self.kept(at, &group_id) {
-            self.on_consumers((now, topics), at, &group_id, |group, _| {
-                group.confirm_subscription(&beat)
+        if let Some(GroupEntry { group: AnyGroup::Consumer(_), .. }) =
+            self.group_entry(at, &group_id)
+        {
+            self.on_consumer_group((now, topics), at, &group_id, |group, _| {
+                group.confirm_subscription(&heartbeat)
             })?;
         }
-        let is_told = beat.epoch == JOIN
+        let has_new_assignment = heartbeat.epoch == JOIN
             || changes.iter().any(|change| matches!(change, Change::Current(..)));
         events.extend(consumer_events(&group_id, changes));
         self.write(now, at, &events);
-        self.on_consumers((now, topics), at, &group_id, |group, turn| {
+        self.on_consumer_group((now, topics), at, &group_id, |group, ctx| {
             if upgraded.is_some() {
-                group.resume(turn.now.at, turn.config);
+                group.resume(ctx.now.at, ctx.config);
             }
-            group.beaten(&beaten, is_told, turn);
+            group.on_heartbeat(&result, has_new_assignment, ctx);
         });
         let heartbeat_ms = pace_of(&self.config, &group_id, topics).heartbeat_ms;
-        Ok((group_id, told(beaten, heartbeat_ms)))
+        Ok((group_id, to_response(result, heartbeat_ms)))
     }
 
-    fn leave_consumers(
+    fn leave_consumer_group(
         &mut self,
         now: Now,
         at: PartitionIndex,
@@ -162,21 +176,21 @@ impl Coordinator {
         let ConsumerGroupHeartbeatRequest {
             group_id, member_id, member_epoch, instance_id, ..
         } = body;
-        let turn = self.turn_of(now, &group_id, topics);
+        let ctx = self.context_for(now, &group_id, topics);
         let leave = Leave {
             member: MemberId::new(&member_id),
             instance: instance_id,
-            for_a_while: member_epoch == LEAVE_FOR_A_WHILE,
+            is_temporary: member_epoch == STATIC_LEAVE,
         };
-        let changes = match self.kept(at, &group_id) {
-            Some(Kept { group: AnyGroup::Consumer(group), .. }) => {
-                group.plan_leave(&leave, turn)?
+        let changes = match self.group_entry(at, &group_id) {
+            Some(GroupEntry { group: AnyGroup::Consumer(group), .. }) => {
+                group.plan_leave(&leave, ctx)?
             }
-            Some(_) => return Err(is_no_consumer_group(&group_id)),
-            None => return Err(is_not_there(&group_id)),
+            Some(_) => return Err(not_a_consumer_group(&group_id)),
+            None => return Err(group_not_found(&group_id)),
         };
         self.write(now, at, &consumer_events(&group_id, changes));
-        self.on_consumers((now, topics), at, &group_id, |_, _| ());
+        self.on_consumer_group((now, topics), at, &group_id, |_, _| ());
         let answer = ConsumerGroupHeartbeatResponse {
             member_id: Some(member_id),
             member_epoch,
@@ -187,46 +201,46 @@ impl Coordinator {
 
     /// Removes the members whose session has expired or that did not revoke their partitions in
     /// time.
-    pub(super) fn remove_overdue(
+    pub(super) fn expire_consumer_members(
         &mut self,
         now: Now,
         at: PartitionIndex,
         group: &str,
         topics: &dyn Topics,
     ) {
-        let changes = self.on_consumers((now, topics), at, group, |group, turn| {
-            let over = group.overdue(now.at);
-            group.plan_removal(&over, turn)
+        let changes = self.on_consumer_group((now, topics), at, group, |group, ctx| {
+            let expired = group.take_expired(now.at);
+            group.plan_removal(&expired, ctx)
         });
         self.write(now, at, &consumer_events(group, changes));
-        self.on_consumers((now, topics), at, group, |_, _| ());
+        self.on_consumer_group((now, topics), at, group, |_, _| ());
     }
 
     /// Runs `call` on an existing consumer group, then updates the group's timer.
-    pub(super) fn on_consumers<T>(
+    pub(super) fn on_consumer_group<T>(
         &mut self,
         (now, topics): (Now, &dyn Topics),
         at: PartitionIndex,
         id: &str,
-        call: impl FnOnce(&mut consumer::Group, consumer::Turn<'_>) -> T,
+        call: impl FnOnce(&mut consumer::Group, consumer::Context<'_>) -> T,
     ) -> T {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
             unreachable!("asked only after `ready`")
         };
-        let kept = shard.groups.get_mut(id).expect("the caller found it");
-        let AnyGroup::Consumer(group) = &mut kept.group else {
+        let entry = shard.groups.get_mut(id).expect("the caller found it");
+        let AnyGroup::Consumer(group) = &mut entry.group else {
             unreachable!("the caller found a consumer group")
         };
         let session = session(pace_of(&self.config, id, topics));
-        let turn = consumer::Turn {
+        let ctx = consumer::Context {
             now,
             config: &self.config,
             session,
             topics,
             topics_version: self.topics_version ^ topics.permissions_version(),
         };
-        group.apply_session_timeout(&turn);
-        let result = call(group, turn);
+        group.apply_session_timeout(&ctx);
+        let result = call(group, ctx);
         group.check();
         self.schedule(at, id);
         result
@@ -238,14 +252,14 @@ impl Coordinator {
         self.topics_version += 1;
     }
 
-    fn read_beat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Beat {
+    fn to_heartbeat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Heartbeat {
         // Like Kafka, give a member without an id a random UUID in Kafka's text format.
         let id = if body.member_id.is_empty() {
             Uuid(self.rng.random()).to_string()
         } else {
             body.member_id
         };
-        Beat {
+        Heartbeat {
             member: MemberId::new(&id),
             epoch: body.member_epoch,
             instance: body.instance_id,
@@ -260,14 +274,14 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn turn_of<'a>(
+    pub(super) fn context_for<'a>(
         &'a self,
         now: Now,
         group: &str,
         topics: &'a dyn Topics,
-    ) -> consumer::Turn<'a> {
+    ) -> consumer::Context<'a> {
         let session = session(pace_of(&self.config, group, topics));
-        consumer::Turn {
+        consumer::Context {
             now,
             config: &self.config,
             session,
@@ -287,20 +301,20 @@ impl Coordinator {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
         let mut allowance = self.allowance(body.group_ids.iter());
-        for group_id in not_too_often(body.group_ids) {
+        for group_id in limit_repeats(body.group_ids) {
             let found = if group_id.is_empty() {
                 Err(ErrorCode::INVALID_GROUP_ID)
             } else {
                 self.ready(&group_id)
             };
             let found = found.and_then(|at| self.allow_description(at, &group_id, &mut allowance));
-            needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
-            let described = match found.map(|at| self.kept(at, &group_id)) {
-                Ok(Some(Kept { group: AnyGroup::Consumer(group), .. })) => {
+            needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
+            let described = match found.map(|at| self.group_entry(at, &group_id)) {
+                Ok(Some(GroupEntry { group: AnyGroup::Consumer(group), .. })) => {
                     Ok(self.describe_one(group, topics))
                 }
-                Ok(Some(_)) => Err(is_no_consumer_group(&group_id)),
-                Ok(None) => Err(is_not_there(&group_id)),
+                Ok(Some(_)) => Err(not_a_consumer_group(&group_id)),
+                Ok(None) => Err(group_not_found(&group_id)),
                 Err(error) => Err(Refused::new(error, error.message())),
             };
             groups.push(match described {
@@ -310,10 +324,10 @@ impl Coordinator {
                     ..group
                 },
                 Ok(group) => describe::DescribedGroup { group_id, ..group },
-                Err(Refused { error: error_code, words }) => describe::DescribedGroup {
+                Err(Refused { error: error_code, message }) => describe::DescribedGroup {
                     group_id,
                     error_code,
-                    error_message: Some(words),
+                    error_message: Some(message),
                     ..Default::default()
                 },
             });
@@ -363,26 +377,30 @@ impl Coordinator {
 /// A group's session timeout and heartbeat interval: its own configs, or else the broker's.
 fn pace_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Pace {
     let session_ms = i32::try_from(config.consumer_session.as_millis()).unwrap_or(i32::MAX);
-    let of_all = Pace { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
-    group::pace(topics.set_for(group), of_all, config.consumer_least, config.consumer_most)
+    let defaults = Pace { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
+    group::pace(topics.set_for(group), defaults, config.consumer_min, config.consumer_max)
 }
 
 fn session(pace: Pace) -> Duration {
     Duration::from_millis(u64::try_from(pace.session_ms).unwrap_or(0))
 }
 
-fn told(beaten: Beaten, heartbeat_interval_ms: i32) -> ConsumerGroupHeartbeatResponse {
+fn to_response(
+    result: HeartbeatResult,
+    heartbeat_interval_ms: i32,
+) -> ConsumerGroupHeartbeatResponse {
     let topic = |(topic_id, partitions): (Uuid, BTreeSet<PartitionIndex>)| TopicPartitions {
         topic_id,
         partitions: partitions.into_iter().collect(),
     };
-    let assignment =
-        |parts: Parts| Assignment { topic_partitions: parts.into_iter().map(topic).collect() };
+    let assignment = |parts: PartitionSet| Assignment {
+        topic_partitions: parts.into_iter().map(topic).collect(),
+    };
     ConsumerGroupHeartbeatResponse {
-        member_id: Some(beaten.member.to_string()),
-        member_epoch: beaten.epoch,
+        member_id: Some(result.member.to_string()),
+        member_epoch: result.epoch,
         heartbeat_interval_ms,
-        assignment: beaten.assignment.map(assignment),
+        assignment: result.assignment.map(assignment),
         ..Default::default()
     }
 }
@@ -393,8 +411,8 @@ pub(super) fn consumer_events(group: &str, changes: Vec<Change>) -> Vec<Event> {
 }
 
 /// The tombstones that delete a group without members.
-pub(super) fn tombstones(group: &str, kept: &Kept) -> Vec<Event> {
-    match &kept.group {
+pub(super) fn tombstones(group: &str, entry: &GroupEntry) -> Vec<Event> {
+    match &entry.group {
         AnyGroup::Classic(_) => vec![Event::Group { group: group.to_owned(), value: None }],
         AnyGroup::Consumer(consumers) => consumer_events(group, consumers.tombstones()),
         // Their records are not events.
@@ -403,7 +421,7 @@ pub(super) fn tombstones(group: &str, kept: &Kept) -> Vec<Event> {
 }
 
 fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
-    let invalid = |words: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, words));
+    let invalid = |message: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, message));
     let is_empty =
         |text: &Option<String>| text.as_deref().is_some_and(|text| text.trim().is_empty());
     let epoch = body.member_epoch;
@@ -416,15 +434,15 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
     if is_empty(&body.rack_id) {
         return invalid("RackId can't be empty.");
     }
-    if (version >= VERSION_OF_OWN_IDS || epoch > JOIN || epoch == LEAVE)
+    if (version >= CLIENT_MEMBER_ID_VERSION || epoch > JOIN || epoch == LEAVE)
         && body.member_id.trim().is_empty()
     {
         return invalid("MemberId can't be empty.");
     }
-    if epoch < LEAVE_FOR_A_WHILE {
+    if epoch < STATIC_LEAVE {
         return invalid("MemberEpoch is invalid.");
     }
-    if epoch == LEAVE_FOR_A_WHILE && body.instance_id.is_none() {
+    if epoch == STATIC_LEAVE && body.instance_id.is_none() {
         return invalid("InstanceId can't be null.");
     }
     if epoch != JOIN {
@@ -445,16 +463,16 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
     Ok(())
 }
 
-pub(super) fn is_no_consumer_group(group: &str) -> Refused {
+pub(super) fn not_a_consumer_group(group: &str) -> Refused {
     Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} is not a consumer group."))
 }
 
-fn is_not_there(group: &str) -> Refused {
+fn group_not_found(group: &str) -> Refused {
     Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
 }
 
-fn read_parts(topics: Vec<TopicPartitions>) -> Parts {
-    let mut parts = Parts::new();
+fn read_parts(topics: Vec<TopicPartitions>) -> PartitionSet {
+    let mut parts = PartitionSet::new();
     for topic in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         parts.entry(topic.topic_id).or_default().extend(topic.partitions);
     }
@@ -462,7 +480,7 @@ fn read_parts(topics: Vec<TopicPartitions>) -> Parts {
 }
 
 /// Adds topic names to partitions. Deleted topics are omitted, as in Kafka.
-pub(super) fn described(parts: &Parts, topics: &dyn Topics) -> describe::Assignment {
+pub(super) fn described(parts: &PartitionSet, topics: &dyn Topics) -> describe::Assignment {
     let topic = |(id, indexes): (&Uuid, &BTreeSet<PartitionIndex>)| {
         let (name, _) = topics.by_id(*id)?;
         let partitions = indexes.iter().copied().collect();

@@ -2,8 +2,8 @@
 //! compare with the log.
 
 use super::consumers::consumer_events;
+use super::entry::{AnyGroup, GroupEntry};
 use super::group::State;
-use super::kept::{AnyGroup, Kept};
 use super::offsets::Offsets;
 use super::records::{self, Event};
 use super::{Coordinator, Slot, share, streams};
@@ -16,16 +16,19 @@ impl Coordinator {
     /// Offsets of open transactions are excluded.
     pub fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets, SortedSet<Uuid>)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
-        let shared = |kept: &Kept| kept.share().map(share::ShareGroup::topics).unwrap_or_default();
-        Some(shard.groups.iter().map(|(id, kept)| (&**id, &kept.offsets, shared(kept))).collect())
+        let shared =
+            |entry: &GroupEntry| entry.share().map(share::ShareGroup::topics).unwrap_or_default();
+        Some(
+            shard.groups.iter().map(|(id, entry)| (&**id, &entry.offsets, shared(entry))).collect(),
+        )
     }
 
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
         let (mut events, mut others) = (Vec::new(), Vec::new());
-        for (id, kept) in &shard.groups {
-            match &kept.group {
+        for (id, entry) in &shard.groups {
+            match &entry.group {
                 AnyGroup::Classic(group) => {
                     let value = matches!(group.state(), State::Empty | State::Stable(_))
                         .then(|| group.snapshot());
@@ -37,7 +40,7 @@ impl Coordinator {
                 }
                 AnyGroup::Streams(group) => others.extend(streams::records::dump(id, group)),
             }
-            for (topic, partitions) in kept.offsets.iter() {
+            for (topic, partitions) in entry.offsets.iter() {
                 for (&partition, value) in partitions {
                     events.push(Event::Offset {
                         group: id.clone(),

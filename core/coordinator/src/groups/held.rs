@@ -47,7 +47,7 @@ pub(super) enum Body {
     DeleteOffsets(OffsetDeleteResponse),
     Describe(DescribeGroupsResponse),
     DeleteGroups(DeleteGroupsResponse),
-    Beat(ConsumerGroupHeartbeatResponse),
+    Heartbeat(ConsumerGroupHeartbeatResponse),
     DescribeConsumers(ConsumerGroupDescribeResponse),
     ShareHeartbeat(ShareGroupHeartbeatResponse),
     DescribeShareGroups(ShareGroupDescribeResponse),
@@ -78,7 +78,7 @@ impl Coordinator {
     ) {
         let mut unmet: SortedMap<PartitionIndex, Mark> = SortedMap::new();
         for (at, mark) in needs {
-            if !self.shard(at).flights.is_safe(mark) {
+            if !self.shard(at).appends.is_committed(mark) {
                 let most = unmet.entry(at).or_insert(mark);
                 *most = mark.max(*most);
             }
@@ -97,7 +97,7 @@ impl Coordinator {
     }
 
     /// Notes that the append that a response waited for in this partition is committed.
-    pub(super) fn met(&mut self, id: u64, partition: PartitionIndex) {
+    pub(super) fn on_need_committed(&mut self, id: u64, partition: PartitionIndex) {
         let held = self.held.get_mut(&id).expect("who waits is held");
         held.needs.remove(&partition);
         if held.needs.is_empty() {
@@ -118,13 +118,13 @@ impl Coordinator {
         } else {
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         };
-        self.spoil(id, error);
+        self.fail(id, error);
     }
 
     /// Sends an error instead of the held response.
-    pub(super) fn spoil(&mut self, id: u64, error: ErrorCode) {
+    pub(super) fn fail(&mut self, id: u64, error: ErrorCode) {
         let mut held = self.take(id);
-        held.body.spoil(error);
+        held.body.fail(error);
         self.reply(held.token, held.body.into());
     }
 
@@ -146,11 +146,15 @@ impl Coordinator {
         now: Now,
         token: Token,
         answer: Answer,
-        shows: (PartitionIndex, Mark),
+        needs: (PartitionIndex, Mark),
     ) {
-        let good = matches!(answer, Answer::Join(Ok(_)) | Answer::Sync(Ok(_)));
+        let is_success = matches!(answer, Answer::Join(Ok(_)) | Answer::Sync(Ok(_)));
         let body = Body::member(answer);
-        if good { self.hold(now, token, body, [shows]) } else { self.reply(token, body.into()) }
+        if is_success {
+            self.hold(now, token, body, [needs])
+        } else {
+            self.reply(token, body.into())
+        }
     }
 }
 
@@ -173,7 +177,7 @@ impl Body {
 
     /// Replaces successful results with `error`. Per-entry errors of commits and group deletions
     /// are preserved.
-    fn spoil(&mut self, error: ErrorCode) {
+    fn fail(&mut self, error: ErrorCode) {
         match self {
             Self::Join(body) => {
                 *body = refusal(Refused { error, member: std::mem::take(&mut body.member_id) })
@@ -186,13 +190,13 @@ impl Body {
             }
             Self::Commit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                partitions.for_each(|partition| instead(&mut partition.error_code, error));
+                partitions.for_each(|partition| fail_if_ok(&mut partition.error_code, error));
             }
             Self::TxnCommit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                partitions.for_each(|partition| instead(&mut partition.error_code, error));
+                partitions.for_each(|partition| fail_if_ok(&mut partition.error_code, error));
             }
-            Self::Fetch(body, version) => spoil_fetch(body, *version, error),
+            Self::Fetch(body, version) => set_fetch_error(body, *version, error),
             Self::DeleteOffsets(body) => {
                 *body =
                     OffsetDeleteResponse { error_code: error, ..OffsetDeleteResponse::default() }
@@ -204,7 +208,7 @@ impl Body {
                         DescribedGroup { group_id, error_code: error, ..DescribedGroup::default() };
                 }
             }
-            Self::Beat(body) => {
+            Self::Heartbeat(body) => {
                 *body = ConsumerGroupHeartbeatResponse {
                     error_code: error,
                     ..ConsumerGroupHeartbeatResponse::default()
@@ -251,13 +255,13 @@ impl Body {
                 }
             }
             Self::DeleteGroups(body) => {
-                body.results.iter_mut().for_each(|result| instead(&mut result.error_code, error))
+                body.results.iter_mut().for_each(|result| fail_if_ok(&mut result.error_code, error))
             }
         }
     }
 }
 
-fn instead(code: &mut ErrorCode, error: ErrorCode) {
+fn fail_if_ok(code: &mut ErrorCode, error: ErrorCode) {
     if *code == ErrorCode::NONE {
         *code = error;
     }
@@ -265,7 +269,7 @@ fn instead(code: &mut ErrorCode, error: ErrorCode) {
 
 /// A group-level error goes in the group's entry from version 8, at the top level from version 2,
 /// and in every partition before that.
-pub(super) fn spoil_fetch(body: &mut OffsetFetchResponse, version: i16, error: ErrorCode) {
+pub(super) fn set_fetch_error(body: &mut OffsetFetchResponse, version: i16, error: ErrorCode) {
     if version >= 2 {
         body.error_code = error;
         body.topics.clear();
@@ -321,7 +325,7 @@ impl From<Body> for Response {
             Body::DeleteOffsets(body) => body.into(),
             Body::Describe(body) => body.into(),
             Body::DeleteGroups(body) => body.into(),
-            Body::Beat(body) => body.into(),
+            Body::Heartbeat(body) => body.into(),
             Body::DescribeConsumers(body) => body.into(),
             Body::ShareHeartbeat(body) => body.into(),
             Body::DescribeShareGroups(body) => body.into(),

@@ -3,11 +3,11 @@
 //! are in `group`.
 
 use super::capacity::Growth;
-use super::consumer::Speaker;
+use super::consumer::MemberIdentity;
 use super::consumers::consumer_events;
+use super::entry::GroupEntry;
 use super::group::{Group, Join, Protocol, Refused, Snapshot, Sync};
 use super::held::{Body, refusal};
-use super::kept::Kept;
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use klamm_protocol::error::ErrorCode;
@@ -32,11 +32,11 @@ impl Coordinator {
         match self.validate_join(&body) {
             Ok(at)
                 if self
-                    .kept(at, &body.group_id)
-                    .and_then(Kept::consumer)
+                    .group_entry(at, &body.group_id)
+                    .and_then(GroupEntry::consumer)
                     .is_some_and(|group| !group.members().is_empty()) =>
             {
-                self.join_consumers(now, at, caller, body, topics);
+                self.classic_join_in_consumer_group(now, at, caller, body, topics);
             }
             Ok(at) => self.join_at(now, at, caller, body),
             Err(error) => self.reply(token, refusal(Refused { error, member }).into()),
@@ -56,13 +56,13 @@ impl Coordinator {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         let at = self.ready(&body.group_id)?;
-        let kept = self.kept(at, &body.group_id);
-        if kept.is_some_and(|kept| {
-            kept.share().is_some() || kept.streams().is_some_and(|group| !group.is_empty())
+        let entry = self.group_entry(at, &body.group_id);
+        if entry.is_some_and(|entry| {
+            entry.share().is_some() || entry.streams().is_some_and(|group| !group.is_empty())
         }) {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        if kept.is_none_or(|kept| kept.classic().is_none() && kept.group.is_empty()) {
+        if entry.is_none_or(|entry| entry.classic().is_none() && entry.group.is_empty()) {
             if !body.member_id.is_empty() {
                 return Err(ErrorCode::UNKNOWN_MEMBER_ID);
             }
@@ -77,7 +77,7 @@ impl Coordinator {
     fn join_at(&mut self, now: Now, at: PartitionIndex, caller: Caller, body: JoinGroupRequest) {
         let group = body.group_id.clone();
         let join = to_join(caller, body);
-        let more = match self.kept(at, &group).and_then(Kept::classic) {
+        let more = match self.group_entry(at, &group).and_then(GroupEntry::classic) {
             Some(classic) => classic.growth_by_join(&join),
             None => Group::new(now.wall).growth_by_join(&join) + 2 * group.len(),
         };
@@ -89,10 +89,10 @@ impl Coordinator {
             );
         }
         let former = self
-            .kept(at, &group)
-            .and_then(Kept::consumer)
+            .group_entry(at, &group)
+            .and_then(GroupEntry::consumer)
             .map(|group| (group.epoch(), group.tombstones()));
-        if self.kept(at, &group).and_then(Kept::classic).is_none() {
+        if self.group_entry(at, &group).and_then(GroupEntry::classic).is_none() {
             self.delete_if_streams_group(now, at, &group);
             // An empty group can change its type. The generation continues from the old epoch, so a
             // former member cannot be mistaken for a new one.
@@ -103,27 +103,27 @@ impl Coordinator {
             self.write(now, at, &events);
             self.shard_mut(at).restore(&group, &snapshot);
         }
-        self.on_group(now, at, &group, |group, turn| group.join(join, turn));
+        self.on_group(now, at, &group, |group, ctx| group.join(join, ctx));
     }
 
     /// `SyncGroup`
     pub fn sync(&mut self, now: Now, caller: Caller, body: SyncGroupRequest, topics: &dyn Topics) {
         let group = body.group_id.clone();
-        let nameless = body.protocol_type.is_none() || body.protocol_name.is_none();
-        let found = if caller.version >= 5 && nameless {
+        let lacks_protocol = body.protocol_type.is_none() || body.protocol_name.is_none();
+        let found = if caller.version >= 5 && lacks_protocol {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)
         } else {
             self.find(&group, ErrorCode::UNKNOWN_MEMBER_ID)
         };
         match found {
-            Ok(at) if self.kept(at, &group).and_then(Kept::consumer).is_some() => {
-                self.sync_consumers(now, at, &caller, &body, topics)
+            Ok(at) if self.group_entry(at, &group).and_then(GroupEntry::consumer).is_some() => {
+                self.classic_sync_in_consumer_group(now, at, &caller, &body, topics)
             }
             Ok(at) => {
                 let sync = to_sync(&caller, body);
                 let more = self
-                    .kept(at, &group)
-                    .and_then(Kept::classic)
+                    .group_entry(at, &group)
+                    .and_then(GroupEntry::classic)
                     .map_or(0, |classic| classic.growth_by_sync(&sync));
                 if self.admit(now, at, &group, Growth::Assignments(more)).is_err() {
                     // Kafka's code for an assignment that is too large to be stored.
@@ -133,7 +133,7 @@ impl Coordinator {
                         SyncGroupResponse { error_code, ..SyncGroupResponse::default() }.into(),
                     );
                 }
-                self.on_group(now, at, &group, |group, turn| group.sync(sync, turn));
+                self.on_group(now, at, &group, |group, ctx| group.sync(sync, ctx));
             }
             Err(error_code) => self.reply(
                 caller.token,
@@ -152,13 +152,22 @@ impl Coordinator {
     ) {
         let outcome = self.find(&body.group_id, ErrorCode::UNKNOWN_MEMBER_ID).and_then(|at| {
             let instance = body.group_instance_id.as_deref();
-            if self.kept(at, &body.group_id).and_then(Kept::consumer).is_some() {
-                let speaker =
-                    Speaker { member: &body.member_id, instance, generation: body.generation_id };
-                return self.beat_consumers(now, at, &body.group_id, speaker, topics);
+            if self.group_entry(at, &body.group_id).and_then(GroupEntry::consumer).is_some() {
+                let identity = MemberIdentity {
+                    member: &body.member_id,
+                    instance,
+                    generation: body.generation_id,
+                };
+                return self.classic_heartbeat_in_consumer_group(
+                    now,
+                    at,
+                    &body.group_id,
+                    identity,
+                    topics,
+                );
             }
-            self.on_group(now, at, &body.group_id, |group, turn| {
-                group.heartbeat(&body.member_id, instance, body.generation_id, turn)
+            self.on_group(now, at, &body.group_id, |group, ctx| {
+                group.heartbeat(&body.member_id, instance, body.generation_id, ctx)
             })
         });
         let error_code = match outcome {
@@ -180,7 +189,7 @@ impl Coordinator {
         body: LeaveGroupRequest,
         topics: &dyn Topics,
     ) {
-        let leavers: Vec<_> = if caller.version < 3 {
+        let leaving: Vec<_> = if caller.version < 3 {
             vec![(body.member_id, None)]
         } else {
             body.members
@@ -190,14 +199,19 @@ impl Coordinator {
         };
         let found = self.find(&body.group_id, ErrorCode::UNKNOWN_MEMBER_ID);
         let outcomes = match found {
-            Ok(at) if self.kept(at, &body.group_id).and_then(Kept::consumer).is_some() => {
-                self.leave_group_of_consumers(now, at, &body.group_id, &leavers, topics)
+            Ok(at)
+                if self
+                    .group_entry(at, &body.group_id)
+                    .and_then(GroupEntry::consumer)
+                    .is_some() =>
+            {
+                self.classic_leave_in_consumer_group(now, at, &body.group_id, &leaving, topics)
             }
             Ok(at) => {
-                self.on_group(now, at, &body.group_id, |group, turn| group.leave(&leavers, turn))
+                self.on_group(now, at, &body.group_id, |group, ctx| group.leave(&leaving, ctx))
             }
             Err(ErrorCode::UNKNOWN_MEMBER_ID) => {
-                vec![Err(ErrorCode::UNKNOWN_MEMBER_ID); leavers.len()]
+                vec![Err(ErrorCode::UNKNOWN_MEMBER_ID); leaving.len()]
             }
             Err(error_code) => {
                 return self.reply(
@@ -213,15 +227,15 @@ impl Coordinator {
                 error_code: outcome.err().unwrap_or(ErrorCode::NONE),
             }
         };
-        let members: Vec<_> = leavers.into_iter().zip(outcomes).map(member).collect();
+        let members: Vec<_> = leaving.into_iter().zip(outcomes).map(member).collect();
         let error_code = if caller.version < 3 { members[0].error_code } else { ErrorCode::NONE };
         let answer = Body::Leave(LeaveGroupResponse {
             error_code,
             members,
             ..LeaveGroupResponse::default()
         });
-        let shows = found.ok().map(|at| (at, self.shard(at).touched(&body.group_id)));
-        self.hold(now, caller.token, answer, shows);
+        let needs = found.ok().map(|at| (at, self.shard(at).last_append(&body.group_id)));
+        self.hold(now, caller.token, answer, needs);
     }
 
     /// The partition of a classic group or consumer group; `missing` if there is none.
@@ -234,8 +248,8 @@ impl Coordinator {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
         let at = self.ready(group)?;
-        self.kept(at, group)
-            .filter(|kept| kept.classic().is_some() || kept.consumer().is_some())
+        self.group_entry(at, group)
+            .filter(|entry| entry.classic().is_some() || entry.consumer().is_some())
             .map(|_| at)
             .ok_or(missing)
     }

@@ -11,21 +11,21 @@
 //! `poll_decision`. It never accesses a log, and knows only the offsets that are passed to it.
 
 mod admin;
+pub(crate) mod appends;
 mod capacity;
 pub mod consumer;
 mod consumers;
 pub mod decision;
 mod dump;
-pub(crate) mod flights;
+mod entry;
 pub mod group;
 mod held;
-mod kept;
-mod life;
+mod lifecycle;
 mod members;
-mod mixed;
+mod migration;
+mod offset_requests;
 pub mod offsets;
 mod pending;
-mod progress;
 pub mod records;
 mod shard;
 mod share;
@@ -35,15 +35,15 @@ mod tests;
 mod topics;
 mod transactional;
 
-pub use flights::Mark;
-pub use life::Rebuilt;
+pub use appends::Mark;
+pub use lifecycle::Rebuilt;
 pub use share::ShareTask;
 pub use topics::Topics;
 
 use consumer::Assignor;
-use group::{Outcome, Turn};
+use entry::{AnyGroup, GroupEntry};
+use group::{Context, Outcome};
 use held::Held;
-use kept::{AnyGroup, Kept};
 use klamm_config::BrokerConfig;
 use klamm_config::Properties;
 use klamm_config::consumer_groups::{Migration, Pace};
@@ -60,7 +60,7 @@ use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now, Throttle};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity};
-use life::Loading;
+use lifecycle::Loading;
 use records::Event;
 use shard::Shard;
 use std::collections::VecDeque;
@@ -106,9 +106,9 @@ pub struct GroupConfig {
     pub consumer_heartbeat_ms: i32,
     /// `group.consumer.min.…`: lower bounds for a group's own session timeout and heartbeat
     /// interval.
-    pub consumer_least: Pace,
+    pub consumer_min: Pace,
     /// `group.consumer.max.…`: the corresponding upper bounds.
-    pub consumer_most: Pace,
+    pub consumer_max: Pace,
     /// `group.consumer.migration.policy`
     pub migration: Migration,
     /// `group.consumer.max.size`
@@ -137,8 +137,8 @@ impl GroupConfig {
             max_size: size(config.group_max_size),
             consumer_session: ms(config.consumer_groups.pace.session_ms.into()),
             consumer_heartbeat_ms: config.consumer_groups.pace.heartbeat_ms,
-            consumer_least: config.consumer_groups.least,
-            consumer_most: config.consumer_groups.most,
+            consumer_min: config.consumer_groups.least,
+            consumer_max: config.consumer_groups.most,
             migration: config.consumer_groups.migration,
             consumer_max_size: size(config.consumer_groups.max_size),
             assignors: config
@@ -167,8 +167,8 @@ impl Default for GroupConfig {
             session_max_ms: 1_800_000,
             consumer_session: Duration::from_secs(45),
             consumer_heartbeat_ms: 5_000,
-            consumer_least: Pace { session_ms: 45_000, heartbeat_ms: 5_000 },
-            consumer_most: Pace { session_ms: 60_000, heartbeat_ms: 15_000 },
+            consumer_min: Pace { session_ms: 45_000, heartbeat_ms: 5_000 },
+            consumer_max: Pace { session_ms: 60_000, heartbeat_ms: 15_000 },
             migration: Migration::BOTH,
             consumer_max_size: usize::try_from(i32::MAX).expect("32 bits fit"),
             assignors: Assignor::ALL.to_vec(),
@@ -310,7 +310,7 @@ impl Coordinator {
         }
     }
 
-    fn kept(&self, at: PartitionIndex, group: &str) -> Option<&Kept> {
+    fn group_entry(&self, at: PartitionIndex, group: &str) -> Option<&GroupEntry> {
         self.shard(at).groups.get(group)
     }
 
@@ -321,19 +321,19 @@ impl Coordinator {
         now: Now,
         at: PartitionIndex,
         group: &str,
-        call: impl FnOnce(&mut group::Group, &mut Turn<'_>) -> T,
+        call: impl FnOnce(&mut group::Group, &mut Context<'_>) -> T,
     ) -> T {
         let mut out = Outcome::default();
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
             unreachable!("asked only after `ready`")
         };
-        let kept = shard.groups.get_mut(group).expect("the caller found it");
-        let AnyGroup::Classic(called) = &mut kept.group else {
+        let entry = shard.groups.get_mut(group).expect("the caller found it");
+        let AnyGroup::Classic(called) = &mut entry.group else {
             unreachable!("the caller found a classic one")
         };
-        let mut turn = Turn { now, config: &self.config, rng: &mut self.rng, out: &mut out };
+        let mut ctx = Context { now, config: &self.config, rng: &mut self.rng, out: &mut out };
         let before = called.bytes();
-        let result = call(called, &mut turn);
+        let result = call(called, &mut ctx);
         called.check();
         let (after, value) = (called.bytes(), out.store.then(|| called.snapshot()));
         shard.resized(before, after);
@@ -341,9 +341,9 @@ impl Coordinator {
             self.write(now, at, &[Event::Group { group: group.to_owned(), value }]);
         }
         self.schedule(at, group);
-        let touched = self.shard(at).touched(group);
+        let last_append = self.shard(at).last_append(group);
         for (token, answer) in out.answers {
-            self.answer_member(now, token, answer, (at, touched));
+            self.answer_member(now, token, answer, (at, last_append));
         }
         result
     }
@@ -364,12 +364,12 @@ impl Coordinator {
     /// Updates the group's timer to its current deadline.
     fn schedule(&mut self, at: PartitionIndex, group: &str) {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { return };
-        let Some(kept) = shard.groups.get_mut(group) else { return };
-        let due = kept.group.deadline();
-        if due == kept.due {
+        let Some(entry) = shard.groups.get_mut(group) else { return };
+        let due = entry.group.deadline();
+        if due == entry.due {
             return;
         }
-        let before = std::mem::replace(&mut kept.due, due);
+        let before = std::mem::replace(&mut entry.due, due);
         if let Some(before) = before {
             self.timers.remove(&(before, Due::Group(at, group.to_owned())));
         }

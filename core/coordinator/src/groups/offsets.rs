@@ -1,8 +1,8 @@
 //! The committed offsets of one group. Commits are validated elsewhere.
 
 use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
+use super::entry::AnyGroup;
 use super::group::Age;
-use super::kept::AnyGroup;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::mutant;
@@ -170,7 +170,7 @@ impl Offsets {
         // (KAFKA-8069, KAFKA-13636).
         let Some(age) = age else { return Vec::new() };
         let mut expired = Vec::new();
-        let read = group.read_among(self.topics.keys().map(String::as_str).collect());
+        let read = group.subscribed_among(self.topics.keys().map(String::as_str).collect());
         for (topic, partitions) in self
             .topics
             .iter()

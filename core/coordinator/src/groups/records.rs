@@ -16,22 +16,11 @@ use klamm_protocol::wire::records::coordinator::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The state of a classic group. `None` is a tombstone.
-    Group {
-        group: String,
-        value: Option<Snapshot>,
-    },
+    Group { group: String, value: Option<Snapshot> },
     /// A change to a consumer group.
-    Consumer {
-        group: String,
-        change: Change,
-    },
+    Consumer { group: String, change: Change },
     /// A committed offset. `None` is a tombstone.
-    Offset {
-        group: String,
-        topic: String,
-        partition: PartitionIndex,
-        value: Option<Committed>,
-    },
+    Offset { group: String, topic: String, partition: PartitionIndex, value: Option<Committed> },
 }
 
 impl Event {
@@ -173,7 +162,7 @@ mod tests {
 
     /// The bytes are those that Apache Kafka 4.3.1 wrote for an offset reset by its own tool.
     #[test]
-    fn a_commit_is_written_as_kafka_writes_it() {
+    fn offset_commit_record_matches_kafka() {
         let event = Event::Offset {
             group: "g1".into(),
             topic: "tt".into(),
@@ -196,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn older_commits_are_read_and_written_where_they_say_more() {
+    fn old_commit_versions_are_read_and_written_for_explicit_expiry() {
         let old = Payload {
             key: Some(bytes("0000 0001 67 0001 74 00000002")),
             value: Some(bytes("0001 0000000000000007 0001 6d 0000000000000010 0000000000000020")),
@@ -232,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_comes_back_as_it_was_written() {
+    fn group_record_round_trips() {
         let member = SnapshotMember {
             id: "m".into(),
             instance: Some("i".into()),
@@ -260,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_others_are_left_alone_and_broken_ones_are_said_to_be_broken() {
+    fn unknown_records_are_ignored_and_malformed_ones_fail() {
         let payload = |key: &str, value: &str| Payload {
             key: Some(bytes(key)),
             value: Some(bytes(value)),

@@ -1,10 +1,10 @@
 //! The groups of one partition of `__consumer_offsets`: replays records and tracks which appends
 //! are committed. Requests are handled elsewhere.
 
+use super::appends::{InFlightAppends, Mark};
 use super::consumer::{self, Change};
-use super::flights::{Flights, Mark};
+use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Snapshot};
-use super::kept::{AnyGroup, Kept};
 use super::pending::PendingOffsets;
 use super::records::Event;
 use super::share::ShareChange;
@@ -17,13 +17,13 @@ use klamm_protocol::time::{Instant, Timestamp};
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shard {
-    pub(super) groups: SortedMap<String, Kept>,
+    pub(super) groups: SortedMap<String, GroupEntry>,
     /// Estimated memory of `groups`.
     bytes: usize,
     /// The latest append that deleted a group.
-    pub(super) vanished: Mark,
+    pub(super) last_deletion: Mark,
     pub(super) pending: PendingOffsets,
-    pub(super) flights: Flights,
+    pub(super) appends: InFlightAppends,
     /// The ids of the coordinator's held responses, by the append that each waits for.
     pub(super) waits: SortedSet<(Mark, u64)>,
     /// The time of the next expiration check, as registered in the coordinator's timers.
@@ -44,7 +44,7 @@ impl Shard {
     /// Runs `change`, which may create, change or remove `group` only, and accounts for its new
     /// size.
     fn resizing(&mut self, group: &str, change: impl FnOnce(&mut Self)) {
-        let size = |shard: &Self| shard.groups.get(group).map_or(0, |kept| kept.bytes(group));
+        let size = |shard: &Self| shard.groups.get(group).map_or(0, |entry| entry.bytes(group));
         let before = size(self);
         change(self);
         self.resized(before, size(self));
@@ -59,22 +59,22 @@ impl Shard {
     }
 
     /// Returns the group, creating an empty one if it does not exist.
-    fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut Kept {
+    fn group_or_new(&mut self, group: &str, now: Timestamp) -> &mut GroupEntry {
         if !self.groups.contains_key(group) {
-            self.groups.insert(group.to_owned(), Kept::new(now));
+            self.groups.insert(group.to_owned(), GroupEntry::new(now));
         }
         self.groups.get_mut(group).expect("inserted above")
     }
 
     /// The append that a response about this group must wait for. For a missing group, that is the
     /// latest deletion.
-    pub(super) fn touched(&self, group: &str) -> Mark {
-        self.groups.get(group).map_or(self.vanished, |kept| kept.touched)
+    pub(super) fn last_append(&self, group: &str) -> Mark {
+        self.groups.get(group).map_or(self.last_deletion, |entry| entry.last_append)
     }
 
     /// Replays planned events, and returns the mark of the append that will contain them.
     pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
-        let mark = self.flights.plan();
+        let mark = self.appends.plan();
         events.iter().for_each(|event| self.pending.supersede(event));
         self.replay_all(events, mark);
         mark
@@ -93,7 +93,7 @@ impl Shard {
     pub(super) fn add_pending(&mut self, producer: ProducerId, event: Event, mark: Mark) {
         if !self.groups.contains_key(event.group()) {
             self.resizing(event.group(), |shard| {
-                shard.group_or_new(event.group(), Timestamp::NONE).touched = mark
+                shard.group_or_new(event.group(), Timestamp::NONE).last_append = mark
             });
         }
         self.pending.add(producer, event);
@@ -120,25 +120,25 @@ impl Shard {
             // Planning has already updated the group. Restoring it from the record would lose its
             // waiting requests and sessions.
             Event::Group { group, value: Some(value) } => {
-                self.group_or_new(group, value.since).touched = mark
+                self.group_or_new(group, value.since).last_append = mark
             }
             // The tombstone of a classic group does not delete a group of another type that
             // replaced it.
             Event::Group { group, value: None }
-                if self.groups.get(group).is_some_and(|kept| kept.classic().is_none()) => {}
+                if self.groups.get(group).is_some_and(|entry| entry.classic().is_none()) => {}
             Event::Group { group, value: None } => self.remove_group(group, mark),
             Event::Consumer { group, change } => self.replay_consumer(group, change, mark),
             Event::Offset { group, topic, partition, value: Some(committed) } => {
                 // The group is not dated by its first commit, which compaction may remove.
-                let kept = self.group_or_new(group, Timestamp::NONE);
-                kept.offsets.set(topic, *partition, Some(committed.clone()));
-                kept.touched = mark;
-                kept.was_used();
+                let entry = self.group_or_new(group, Timestamp::NONE);
+                entry.offsets.set(topic, *partition, Some(committed.clone()));
+                entry.last_append = mark;
+                entry.mark_used();
             }
             Event::Offset { group, topic, partition, value: None } => {
-                let Some(kept) = self.groups.get_mut(group) else { return };
-                kept.offsets.set(topic, *partition, None);
-                kept.touched = mark;
+                let Some(entry) = self.groups.get_mut(group) else { return };
+                entry.offsets.set(topic, *partition, None);
+                entry.last_append = mark;
             }
         }
     }
@@ -154,15 +154,15 @@ impl Shard {
         if change.is_tombstone() && self.consumer(group).is_none() {
             return;
         }
-        let kept = self.group_or_new(group, Timestamp::NONE);
-        kept.touched = mark;
-        if kept.consumer().is_none() {
-            kept.group = AnyGroup::Consumer(consumer::Group::default());
+        let entry = self.group_or_new(group, Timestamp::NONE);
+        entry.last_append = mark;
+        if entry.consumer().is_none() {
+            entry.group = AnyGroup::Consumer(consumer::Group::default());
         }
         if matches!(change, Change::Member(_, Some(_))) {
-            kept.was_used();
+            entry.mark_used();
         }
-        let AnyGroup::Consumer(state) = &mut kept.group else { unreachable!("made so above") };
+        let AnyGroup::Consumer(state) = &mut entry.group else { unreachable!("made so above") };
         state.replay(change);
         if *change == Change::Epoch(None) {
             self.remove_group(group, mark);
@@ -176,18 +176,18 @@ impl Shard {
     }
 
     fn replay_share_change(&mut self, group: &str, change: &ShareChange, mark: Mark) {
-        if self.groups.get(group).and_then(Kept::share).is_none() {
+        if self.groups.get(group).and_then(GroupEntry::share).is_none() {
             if change.is_tombstone() {
                 return;
             }
             self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Share(Box::default());
         }
-        let Kept { group: AnyGroup::Share(share), touched, .. } =
+        let GroupEntry { group: AnyGroup::Share(share), last_append, .. } =
             self.group_or_new(group, Timestamp::NONE)
         else {
             unreachable!("see above")
         };
-        *touched = mark;
+        *last_append = mark;
         share.replay(change);
         if *change == ShareChange::Membership(Change::Epoch(None)) {
             self.remove_group(group, mark);
@@ -201,7 +201,7 @@ impl Shard {
     }
 
     fn replay_streams_change(&mut self, group: &str, change: &StreamsChange, mark: Mark) {
-        if self.groups.get(group).and_then(Kept::streams).is_none() {
+        if self.groups.get(group).and_then(GroupEntry::streams).is_none() {
             // In a compacted log the offsets may come first, and have created a classic group
             // (KAFKA-20254).
             if change.is_tombstone()
@@ -213,12 +213,12 @@ impl Shard {
             }
             self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Streams(Box::default());
         }
-        let kept = self.group_or_new(group, Timestamp::NONE);
-        kept.touched = mark;
+        let entry = self.group_or_new(group, Timestamp::NONE);
+        entry.last_append = mark;
         if matches!(change, StreamsChange::Member(..)) {
-            kept.was_used();
+            entry.mark_used();
         }
-        let AnyGroup::Streams(streams) = &mut kept.group else { unreachable!("see above") };
+        let AnyGroup::Streams(streams) = &mut entry.group else { unreachable!("see above") };
         streams.replay(change);
         if *change == StreamsChange::Membership(Change::Epoch(None)) {
             self.remove_group(group, mark);
@@ -228,13 +228,13 @@ impl Shard {
     /// Removes a group. If it still has offsets, which no coordinator should allow, they remain in
     /// an offsets-only group.
     fn remove_group(&mut self, group: &str, mark: Mark) {
-        let Some(kept) = self.groups.get_mut(group) else { return };
-        if kept.offsets.is_empty() {
+        let Some(entry) = self.groups.get_mut(group) else { return };
+        if entry.offsets.is_empty() {
             self.groups.remove(group);
-            self.vanished = mark;
+            self.last_deletion = mark;
         } else {
-            kept.group = AnyGroup::Classic(Group::new(Timestamp::NONE));
-            kept.touched = mark;
+            entry.group = AnyGroup::Classic(Group::new(Timestamp::NONE));
+            entry.last_append = mark;
         }
     }
 
@@ -242,7 +242,7 @@ impl Shard {
     pub(super) fn released(&mut self) -> Vec<u64> {
         let mut released = Vec::new();
         while let Some((mark, held)) = self.waits.first().copied()
-            && self.flights.is_safe(mark)
+            && self.appends.is_committed(mark)
         {
             self.waits.pop_first();
             released.push(held);

@@ -38,9 +38,9 @@ impl Coordinator {
             .ready(&body.group_id)
             .and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
         let (mut answer, events) = self.plan_commits(now, COMMIT_VERSION, &body, may, topics);
-        let shows = may.ok().filter(|_| !events.is_empty()).and_then(|at| {
+        let needs = may.ok().filter(|_| !events.is_empty()).and_then(|at| {
             if let Err(full) = self.room_for_pending(&events) {
-                self.warn_of(now, &body.group_id, full);
+                self.warn_limit_reached(now, &body.group_id, full);
                 let accepted = answer
                     .topics
                     .iter_mut()
@@ -69,7 +69,7 @@ impl Coordinator {
                 topics: topics.collect(),
                 throttle_time_ms: 0,
             }),
-            shows,
+            needs,
         );
     }
 
@@ -99,7 +99,7 @@ impl Coordinator {
     ) -> super::Mark {
         let batch = super::batch_of(now, &events).finish_transactional(identity);
         let shard = self.shard_mut(at);
-        let mark = shard.flights.plan();
+        let mark = shard.appends.plan();
         events.into_iter().for_each(|event| shard.add_pending(identity.id, event, mark));
         self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
         mark
@@ -108,7 +108,7 @@ impl Coordinator {
     /// A marker has been appended to a loaded partition, and ends at `end`.
     pub fn on_marker(&mut self, partition: PartitionIndex, marker: Marker, end: Offset) {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
-        let mark = shard.flights.plan();
+        let mark = shard.appends.plan();
         shard.end_transaction(marker.producer, marker.is_commit, mark);
         self.placed(partition, mark, end);
     }

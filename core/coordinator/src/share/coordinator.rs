@@ -8,8 +8,8 @@
 use super::protocol;
 use super::shard::{Room, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
+use crate::groups::appends::InFlightAppends;
 use crate::groups::decision::Decision;
-use crate::groups::flights::Flights;
 use crate::groups::{Mark, partition_for};
 use klamm_config::Properties;
 use klamm_config::broker::number;
@@ -43,7 +43,7 @@ struct Slot {
     shard: Shard,
     /// The number of the load in progress.
     loading: Option<u64>,
-    flights: Flights,
+    appends: InFlightAppends,
     last_append: Mark,
     end: Offset,
     /// The records in the log, apart from those that are being pruned.
@@ -132,7 +132,7 @@ impl ShareCoordinator {
             let mark = self.append(now, at, &records);
             held.waits.entry(at).or_default().0 = mark;
         }
-        held.waits.retain(|at, (mark, _)| !self.slots[at].flights.is_safe(*mark));
+        held.waits.retain(|at, (mark, _)| !self.slots[at].appends.is_committed(*mark));
         if held.waits.is_empty() {
             return self.respond(token, &held);
         }
@@ -162,7 +162,7 @@ impl ShareCoordinator {
         for records in records.chunks(BATCH_RECORDS) {
             let mut builder = BatchBuilder::new(Compression::None, None);
             records.iter().for_each(|record| builder.push(now.wall, &record.encode()));
-            slot.last_append = slot.flights.plan();
+            slot.last_append = slot.appends.plan();
             self.decisions.push_back(Decision::Append {
                 partition,
                 mark: slot.last_append,
@@ -182,25 +182,26 @@ impl ShareCoordinator {
     /// Ends the waits for a shard that are committed, or all of them if it was unloaded.
     fn release(&mut self, at: PartitionIndex) {
         let slot = self.slots.get(&at);
-        let is_done = |_: &(Instant, Token), held: &mut Held| {
-            if held
-                .waits
-                .get(&at)
-                .is_some_and(|(mark, _)| slot.is_none_or(|slot| slot.flights.is_safe(*mark)))
-            {
-                let failed =
-                    held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
-                failed.into_iter().for_each(|position| {
-                    held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR)
-                });
-            }
-            held.waits.is_empty()
-        };
+        let is_done =
+            |_: &(Instant, Token), held: &mut Held| {
+                if held.waits.get(&at).is_some_and(|(mark, _)| {
+                    slot.is_none_or(|slot| slot.appends.is_committed(*mark))
+                }) {
+                    let failed =
+                        held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
+                    failed.into_iter().for_each(|position| {
+                        held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR)
+                    });
+                }
+                held.waits.is_empty()
+            };
         let done: Vec<_> = self.held.extract_if(.., is_done).collect();
         done.into_iter().for_each(|((_, token), held)| self.respond(token, &held));
-        if let Some(Slot { flights, pruning, .. }) = self.slots.get_mut(&at) {
+        if let Some(Slot { appends, pruning, .. }) = self.slots.get_mut(&at) {
             self.prunable.extend(
-                pruning.take_if(|(mark, _)| flights.is_safe(*mark)).map(|(_, offset)| (at, offset)),
+                pruning
+                    .take_if(|(mark, _)| appends.is_committed(*mark))
+                    .map(|(_, offset)| (at, offset)),
             );
         }
     }
@@ -275,7 +276,7 @@ impl ShareCoordinator {
             end: log.end,
             ..Slot::default()
         });
-        slot.flights.reached(high);
+        slot.appends.set_high_watermark(high);
         self.read_from(at, log.start);
     }
 
@@ -290,7 +291,7 @@ impl ShareCoordinator {
             });
         }
         slot.loading = None;
-        slot.flights.loaded_up_to(slot.end);
+        slot.appends.loaded_up_to(slot.end);
     }
 
     pub fn on_read(&mut self, at: PartitionIndex, run: u64, batches: &[Batch]) {
@@ -328,14 +329,14 @@ impl ShareCoordinator {
 
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(slot) = self.slots.get_mut(&at) {
-            slot.flights.placed(mark, end);
+            slot.appends.placed(mark, end);
             slot.end = end;
         }
     }
 
     pub fn on_committed(&mut self, at: PartitionIndex, high: Offset) {
         if let Some(slot) = self.slots.get_mut(&at) {
-            slot.flights.reached(high);
+            slot.appends.set_high_watermark(high);
             self.release(at);
         }
     }

@@ -186,7 +186,7 @@ impl Window {
         from: Offset,
         spans: &mut dyn Iterator<Item = Span>,
     ) -> Vec<AcquiredRecords> {
-        let mut turn = Acquisition {
+        let mut acquisition = Acquisition {
             acquired: Vec::new(),
             count: 0,
             cap: None,
@@ -194,7 +194,7 @@ impl Window {
         };
         let mut at = from;
         for span in spans {
-            if turn.count >= demand.records
+            if acquisition.count >= demand.records
                 || !self.skip(
                     at,
                     if span.is_deliverable { span.first } else { span.next },
@@ -209,9 +209,11 @@ impl Window {
                 if is_full || (span.bytes > demand.bytes && !demand.is_first) {
                     break;
                 }
-                let (before, may_continue) =
-                    (turn.count, self.acquire_span(&mut turn, settings, demand, at, span.next));
-                if turn.count > before {
+                let (before, may_continue) = (
+                    acquisition.count,
+                    self.acquire_span(&mut acquisition, settings, demand, at, span.next),
+                );
+                if acquisition.count > before {
                     (demand.bytes, demand.is_first) =
                         (demand.bytes.saturating_sub(span.bytes), false);
                 }
@@ -221,20 +223,20 @@ impl Window {
             }
             at = at.max(span.next);
         }
-        let new = u16::try_from(turn.count).unwrap_or(u16::MAX);
-        for range in turn.acquired.iter().filter(|range| range.delivery_count == 1) {
+        let new = u16::try_from(acquisition.count).unwrap_or(u16::MAX);
+        for range in acquisition.acquired.iter().filter(|range| range.delivery_count == 1) {
             let indexes = self.index(range.first_offset)..=self.index(range.last_offset);
             self.records.range_mut(indexes).for_each(|record| record.neighbors = new);
         }
-        demand.records = demand.records.saturating_sub(turn.count);
+        demand.records = demand.records.saturating_sub(acquisition.count);
         self.refresh();
-        turn.acquired
+        acquisition.acquired
     }
 
     /// Returns whether the fetch may continue with the next span.
     fn acquire_span(
         &mut self,
-        turn: &mut Acquisition,
+        acquisition: &mut Acquisition,
         settings: &ShareSettings,
         demand: &Demand,
         from: Offset,
@@ -242,7 +244,7 @@ impl Window {
     ) -> bool {
         let len_max = settings.locks_max + if demand.is_strict { 0 } else { EXCESS_MAX };
         for offset in (from.0..until.0).map(Offset) {
-            if (demand.is_strict && turn.count >= demand.records)
+            if (demand.is_strict && acquisition.count >= demand.records)
                 || (offset == self.end() && !self.extend(len_max))
             {
                 return false;
@@ -254,7 +256,7 @@ impl Window {
             {
                 continue;
             }
-            if !turn.admits(record, settings) {
+            if !acquisition.admits(record, settings) {
                 return false;
             }
             let deliveries = record.deliveries.saturating_add(1);
@@ -262,10 +264,10 @@ impl Window {
                 status: Status::Acquired,
                 deliveries,
                 holder: demand.holder,
-                locked_until: turn.locked_until,
+                locked_until: acquisition.locked_until,
                 ..*record
             };
-            turn.add(offset, deliveries.into());
+            acquisition.add(offset, deliveries.into());
         }
         true
     }

@@ -34,7 +34,7 @@ impl TransactionCoordinator {
         self.next_load += 1;
         let mut loading =
             Loading { run: self.next_load, end: log.end, shard: Shard::default(), unreadable: 0 };
-        loading.shard.flights.reached(high);
+        loading.shard.appends.set_high_watermark(high);
         self.continue_load(now, at, loading, log.start);
     }
 
@@ -72,7 +72,7 @@ impl TransactionCoordinator {
                 "skipping {unreadable} unreadable records in __transaction_state-{at}"
             )));
         }
-        shard.flights.loaded_up_to(end);
+        shard.appends.loaded_up_to(end);
         let open: Vec<_> = shard.open().map(|(id, txn)| (id.clone(), txn.status)).collect();
         self.shards.insert(at, shard);
         for (id, status) in open {
@@ -91,16 +91,16 @@ impl TransactionCoordinator {
 
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(shard) = self.shards.get_mut(&at) {
-            shard.flights.placed(mark, end);
+            shard.appends.placed(mark, end);
             self.release(at);
         }
     }
 
     pub fn on_committed(&mut self, at: PartitionIndex, high: Offset) {
         if let Some(loading) = self.loading.get_mut(&at) {
-            loading.shard.flights.reached(high);
+            loading.shard.appends.set_high_watermark(high);
         } else if let Some(shard) = self.shards.get_mut(&at) {
-            shard.flights.reached(high);
+            shard.appends.set_high_watermark(high);
             self.release(at);
         }
     }

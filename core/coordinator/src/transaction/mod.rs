@@ -279,7 +279,7 @@ impl TransactionCoordinator {
     }
 
     fn append(&mut self, at: PartitionIndex, records: BatchBuilder) -> Mark {
-        let mark = self.shard(at).flights.plan();
+        let mark = self.shard(at).appends.plan();
         self.decisions.push_back(Decision::Append {
             partition: at,
             mark,

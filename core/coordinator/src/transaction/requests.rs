@@ -76,7 +76,7 @@ impl TransactionCoordinator {
             && let Some(outcome) = self.apply(now, at, &id, operation).transpose()
         {
             let mark = self.shard(at).mark_of(&id);
-            if self.shard(at).flights.is_safe(mark) {
+            if self.shard(at).appends.is_committed(mark) {
                 return self.events.push_back(Event::Completed(waiter.part, outcome));
             }
             (waiter.stage, waiter.deadline) =

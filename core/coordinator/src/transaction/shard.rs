@@ -1,7 +1,7 @@
 //! The transactional ids in one partition of `__transaction_state`.
 
 use super::state::Transaction;
-use crate::groups::flights::{Flights, Mark};
+use crate::groups::appends::{InFlightAppends, Mark};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::Batch;
@@ -37,7 +37,7 @@ pub(super) struct Shard {
     bytes: usize,
     /// The last append that deleted an id.
     deleted: Mark,
-    pub(super) flights: Flights,
+    pub(super) appends: InFlightAppends,
     pub(super) waits: SortedSet<(Mark, AfterCommit)>,
 }
 
@@ -106,7 +106,7 @@ impl Shard {
     }
 
     pub(super) fn pop_committed(&mut self) -> Option<AfterCommit> {
-        self.waits.first().filter(|(mark, _)| self.flights.is_safe(*mark))?;
+        self.waits.first().filter(|(mark, _)| self.appends.is_committed(*mark))?;
         self.waits.pop_first().map(|(_, after)| after)
     }
 }

@@ -1,7 +1,7 @@
 //! The server-side assignors. They use the same algorithms as the client's assignors.
 
-use super::member::{Parts, Subscription};
-use super::wanted::Matches;
+use super::member::{PartitionSet, Subscription};
+use super::subscriptions::Matches;
 use crate::groups::Topics;
 use crate::groups::group::MemberId;
 use klamm_protocol::assign::{Assignor as Algorithm, Member};
@@ -44,16 +44,18 @@ impl Assignor {
     #[must_use]
     pub fn assign<'a>(
         self,
-        members: impl IntoIterator<Item = (&'a MemberId, &'a Subscription, Option<&'a Parts>)>,
+        members: impl IntoIterator<Item = (&'a MemberId, &'a Subscription, Option<&'a PartitionSet>)>,
         topics: &dyn Topics,
-    ) -> BTreeMap<MemberId, Parts> {
+    ) -> BTreeMap<MemberId, PartitionSet> {
         let members: Vec<_> = members.into_iter().collect();
         let matches = Matches::of(members.iter().map(|(_, subscription, _)| *subscription), topics);
-        let wants: Vec<SortedSet<&str>> =
-            members.iter().map(|(_, subscription, _)| matches.wanted(subscription)).collect();
+        let wants: Vec<SortedSet<&str>> = members
+            .iter()
+            .map(|(_, subscription, _)| matches.subscribed_topics(subscription))
+            .collect();
         let known = Known::of(wants.iter().flatten().copied(), topics);
         let ask = |((id, subscription, before), wants): (
-            &(&MemberId, &Subscription, Option<&Parts>),
+            &(&MemberId, &Subscription, Option<&PartitionSet>),
             &SortedSet<&str>,
         )| { (id.to_string(), known.member(subscription, wants, *before)) };
         let asked = members.iter().zip(&wants).map(ask).collect();
@@ -97,7 +99,7 @@ impl Known {
         &self,
         subscription: &Subscription,
         wants: &SortedSet<&str>,
-        before: Option<&Parts>,
+        before: Option<&PartitionSet>,
     ) -> Member {
         let wanted = wants.iter().filter_map(|name| self.ids.get_key_value(*name));
         // A deleted and recreated topic has a new id, so it has no previous owners.
@@ -119,8 +121,8 @@ impl Known {
         }
     }
 
-    fn parts(&self, assigned: Vec<TopicPartition>) -> Parts {
-        let mut parts = Parts::new();
+    fn parts(&self, assigned: Vec<TopicPartition>) -> PartitionSet {
+        let mut parts = PartitionSet::new();
         for TopicPartition { topic, partition } in assigned {
             parts.entry(self.ids[&topic]).or_default().insert(partition);
         }

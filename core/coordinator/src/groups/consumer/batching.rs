@@ -6,9 +6,9 @@
 //! until then a new member has the current assignment epoch and no partitions. Changes of topics or
 //! subscriptions are never delayed.
 
-use super::heartbeat::wants;
+use super::heartbeat::subscription_key;
 use super::member::Subscription;
-use super::{Group, Turn};
+use super::{Context, Group};
 use crate::groups::group::MemberId;
 use klamm_protocol::time::Instant;
 use std::time::Duration;
@@ -61,12 +61,12 @@ impl Group {
         &self,
         member: &MemberId,
         subscription: &Subscription,
-        turn: Turn<'_>,
+        ctx: Context<'_>,
     ) -> bool {
         self.members.len() > SMALL_GROUP_MAX
-            && self.topics_seen == Some(turn.topics_version)
+            && self.topics_seen == Some(ctx.topics_version)
             && self
                 .subscriptions(None, Some(member))
-                .any(|(_, other)| wants(other) == wants(subscription))
+                .any(|(_, other)| subscription_key(other) == subscription_key(subscription))
     }
 }

@@ -2,7 +2,7 @@
 //! validates nothing.
 
 use super::Group;
-use super::member::{Current, Parts, Subscription};
+use super::member::{Current, PartitionSet, Subscription};
 use super::size::target_bytes;
 use crate::groups::group::MemberId;
 use klamm_protocol::collections::SortedMap;
@@ -21,7 +21,7 @@ pub enum Change {
     /// The group epoch of the target assignment.
     AssignmentEpoch(Option<i32>),
     /// A member's target assignment.
-    Target(MemberId, Option<Parts>),
+    Target(MemberId, Option<PartitionSet>),
     /// A member's current assignment.
     Current(MemberId, Option<Current>),
 }
@@ -107,7 +107,7 @@ impl Group {
                 if self.members.contains_key(id) {
                     self.set_current(
                         id,
-                        Current { epoch: super::member::GONE, ..Current::default() },
+                        Current { epoch: super::member::REMOVED_EPOCH, ..Current::default() },
                     );
                 }
             }
@@ -137,9 +137,9 @@ impl Group {
     fn remove(&mut self, id: &MemberId) {
         self.sessions.cancel(&id.0);
         self.revocations.cancel(&id.0);
-        self.unheard.remove(id);
-        self.untold.remove(id);
-        self.doubted.remove(id);
+        self.unacknowledged.remove(id);
+        self.assignment_unsent.remove(id);
+        self.unconfirmed_subscriptions.remove(id);
         let Some(member) = self.members.remove(id) else { return };
         self.holders.release(&member.current);
         // A static member's replacement may already own the instance id.

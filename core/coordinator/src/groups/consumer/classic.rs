@@ -5,8 +5,8 @@
 //! `SyncGroup` returns the assignment, and `Heartbeat` asks the member to rejoin when it can take
 //! its next reconciliation step. The wire messages are converted elsewhere.
 
-use super::heartbeat::{Beat, Subject};
-use super::member::{Classic, Member, Parts, Progress, parts};
+use super::heartbeat::{Heartbeat, ResolvedMember};
+use super::member::{Classic, Member, PartitionSet, Progress, parts};
 use super::{Group, Refused};
 use crate::groups::group::{CONSUMER, MemberId};
 use klamm_protocol::error::ErrorCode;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The fields that identify the member in a classic protocol request.
 #[derive(Clone, Copy, Debug)]
-pub struct Speaker<'a> {
+pub struct MemberIdentity<'a> {
     /// Its member id.
     pub member: &'a str,
     /// Its instance id, if it is static.
@@ -26,7 +26,7 @@ pub struct Speaker<'a> {
 }
 
 /// The protocol type and name of a `SyncGroup` request, if it has them.
-pub type Spoken<'a> = (Option<&'a str>, Option<&'a str>);
+pub type SyncProtocol<'a> = (Option<&'a str>, Option<&'a str>);
 
 impl Group {
     /// Whether the group has members and all of them use the classic protocol.
@@ -38,14 +38,18 @@ impl Group {
 
     /// Resolves the member of a classic join. A static member that joins without a member id
     /// immediately replaces its previous incarnation (KIP-345).
-    pub(super) fn classic_subject(&self, beat: &Beat) -> Result<Subject, Refused> {
-        let plain = |member: Member| Ok(Subject { member, replaces: None, changes: Vec::new() });
-        let known = || self.members.get(&beat.member).cloned().unwrap_or_default();
-        let Some(instance) = beat.instance.as_deref() else { return plain(known()) };
+    pub(super) fn resolve_classic_member(
+        &self,
+        heartbeat: &Heartbeat,
+    ) -> Result<ResolvedMember, Refused> {
+        let plain =
+            |member: Member| Ok(ResolvedMember { member, replaces: None, changes: Vec::new() });
+        let known = || self.members.get(&heartbeat.member).cloned().unwrap_or_default();
+        let Some(instance) = heartbeat.instance.as_deref() else { return plain(known()) };
         let Some((holder, held)) =
             self.statics.get(instance).and_then(|id| self.members.get_key_value(id))
         else {
-            return if beat.epoch == 0 {
+            return if heartbeat.epoch == 0 {
                 plain(known())
             } else {
                 Err(Refused::new(
@@ -54,13 +58,13 @@ impl Group {
                 ))
             };
         };
-        if *holder == beat.member {
+        if *holder == heartbeat.member {
             return plain(held.clone());
         }
-        if beat.epoch != 0 {
-            self.validate_instance(holder, &beat.member, instance)?;
+        if heartbeat.epoch != 0 {
+            self.validate_instance(holder, &heartbeat.member, instance)?;
         }
-        Ok(self.replace(holder, held, &beat.member))
+        Ok(self.replace(holder, held, &heartbeat.member))
     }
 
     /// Whether `classic` has a protocol that all other classic members support, so that they could
@@ -92,15 +96,15 @@ impl Group {
     /// current member.
     pub(crate) fn classic_sync(
         &mut self,
-        speaker: Speaker<'_>,
-        (kind, name): Spoken<'_>,
+        identity: MemberIdentity<'_>,
+        (kind, name): SyncProtocol<'_>,
         now: Instant,
-    ) -> Result<Parts, ErrorCode> {
-        let (id, member) = self.classic_member(speaker)?;
-        let told =
+    ) -> Result<PartitionSet, ErrorCode> {
+        let (id, member) = self.classic_member(identity)?;
+        let selected =
             member.subscription.classic.as_ref().and_then(|classic| classic.protocols.first());
         if kind.is_some_and(|kind| kind != CONSUMER)
-            || name.is_some_and(|name| told.is_none_or(|told| told.name != name))
+            || name.is_some_and(|name| selected.is_none_or(|selected| selected.name != name))
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
@@ -108,7 +112,7 @@ impl Group {
             (parts(&member.current.assigned), member.current.progress, member.current.epoch);
         self.extend_session(&id, now, Duration::ZERO);
         if epoch < self.epoch.epoch && progress != Progress::Unrevoked {
-            self.send_to_join(&id, now);
+            self.request_rejoin(&id, now);
             return Err(ErrorCode::REBALANCE_IN_PROGRESS);
         }
         self.revocations.cancel(&id.0);
@@ -119,12 +123,12 @@ impl Group {
     ///
     /// # Errors
     /// `RebalanceInProgress` asks the member to rejoin.
-    pub(crate) fn classic_beat(
+    pub(crate) fn classic_heartbeat(
         &mut self,
-        speaker: Speaker<'_>,
+        identity: MemberIdentity<'_>,
         now: Instant,
     ) -> Result<(), ErrorCode> {
-        let (id, member) = self.classic_member(speaker)?;
+        let (id, member) = self.classic_member(identity)?;
         let is_behind = member.current.epoch < self.epoch.epoch;
         let has_next = match member.current.progress {
             Progress::Unrevoked | Progress::Unknown => true,
@@ -136,12 +140,12 @@ impl Group {
             return Ok(());
         }
         probe!("a classic member of a consumer group was sent to join again");
-        self.send_to_join(&id, now);
+        self.request_rejoin(&id, now);
         Err(ErrorCode::REBALANCE_IN_PROGRESS)
     }
 
     /// Starts the member's rebalance timeout the first time that it is asked to rejoin.
-    fn send_to_join(&mut self, id: &MemberId, now: Instant) {
+    fn request_rejoin(&mut self, id: &MemberId, now: Instant) {
         if !self.revocations.has(&id.0) {
             self.begin_revocation(id, now);
         }
@@ -155,15 +159,19 @@ impl Group {
         let mut missing =
             target.iter().flat_map(|(topic, indexes)| indexes.iter().map(|index| (*topic, *index)));
         missing.any(|(topic, index)| {
-            member.current.given(topic, index).is_none() && !self.holders.is_free(topic, index)
+            member.current.assigned_epoch(topic, index).is_none()
+                && !self.holders.is_free(topic, index)
         })
     }
 
     /// Looks up the classic member that sent a request, and checks its generation.
-    fn classic_member(&self, speaker: Speaker<'_>) -> Result<(MemberId, &Member), ErrorCode> {
-        let id = self.classic_id(speaker.member, speaker.instance)?;
+    fn classic_member(
+        &self,
+        identity: MemberIdentity<'_>,
+    ) -> Result<(MemberId, &Member), ErrorCode> {
+        let id = self.classic_id(identity.member, identity.instance)?;
         let member = &self.members[&id];
-        if member.current.epoch == speaker.generation {
+        if member.current.epoch == identity.generation {
             Ok((id, member))
         } else {
             Err(ErrorCode::ILLEGAL_GENERATION)

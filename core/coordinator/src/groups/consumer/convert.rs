@@ -4,7 +4,9 @@
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
-use super::member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
+use super::member::{
+    Classic, Current, Holding, Member, PartitionSet, Progress, Subscription, parts,
+};
 use super::{Change, Epoch, Group};
 use crate::groups::Topics;
 use crate::groups::group::{
@@ -24,11 +26,11 @@ use std::collections::BTreeSet;
 #[must_use]
 pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<Vec<Change>> {
     let epoch = group.generation();
-    let mut members: Vec<(MemberId, Subscription, Parts, Parts)> = Vec::new();
+    let mut members: Vec<(MemberId, Subscription, PartitionSet, PartitionSet)> = Vec::new();
     for (id, member) in group.members().iter() {
-        let said = ConsumerProtocolSubscription::decode(member.metadata(group.protocol())).ok()?;
-        let owned = by_id(&said.owned_partitions, topics);
-        members.push((id.clone(), subscription(member, said), assigned(member, topics)?, owned));
+        let sent = ConsumerProtocolSubscription::decode(member.metadata(group.protocol())).ok()?;
+        let owned = by_id(&sent.owned_partitions, topics);
+        members.push((id.clone(), subscription(member, sent), assigned(member, topics)?, owned));
     }
     // A cooperative member may still own partitions that it had when it joined and was not assigned
     // again, until it rejoins without them.
@@ -67,18 +69,18 @@ pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<
     Some(changes)
 }
 
-fn flat(parts: &Parts) -> impl Iterator<Item = (Uuid, PartitionIndex)> + '_ {
+fn flat(parts: &PartitionSet) -> impl Iterator<Item = (Uuid, PartitionIndex)> + '_ {
     parts.iter().flat_map(|(topic, indexes)| indexes.iter().map(|index| (*topic, *index)))
 }
 
-fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> Subscription {
+fn subscription(member: &ClassicMember, sent: ConsumerProtocolSubscription) -> Subscription {
     let ms =
         |duration: std::time::Duration| i32::try_from(duration.as_millis()).unwrap_or(i32::MAX);
     Subscription {
         instance: member.instance.clone(),
-        rack: said.rack_id,
+        rack: sent.rack_id,
         client: member.client.clone(),
-        topics: said.topics.into_iter().collect(),
+        topics: sent.topics.into_iter().collect(),
         regex: None,
         rebalance_ms: ms(member.rebalance),
         assignor: None,
@@ -89,10 +91,10 @@ fn subscription(member: &ClassicMember, said: ConsumerProtocolSubscription) -> S
     }
 }
 
-fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
+fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<PartitionSet> {
     // A member that the leader assigned nothing may have an empty buffer, which cannot be decoded.
     if member.assignment.is_empty() {
-        return Some(Parts::new());
+        return Some(PartitionSet::new());
     }
     ConsumerProtocolAssignment::decode(member.assignment.clone())
         .ok()
@@ -101,8 +103,8 @@ fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<Parts> {
 
 /// Converts topic names to their current ids. Deleted topics are omitted.
 #[must_use]
-pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
-    let mut parts = Parts::new();
+pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> PartitionSet {
+    let mut parts = PartitionSet::new();
     for topic in named.iter().filter(|topic| !topic.partitions.is_empty()) {
         if let Some((id, _)) = topics.by_name(&topic.topic) {
             parts.entry(id).or_default().extend(topic.partitions.iter().copied());
@@ -113,7 +115,7 @@ pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> Parts {
 
 /// Encodes a classic member's assignment in the version of its own subscription.
 #[must_use]
-pub fn assignment(parts: &Parts, classic: &Classic, topics: &dyn Topics) -> Bytes {
+pub fn assignment(parts: &PartitionSet, classic: &Classic, topics: &dyn Topics) -> Bytes {
     let version = classic
         .protocols
         .first()
@@ -138,8 +140,9 @@ impl Group {
     /// have no protocol in common.
     #[must_use]
     pub(crate) fn to_classic(&self, now: Timestamp, topics: &dyn Topics) -> Option<Snapshot> {
-        let brought = |member: &Member| member.subscription.classic.clone();
-        let classics: Vec<Classic> = self.members.values().map(brought).collect::<Option<_>>()?;
+        let classic_of = |member: &Member| member.subscription.classic.clone();
+        let classics: Vec<Classic> =
+            self.members.values().map(classic_of).collect::<Option<_>>()?;
         let knows = |classic: &Classic, name: &str| {
             classic.protocols.iter().any(|protocol| protocol.name == name)
         };

@@ -4,11 +4,12 @@
 use super::assign::metadata_hash;
 use super::batching::INTERVAL;
 use super::member::{
-    AWAY, Classic, Current, Member, Parts, Progress, Subscription, is_within, parts,
+    Classic, Current, Member, PartitionSet, Progress, STATIC_LEAVE_EPOCH, Subscription, is_within,
+    parts,
 };
 use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
-use super::wanted::{validate, wanted};
-use super::{Change, Epoch, Group, Refused, Turn, preferred};
+use super::subscriptions::{subscribed_topics, validate};
+use super::{Change, Context, Epoch, Group, Refused, preferred};
 use crate::groups::Client;
 use crate::groups::group::MemberId;
 use klamm_protocol::error::ErrorCode;
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 
 /// A heartbeat. A field that is `None` has not changed since the previous one.
 #[derive(Clone, Debug)]
-pub struct Beat {
+pub struct Heartbeat {
     pub member: MemberId,
     /// The member's epoch, or 0 to join.
     pub epoch: i32,
@@ -35,7 +36,7 @@ pub struct Beat {
     /// Its preferred assignor.
     pub assignor: Option<String>,
     /// The partitions that it owns.
-    pub owned: Option<Parts>,
+    pub owned: Option<PartitionSet>,
     pub client: Client,
     /// Set for a `JoinGroup` request. `epoch` then only indicates whether the sender has a member
     /// id: it is 0 if not.
@@ -44,18 +45,18 @@ pub struct Beat {
 
 /// The result of a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Beaten {
+pub struct HeartbeatResult {
     pub member: MemberId,
     /// The member's new epoch.
     pub epoch: i32,
     /// Its assignment, if the response must include it.
-    pub assignment: Option<Parts>,
+    pub assignment: Option<PartitionSet>,
     /// Whether the member has yet to acknowledge its assignment.
-    pub is_unheard: bool,
+    pub is_unacknowledged: bool,
 }
 
 /// The member that sent a heartbeat, in its state before the heartbeat.
-pub(super) struct Subject {
+pub(super) struct ResolvedMember {
     pub(super) member: Member,
     /// The previous id of the static member that it replaces.
     pub(super) replaces: Option<MemberId>,
@@ -63,7 +64,7 @@ pub(super) struct Subject {
     pub(super) changes: Vec<Change>,
 }
 
-impl Beat {
+impl Heartbeat {
     /// Whether all fields are set, as after a join or when the sender does not know which of its
     /// heartbeats arrived.
     fn is_full(&self) -> bool {
@@ -99,17 +100,18 @@ impl Group {
     /// # Errors
     /// `NotCoordinator` if the heartbeat lacks the subscription. The member then keeps its
     /// partitions, rediscovers the coordinator and sends a full heartbeat.
-    pub(crate) fn confirm_subscription(&mut self, beat: &Beat) -> Result<(), Refused> {
-        if beat.epoch == 0 {
+    pub(crate) fn confirm_subscription(&mut self, heartbeat: &Heartbeat) -> Result<(), Refused> {
+        if heartbeat.epoch == 0 {
             let changes = |known: &Member| {
-                wants(&beat.update(&known.subscription)) != wants(&known.subscription)
+                subscription_key(&heartbeat.update(&known.subscription))
+                    != subscription_key(&known.subscription)
             };
-            if self.members.get(&beat.member).is_some_and(changes) {
-                self.doubted.insert(beat.member.clone());
+            if self.members.get(&heartbeat.member).is_some_and(changes) {
+                self.unconfirmed_subscriptions.insert(heartbeat.member.clone());
             }
-        } else if beat.topics.is_some() || beat.regex.is_some() {
-            self.doubted.remove(&beat.member);
-        } else if self.doubted.contains(&beat.member) {
+        } else if heartbeat.topics.is_some() || heartbeat.regex.is_some() {
+            self.unconfirmed_subscriptions.remove(&heartbeat.member);
+        } else if self.unconfirmed_subscriptions.contains(&heartbeat.member) {
             probe!("a consumer is asked whether it wants what its join said");
             return Err(Refused::new(
                 ErrorCode::NOT_COORDINATOR,
@@ -125,69 +127,74 @@ impl Group {
     /// If the member is rejected or fenced.
     pub(crate) fn plan_heartbeat(
         &self,
-        beat: &Beat,
-        turn: Turn<'_>,
-    ) -> Result<(Vec<Change>, Beaten), Refused> {
-        let Subject { member, replaces, mut changes } = match &beat.classic {
-            Some(_) => self.classic_subject(beat)?,
-            None => self.subject(beat)?,
+        heartbeat: &Heartbeat,
+        ctx: Context<'_>,
+    ) -> Result<(Vec<Change>, HeartbeatResult), Refused> {
+        let ResolvedMember { member, replaces, mut changes } = match &heartbeat.classic {
+            Some(_) => self.resolve_classic_member(heartbeat)?,
+            None => self.resolve_member(heartbeat)?,
         };
-        let is_new = replaces.is_none() && !self.members.contains_key(&beat.member);
-        if is_new && self.members.len() >= turn.config.consumer_max_size {
-            let words = format!(
+        let is_new = replaces.is_none() && !self.members.contains_key(&heartbeat.member);
+        if is_new && self.members.len() >= ctx.config.consumer_max_size {
+            let message = format!(
                 "The consumer group has reached its maximum capacity of {} members.",
-                turn.config.consumer_max_size
+                ctx.config.consumer_max_size
             );
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, words));
+            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
         let others =
-            self.subscriptions(None, Some(&beat.member)).map(|(_, subscription)| subscription);
+            self.subscriptions(None, Some(&heartbeat.member)).map(|(_, subscription)| subscription);
         let differs = |regex: &&str| {
             self.members
-                .get(&beat.member)
+                .get(&heartbeat.member)
                 .is_none_or(|member| member.subscription.regex.as_deref() != Some(regex))
         };
-        let new_regex = beat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
-        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, turn.topics).err()) {
-            let words = format!(
+        let new_regex =
+            heartbeat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
+        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, ctx.topics).err()) {
+            let message = format!(
                 "SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.",
-                beat.regex.as_deref().unwrap_or_default()
+                heartbeat.regex.as_deref().unwrap_or_default()
             );
-            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, words));
+            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message));
         }
-        let subscription = beat.update(&member.subscription);
+        let subscription = heartbeat.update(&member.subscription);
         if is_new || subscription != member.subscription {
-            changes.push(Change::Member(beat.member.clone(), Some(subscription.clone())));
+            changes.push(Change::Member(heartbeat.member.clone(), Some(subscription.clone())));
         }
-        let has_changed = is_new || wants(&subscription) != wants(&member.subscription);
-        let as_updated =
-            Updated { id: &beat.member, subscription: &subscription, replaces: replaces.as_ref() };
+        let has_changed =
+            is_new || subscription_key(&subscription) != subscription_key(&member.subscription);
+        let as_updated = Updated {
+            id: &heartbeat.member,
+            subscription: &subscription,
+            replaces: replaces.as_ref(),
+        };
         let Epoch { epoch, metadata_hash } =
-            self.plan_epoch(has_changed, &as_updated, turn, &mut changes);
+            self.plan_epoch(has_changed, &as_updated, ctx, &mut changes);
         // A member must not keep a topic that it has unsubscribed from, and a classic member would
         // rejoin until it has reached the group epoch.
-        let may_wait = (is_new || !has_changed) && beat.classic.is_none();
-        let epoch = if may_wait && self.delays_assignment(metadata_hash, turn.now.at, INTERVAL) {
+        let may_wait = (is_new || !has_changed) && heartbeat.classic.is_none();
+        let epoch = if may_wait && self.delays_assignment(metadata_hash, ctx.now.at, INTERVAL) {
             self.assignment_epoch
         } else {
             epoch
         };
-        let target = self.plan_targets(epoch, &as_updated, turn, &mut changes);
+        let target = self.plan_targets(epoch, &as_updated, ctx, &mut changes);
         let is_free = |topic, index| self.is_free(topic, index);
         let mut current = self.plan_step(
-            beat,
+            heartbeat,
             &member.current,
             epoch.max(self.assignment_epoch),
             &target,
             &is_free,
         )?;
         if has_changed && current.progress == Progress::Unrevoked {
-            let names = wanted(std::iter::once(&subscription), turn.topics);
+            let names = subscribed_topics(std::iter::once(&subscription), ctx.topics);
             revoke_unsubscribed(&mut current, |topic| {
-                turn.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name))
+                ctx.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name))
             });
         }
-        let outcome = self.finish_plan(beat, &member.current, current, &mut changes);
+        let outcome = self.finish_plan(heartbeat, &member.current, current, &mut changes);
         Ok((changes, outcome))
     }
 
@@ -195,32 +202,39 @@ impl Group {
     /// assignment.
     pub(in crate::groups) fn finish_plan(
         &self,
-        beat: &Beat,
+        heartbeat: &Heartbeat,
         before: &Current,
         current: Current,
         changes: &mut Vec<Change>,
-    ) -> Beaten {
+    ) -> HeartbeatResult {
         if current != *before {
-            changes.push(Change::Current(beat.member.clone(), Some(current.clone())));
+            changes.push(Change::Current(heartbeat.member.clone(), Some(current.clone())));
         }
-        let has_heard = beat.epoch != 0 && beat.owned.as_ref() == Some(&parts(&current.assigned));
-        let is_unheard = current.assigned != before.assigned
-            || (self.unheard.contains(&beat.member) && !has_heard);
-        let is_repeated = (is_unheard || self.untold.contains(&beat.member)) && !mutant!(ToldOnce);
-        let is_news = beat.is_full() || current.assigned != before.assigned || is_repeated;
-        let assignment = is_news.then(|| parts(&current.assigned));
-        Beaten { member: beat.member.clone(), epoch: current.epoch, assignment, is_unheard }
+        let has_acknowledged =
+            heartbeat.epoch != 0 && heartbeat.owned.as_ref() == Some(&parts(&current.assigned));
+        let is_unacknowledged = current.assigned != before.assigned
+            || (self.unacknowledged.contains(&heartbeat.member) && !has_acknowledged);
+        let is_repeated = (is_unacknowledged || self.assignment_unsent.contains(&heartbeat.member))
+            && !mutant!(ToldOnce);
+        let must_send = heartbeat.is_full() || current.assigned != before.assigned || is_repeated;
+        let assignment = must_send.then(|| parts(&current.assigned));
+        HeartbeatResult {
+            member: heartbeat.member.clone(),
+            epoch: current.epoch,
+            assignment,
+            is_unacknowledged,
+        }
     }
 
-    fn subject(&self, beat: &Beat) -> Result<Subject, Refused> {
-        let Some(instance) = beat.instance.as_deref() else {
-            return Ok(Subject {
-                member: self.validate_dynamic_member(beat)?,
+    fn resolve_member(&self, heartbeat: &Heartbeat) -> Result<ResolvedMember, Refused> {
+        let Some(instance) = heartbeat.instance.as_deref() else {
+            return Ok(ResolvedMember {
+                member: self.validate_dynamic_member(heartbeat)?,
                 replaces: None,
                 changes: Vec::new(),
             });
         };
-        let plain = |member: &Member| Subject {
+        let plain = |member: &Member| ResolvedMember {
             member: member.clone(),
             replaces: None,
             changes: Vec::new(),
@@ -228,7 +242,7 @@ impl Group {
         let Some((holder, held)) =
             self.statics.get(instance).and_then(|id| self.members.get_key_value(id))
         else {
-            if beat.epoch != 0 {
+            if heartbeat.epoch != 0 {
                 return Err(Refused::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     format!("Instance id {instance} is unknown."),
@@ -236,47 +250,47 @@ impl Group {
             }
             return Ok(plain(&Member::default()));
         };
-        if beat.epoch != 0 {
-            self.validate_instance(holder, &beat.member, instance)?;
-            validate_epoch(held, beat)?;
+        if heartbeat.epoch != 0 {
+            self.validate_instance(holder, &heartbeat.member, instance)?;
+            validate_epoch(held, heartbeat)?;
             return Ok(plain(held));
         }
-        if held.current.epoch == AWAY
+        if held.current.epoch == STATIC_LEAVE_EPOCH
             || held.subscription.classic.is_some()
-            || (mutant!(UnreleasedReplaced) && *holder != beat.member)
+            || (mutant!(UnreleasedReplaced) && *holder != heartbeat.member)
         {
-            return Ok(self.replace(holder, held, &beat.member));
+            return Ok(self.replace(holder, held, &heartbeat.member));
         }
-        if *holder == beat.member {
+        if *holder == heartbeat.member {
             // Its join response was lost, or it was fenced.
             return Ok(plain(held));
         }
         probe!("a static consumer's place was not free yet");
-        let words = format!(
+        let message = format!(
             "Static member {} with instance id {instance} cannot join the group because the \
              instance id is owned by {holder} member.",
-            beat.member
+            heartbeat.member
         );
-        Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, words))
+        Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, message))
     }
 
     /// The member without an instance id that sent a heartbeat, or a new one if it joins.
     pub(in crate::groups) fn validate_dynamic_member(
         &self,
-        beat: &Beat,
+        heartbeat: &Heartbeat,
     ) -> Result<Member, Refused> {
-        Ok(match self.members.get(&beat.member) {
+        Ok(match self.members.get(&heartbeat.member) {
             // A known member rejoins if it was fenced or its join response was lost (KAFKA-19233).
-            Some(known) if beat.epoch == 0 => known.clone(),
+            Some(known) if heartbeat.epoch == 0 => known.clone(),
             Some(known) => {
-                validate_epoch(known, beat)?;
+                validate_epoch(known, heartbeat)?;
                 known.clone()
             }
-            None if beat.epoch == 0 => Member::default(),
+            None if heartbeat.epoch == 0 => Member::default(),
             None => {
                 return Err(Refused::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
-                    format!("Member {} is not a member of the group.", beat.member),
+                    format!("Member {} is not a member of the group.", heartbeat.member),
                 ));
             }
         })
@@ -284,7 +298,12 @@ impl Group {
 
     /// Transfers the assignment of a returning static member to its new id, without affecting other
     /// members.
-    pub(super) fn replace(&self, former: &MemberId, held: &Member, id: &MemberId) -> Subject {
+    pub(super) fn replace(
+        &self,
+        former: &MemberId,
+        held: &Member,
+        id: &MemberId,
+    ) -> ResolvedMember {
         probe!("a static consumer came back to its place");
         let current = Current { epoch: 0, previous: 0, ..held.current.clone() };
         let mut changes = removal(former);
@@ -294,7 +313,7 @@ impl Group {
             Some(self.targets.get(former).cloned().unwrap_or_default()),
         ));
         changes.push(Change::Current(id.clone(), Some(current.clone())));
-        Subject {
+        ResolvedMember {
             member: Member { subscription: held.subscription.clone(), current },
             replaces: Some(former.clone()),
             changes,
@@ -306,21 +325,21 @@ impl Group {
         &self,
         has_changed: bool,
         updated: &Updated<'_>,
-        turn: Turn<'_>,
+        ctx: Context<'_>,
         changes: &mut Vec<Change>,
     ) -> Epoch {
-        if !has_changed && self.topics_seen == Some(turn.topics_version) {
+        if !has_changed && self.topics_seen == Some(ctx.topics_version) {
             return self.epoch;
         }
         let is_new = updated.replaces.is_none() && !self.members.contains_key(updated.id);
         let metadata_hash =
-            if is_new && self.keeps_metadata_hash(updated.id, updated.subscription, turn) {
+            if is_new && self.keeps_metadata_hash(updated.id, updated.subscription, ctx) {
                 self.epoch.metadata_hash
             } else {
                 let subscriptions = self
                     .subscriptions(updated.own(), updated.without())
                     .map(|(_, subscription)| subscription);
-                metadata_hash(wanted(subscriptions, turn.topics), turn.topics)
+                metadata_hash(subscribed_topics(subscriptions, ctx.topics), ctx.topics)
             };
         if !has_changed && metadata_hash == self.epoch.metadata_hash {
             return self.epoch;
@@ -336,9 +355,9 @@ impl Group {
         &self,
         epoch: i32,
         updated: &Updated<'_>,
-        turn: Turn<'_>,
+        ctx: Context<'_>,
         changes: &mut Vec<Change>,
-    ) -> Parts {
+    ) -> PartitionSet {
         let before = |id: &MemberId| match updated.replaces {
             Some(former) if id == updated.id => self.targets.get(former),
             _ => self.targets.get(id),
@@ -347,10 +366,9 @@ impl Group {
             return before(updated.id).cloned().unwrap_or_default();
         }
         let members = self.subscriptions(updated.own(), updated.without());
-        let assignor =
-            preferred(members.clone().map(|(_, subscription)| subscription), turn.config);
+        let assignor = preferred(members.clone().map(|(_, subscription)| subscription), ctx.config);
         let targets = assignor
-            .assign(members.map(|(id, subscription)| (id, subscription, before(id))), turn.topics);
+            .assign(members.map(|(id, subscription)| (id, subscription, before(id))), ctx.topics);
         for (id, parts) in &targets {
             if before(id) != Some(parts) {
                 changes.push(Change::Target(id.clone(), Some(parts.clone())));
@@ -363,15 +381,15 @@ impl Group {
     /// A member's next step towards its target `parts`. It gets only the partitions that are free.
     pub(in crate::groups) fn plan_step(
         &self,
-        beat: &Beat,
+        heartbeat: &Heartbeat,
         current: &Current,
         epoch: i32,
-        parts: &Parts,
+        parts: &PartitionSet,
         is_free: &dyn Fn(Uuid, PartitionIndex) -> bool,
     ) -> Result<Current, Refused> {
-        let none = Parts::new();
-        let owned = match beat.epoch {
-            _ if beat.classic.is_some() => beat.owned.as_ref(),
+        let none = PartitionSet::new();
+        let owned = match heartbeat.epoch {
+            _ if heartbeat.classic.is_some() => heartbeat.owned.as_ref(),
             // This join may be a delayed one whose sender has already joined with another. Only a
             // heartbeat with an epoch confirms a revocation.
             0 if current.epoch > 0
@@ -382,12 +400,12 @@ impl Group {
             }
             // A joining member owns nothing, whatever the request contains.
             0 => Some(&none),
-            _ => beat.owned.as_ref(),
+            _ => heartbeat.owned.as_ref(),
         };
         reconcile(current, &Target { epoch, parts }, owned, is_free).map_err(|MustRejoin| {
-            let words = "The consumer group member is in a unknown state. The member must abandon \
+            let message = "The consumer group member is in a unknown state. The member must abandon \
                          all its partitions and rejoin.";
-            Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, words)
+            Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message)
         })
     }
 
@@ -402,10 +420,10 @@ impl Group {
             return Ok(());
         }
         probe!("a static consumer was fenced by its successor");
-        let words = format!(
+        let message = format!(
             "Static member {member} with instance id {instance} was fenced by member {holder}."
         );
-        Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, words))
+        Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, message))
     }
 
     /// Updates timers and acknowledgement tracking after a heartbeat's plan was replayed. It
@@ -415,26 +433,26 @@ impl Group {
     ///
     /// An unacknowledged assignment is resent until the member reports owning exactly those
     /// partitions: the heartbeat may have been delayed, and its response never received.
-    pub fn beaten(
+    pub fn on_heartbeat(
         &mut self,
-        Beaten { member: id, is_unheard, .. }: &Beaten,
-        is_told: bool,
-        turn: Turn<'_>,
+        HeartbeatResult { member: id, is_unacknowledged, .. }: &HeartbeatResult,
+        has_new_assignment: bool,
+        ctx: Context<'_>,
     ) {
-        self.topics_seen = Some(turn.topics_version);
-        self.note_assignment(turn.now.at);
-        self.untold.remove(id);
-        if *is_unheard {
-            if !self.unheard.insert(id.clone()) {
+        self.topics_seen = Some(ctx.topics_version);
+        self.note_assignment(ctx.now.at);
+        self.assignment_unsent.remove(id);
+        if *is_unacknowledged {
+            if !self.unacknowledged.insert(id.clone()) {
                 probe!("a consumer was told again what to read");
             }
         } else {
-            self.unheard.remove(id);
+            self.unacknowledged.remove(id);
         }
-        self.extend_session(id, turn.now.at, turn.session);
+        self.extend_session(id, ctx.now.at, ctx.session);
         let Some(member) = self.members.get(id) else { return };
         match member.current.progress {
-            Progress::Unrevoked if is_told => self.begin_revocation(id, turn.now.at),
+            Progress::Unrevoked if has_new_assignment => self.begin_revocation(id, ctx.now.at),
             Progress::Unrevoked => {}
             Progress::Stable | Progress::Unreleased | Progress::Unknown => {
                 self.revocations.cancel(&id.0)
@@ -460,7 +478,7 @@ impl<'a> Updated<'a> {
     }
 }
 
-pub(super) fn wants(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
+pub(super) fn subscription_key(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
     (&subscription.topics, subscription.regex.as_deref())
 }
 
@@ -473,25 +491,25 @@ pub(in crate::groups) fn removal(id: &MemberId) -> Vec<Change> {
     ]
 }
 
-fn validate_epoch(member: &Member, beat: &Beat) -> Result<(), Refused> {
+fn validate_epoch(member: &Member, heartbeat: &Heartbeat) -> Result<(), Refused> {
     let known = member.current.epoch;
-    if beat.epoch == known {
+    if heartbeat.epoch == known {
         return Ok(());
     }
     // A member that sends its previous epoch and owns only assigned partitions has missed the
     // response with its new epoch.
-    let is_behind = beat.epoch == member.current.previous
-        && beat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
-    if is_behind && beat.epoch < known {
+    let is_behind = heartbeat.epoch == member.current.previous
+        && heartbeat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
+    if is_behind && heartbeat.epoch < known {
         probe!("a consumer came with its former epoch, because an answer was lost");
         return Ok(());
     }
     probe!("a consumer was fenced by its epoch");
-    let than = if beat.epoch > known { "greater" } else { "smaller" };
-    let words = format!(
+    let than = if heartbeat.epoch > known { "greater" } else { "smaller" };
+    let message = format!(
         "The consumer group member has a {than} member epoch ({}) than the one known by the group \
          coordinator ({known}). The member must abandon all its partitions and rejoin.",
-        beat.epoch
+        heartbeat.epoch
     );
-    Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, words))
+    Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
 }

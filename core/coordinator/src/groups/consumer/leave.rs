@@ -2,9 +2,9 @@
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
-use super::member::{AWAY, Current, Holding};
-use super::wanted::wanted;
-use super::{Change, Epoch, Group, Refused, Turn};
+use super::member::{Current, Holding, STATIC_LEAVE_EPOCH};
+use super::subscriptions::subscribed_topics;
+use super::{Change, Context, Epoch, Group, Refused};
 use crate::groups::group::MemberId;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -18,7 +18,7 @@ pub struct Leave {
     pub instance: Option<String>,
     /// Set if a static member intends to return. Its partitions are reserved until its session
     /// expires.
-    pub for_a_while: bool,
+    pub is_temporary: bool,
 }
 
 impl Group {
@@ -26,7 +26,11 @@ impl Group {
     ///
     /// # Errors
     /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
-    pub(crate) fn plan_leave(&self, leave: &Leave, turn: Turn<'_>) -> Result<Vec<Change>, Refused> {
+    pub(crate) fn plan_leave(
+        &self,
+        leave: &Leave,
+        ctx: Context<'_>,
+    ) -> Result<Vec<Change>, Refused> {
         if let Some(instance) = leave.instance.as_deref() {
             let unknown = || {
                 Refused::new(
@@ -44,17 +48,21 @@ impl Group {
             )
         };
         let member = self.members.get(&leave.member).ok_or_else(unknown)?;
-        if !leave.for_a_while {
-            return Ok(self.plan_removal(std::slice::from_ref(&leave.member), turn));
+        if !leave.is_temporary {
+            return Ok(self.plan_removal(std::slice::from_ref(&leave.member), ctx));
         }
         probe!("a static consumer left for a while");
-        let current = Current { epoch: AWAY, revoking: Holding::new(), ..member.current.clone() };
+        let current = Current {
+            epoch: STATIC_LEAVE_EPOCH,
+            revoking: Holding::new(),
+            ..member.current.clone()
+        };
         Ok(vec![Change::Current(leave.member.clone(), Some(current))])
     }
 
     /// Removes members. The next heartbeat recomputes the targets.
     #[must_use]
-    pub(crate) fn plan_removal(&self, gone: &[MemberId], turn: Turn<'_>) -> Vec<Change> {
+    pub(crate) fn plan_removal(&self, gone: &[MemberId], ctx: Context<'_>) -> Vec<Change> {
         if gone.is_empty() {
             return Vec::new();
         }
@@ -63,15 +71,15 @@ impl Group {
             && self
                 .members
                 .get(id)
-                .is_some_and(|member| self.keeps_metadata_hash(id, &member.subscription, turn))
+                .is_some_and(|member| self.keeps_metadata_hash(id, &member.subscription, ctx))
         {
             self.epoch.metadata_hash
         } else {
             let gone: SortedSet<&MemberId> = gone.iter().collect();
             let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
             metadata_hash(
-                wanted(left.map(|(_, subscription)| subscription), turn.topics),
-                turn.topics,
+                subscribed_topics(left.map(|(_, subscription)| subscription), ctx.topics),
+                ctx.topics,
             )
         };
         let epoch = self.epoch.epoch.saturating_add(1);

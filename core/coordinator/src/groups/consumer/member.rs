@@ -7,16 +7,16 @@ use klamm_protocol::id::{PartitionIndex, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Partitions by topic id. No set is empty.
-pub type Parts = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
+pub type PartitionSet = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
 /// The partitions that a member owns, each with the member epoch in which it was assigned
 /// (KIP-1251).
 pub type Holding = BTreeMap<Uuid, BTreeMap<PartitionIndex, i32>>;
 
 /// The epoch of a removed member.
-pub(super) const GONE: i32 = -1;
+pub(super) const REMOVED_EPOCH: i32 = -1;
 /// The epoch of a static member that has left temporarily.
-pub(super) const AWAY: i32 = -2;
+pub(super) const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// The fields of a classic member's latest `JoinGroup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -80,7 +80,7 @@ impl Default for Current {
     fn default() -> Self {
         Self {
             epoch: 0,
-            previous: GONE,
+            previous: REMOVED_EPOCH,
             progress: Progress::Stable,
             assigned: Holding::new(),
             revoking: Holding::new(),
@@ -103,8 +103,8 @@ impl Current {
 
     /// [`Self::held`], grouped by topic.
     #[must_use]
-    pub(crate) fn held_parts(&self) -> Parts {
-        let mut held = Parts::new();
+    pub(crate) fn held_parts(&self) -> PartitionSet {
+        let mut held = PartitionSet::new();
         for (topic, index) in self.held() {
             held.entry(topic).or_default().insert(index);
         }
@@ -112,7 +112,11 @@ impl Current {
     }
 
     /// The epoch in which it was assigned a partition that it still owns.
-    pub(in crate::groups) fn given(&self, topic: Uuid, index: PartitionIndex) -> Option<i32> {
+    pub(in crate::groups) fn assigned_epoch(
+        &self,
+        topic: Uuid,
+        index: PartitionIndex,
+    ) -> Option<i32> {
         let of = |holding: &Holding| holding.get(&topic)?.get(&index).copied();
         of(&self.assigned).or_else(|| of(&self.revoking))
     }
@@ -127,7 +131,7 @@ pub struct Member {
 
 /// The partitions of a holding, without their epochs.
 #[must_use]
-pub fn parts(holding: &Holding) -> Parts {
+pub fn parts(holding: &Holding) -> PartitionSet {
     holding
         .iter()
         .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
@@ -135,7 +139,7 @@ pub fn parts(holding: &Holding) -> Parts {
 }
 
 /// Whether all of `some` are among the partitions held.
-pub(super) fn is_within(some: &Parts, holding: &Holding) -> bool {
+pub(super) fn is_within(some: &PartitionSet, holding: &Holding) -> bool {
     some.iter().all(|(topic, indexes)| {
         let of_topic = holding.get(topic);
         indexes
@@ -145,7 +149,7 @@ pub(super) fn is_within(some: &Parts, holding: &Holding) -> bool {
 }
 
 /// Whether any of `some` is among the partitions held.
-pub(super) fn overlaps(some: &Parts, holding: &Holding) -> bool {
+pub(super) fn overlaps(some: &PartitionSet, holding: &Holding) -> bool {
     some.iter().any(|(topic, indexes)| {
         holding
             .get(topic)

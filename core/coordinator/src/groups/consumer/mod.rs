@@ -26,19 +26,19 @@ mod reconcile;
 pub mod records;
 pub(super) mod share;
 mod size;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod wanted;
 
 pub use assign::Assignor;
 pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
-pub use classic::{Speaker, Spoken};
+pub use classic::{MemberIdentity, SyncProtocol};
 pub(super) use heartbeat::removal;
-pub use heartbeat::{Beat, Beaten};
+pub use heartbeat::{Heartbeat, HeartbeatResult};
 pub use leave::Leave;
-pub use member::{Classic, Current, Holding, Member, Parts, Progress, Subscription, parts};
+pub use member::{Classic, Current, Holding, Member, PartitionSet, Progress, Subscription, parts};
 
 use super::group::{MemberId, Sessions};
 use super::{GroupConfig, Topics};
@@ -55,7 +55,7 @@ use std::time::Duration;
 
 /// The context of a call on a group.
 #[derive(Clone, Copy)]
-pub struct Turn<'a> {
+pub struct Context<'a> {
     pub now: Now,
     pub config: &'a GroupConfig,
     /// The group's session timeout.
@@ -70,12 +70,12 @@ pub struct Turn<'a> {
 pub struct Refused {
     pub error: ErrorCode,
     /// The error message for the response.
-    pub words: String,
+    pub message: String,
 }
 
 impl Refused {
-    pub fn new(error: ErrorCode, words: impl Into<String>) -> Self {
-        Self { error, words: words.into() }
+    pub fn new(error: ErrorCode, message: impl Into<String>) -> Self {
+        Self { error, message: message.into() }
     }
 }
 
@@ -114,7 +114,7 @@ pub struct Group {
     members: BTreeMap<MemberId, Member>,
     /// The static members, by instance id.
     statics: SortedMap<String, MemberId>,
-    targets: BTreeMap<MemberId, Parts>,
+    targets: BTreeMap<MemberId, PartitionSet>,
     holders: Holders,
     /// Estimated memory of members and targets, without the group id.
     bytes: usize,
@@ -126,13 +126,13 @@ pub struct Group {
     /// `None` after loading, and if the last assignment was that of a small group.
     last_assignment: Option<LastAssignment>,
     /// Members that have not acknowledged their latest assignment.
-    unheard: BTreeSet<MemberId>,
+    unacknowledged: BTreeSet<MemberId>,
     /// Members that have had no response since the group was loaded. The log does not record which
     /// members had acknowledged their assignment.
-    untold: BTreeSet<MemberId>,
+    assignment_unsent: BTreeSet<MemberId>,
     /// Members whose subscription was last changed by a rejoin. That join may have been an old,
     /// delayed request.
-    doubted: BTreeSet<MemberId>,
+    unconfirmed_subscriptions: BTreeSet<MemberId>,
     /// The session deadline of each member.
     sessions: Sessions,
     /// The deadlines by which members must revoke partitions, or be removed.
@@ -183,7 +183,7 @@ impl Group {
 
     /// A member's target assignment.
     #[must_use]
-    pub fn target(&self, member: &str) -> Option<&Parts> {
+    pub fn target(&self, member: &str) -> Option<&PartitionSet> {
         self.targets.get(member)
     }
 
@@ -213,17 +213,17 @@ impl Group {
 
     /// Whether any member subscribes to `topic`.
     #[must_use]
-    pub fn reads(&self, topic: &str) -> bool {
-        !self.read_among(&SortedSet::from([topic])).is_empty()
+    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+        !self.subscribed_among(&SortedSet::from([topic])).is_empty()
     }
 
     /// The subset of `topics` that any member subscribes to.
-    pub(super) fn read_among<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
-        wanted::covered(self.members.values().map(|member| &member.subscription), topics)
+    pub(super) fn subscribed_among<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
+        subscriptions::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
-    /// Checks whether a member may commit at all. With an older epoch, `may_commit_of` then checks
-    /// each partition.
+    /// Checks whether a member may commit at all. With an older epoch, `validate_partition_commit`
+    /// then checks each partition.
     ///
     /// # Errors
     /// `UnknownMemberId`, `StaleMemberEpoch`, or `UnsupportedVersion` for a client that does not
@@ -258,7 +258,7 @@ impl Group {
     ///
     /// # Errors
     /// `StaleMemberEpoch` otherwise.
-    pub(crate) fn may_commit_of(
+    pub(crate) fn validate_partition_commit(
         &self,
         member: &str,
         epoch: i32,
@@ -269,7 +269,7 @@ impl Group {
             return Ok(());
         };
         if epoch == member.current.epoch
-            || member.current.given(topic, index).is_some_and(|given| given <= epoch)
+            || member.current.assigned_epoch(topic, index).is_some_and(|given| given <= epoch)
         {
             return Ok(());
         }
@@ -349,12 +349,12 @@ impl Group {
         updated: Option<(&'a MemberId, &'a Subscription)>,
         without: Option<&'a MemberId>,
     ) -> impl Iterator<Item = (&'a MemberId, &'a Subscription)> + Clone {
-        let is_as_it_was =
+        let is_unchanged =
             move |id: &MemberId| Some(id) != without && updated.is_none_or(|(of, _)| of != id);
         let others = self
             .members
             .iter()
-            .filter(move |(id, _)| is_as_it_was(id))
+            .filter(move |(id, _)| is_unchanged(id))
             .map(|(id, member)| (id, &member.subscription));
         others.chain(updated)
     }
@@ -364,18 +364,18 @@ fn preferred<'a>(
     subscriptions: impl Iterator<Item = &'a Subscription>,
     config: &GroupConfig,
 ) -> Assignor {
-    let mut wishes: SortedMap<Assignor, usize> = SortedMap::new();
-    for wish in
+    let mut votes: SortedMap<Assignor, usize> = SortedMap::new();
+    for vote in
         subscriptions.filter_map(|subscription| Assignor::named(subscription.assignor.as_deref()?))
     {
-        *wishes.entry(wish).or_default() += 1;
+        *votes.entry(vote).or_default() += 1;
     }
-    let wanted = |assignor: &Assignor| wishes.get(assignor).copied().unwrap_or(0);
-    let most = config.assignors.iter().map(wanted).max().unwrap_or(0);
+    let votes_for = |assignor: &Assignor| votes.get(assignor).copied().unwrap_or(0);
+    let most = config.assignors.iter().map(votes_for).max().unwrap_or(0);
     config
         .assignors
         .iter()
         .copied()
-        .find(|assignor| wanted(assignor) == most)
+        .find(|assignor| votes_for(assignor) == most)
         .unwrap_or(Assignor::Uniform)
 }

@@ -12,7 +12,7 @@
 //! A partition never has two owners: the old owner must acknowledge its revocation before it is
 //! assigned to the new one.
 
-use super::member::{Current, Holding, Parts, Progress, overlaps};
+use super::member::{Current, Holding, PartitionSet, Progress, overlaps};
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::{mutant, probe};
 
@@ -21,7 +21,7 @@ pub(super) struct Target<'a> {
     /// The assignment epoch.
     pub(super) epoch: i32,
     /// The member's partitions in that epoch.
-    pub(super) parts: &'a Parts,
+    pub(super) parts: &'a PartitionSet,
 }
 
 /// The member must abandon all its partitions and rejoin.
@@ -33,7 +33,7 @@ pub(super) struct MustRejoin;
 pub(super) fn reconcile(
     current: &Current,
     target: &Target<'_>,
-    owned: Option<&Parts>,
+    owned: Option<&PartitionSet>,
     is_free: impl Fn(Uuid, PartitionIndex) -> bool,
 ) -> Result<Current, MustRejoin> {
     let owns = |holding: &Holding| owned.is_none_or(|owned| overlaps(owned, holding));
@@ -50,7 +50,8 @@ pub(super) fn reconcile(
         Progress::Unknown => target.epoch,
     };
     // What the member has just revoked is still counted as held, but is free for the member itself.
-    let is_free = |topic, index| is_free(topic, index) || current.given(topic, index).is_some();
+    let is_free =
+        |topic, index| is_free(topic, index) || current.assigned_epoch(topic, index).is_some();
     let mut split = Split::of(&current.assigned, target, is_free);
     if !split.revoking.is_empty() && owns(&split.revoking) {
         probe!("a consumer was told to give up partitions");
@@ -138,11 +139,11 @@ mod tests {
 
     const T: Uuid = Uuid([1; 16]);
 
-    fn parts(indexes: &[i32]) -> Parts {
+    fn parts(indexes: &[i32]) -> PartitionSet {
         if indexes.is_empty() {
-            Parts::new()
+            PartitionSet::new()
         } else {
-            Parts::from([(T, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
+            PartitionSet::from([(T, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
         }
     }
 
@@ -172,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn who_is_at_its_target_stays() {
+    fn member_at_its_target_is_unchanged() {
         let current = stable(5, &[1]);
         assert_eq!(step(&current, 5, &[1], None, &[]), current);
     }
 
     #[test]
-    fn new_partitions_are_given_with_the_new_epoch() {
+    fn new_partitions_are_assigned_with_the_new_epoch() {
         let next = step(&stable(5, &[1]), 6, &[1, 2], None, &[]);
         assert_eq!((next.epoch, next.previous, next.progress), (6, 5, Progress::Stable));
         assert_eq!(
@@ -188,13 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn what_must_go_is_given_up_before_anything_is_given() {
-        let told = step(&stable(5, &[1, 2]), 6, &[2, 3], Some(&[1, 2]), &[]);
-        assert_eq!((told.epoch, told.progress), (5, Progress::Unrevoked));
-        assert_eq!((&told.assigned, &told.revoking), (&holding(&[2], 5), &holding(&[1], 5)));
-        assert_eq!(step(&told, 6, &[2, 3], None, &[]), told, "silence gives nothing up");
-        assert_eq!(step(&told, 6, &[2, 3], Some(&[1]), &[]), told);
-        let done = step(&told, 6, &[2, 3], Some(&[2]), &[]);
+    fn revocation_precedes_new_assignments() {
+        let revoking = step(&stable(5, &[1, 2]), 6, &[2, 3], Some(&[1, 2]), &[]);
+        assert_eq!((revoking.epoch, revoking.progress), (5, Progress::Unrevoked));
+        assert_eq!(
+            (&revoking.assigned, &revoking.revoking),
+            (&holding(&[2], 5), &holding(&[1], 5))
+        );
+        assert_eq!(step(&revoking, 6, &[2, 3], None, &[]), revoking, "silence gives nothing up");
+        assert_eq!(step(&revoking, 6, &[2, 3], Some(&[1]), &[]), revoking);
+        let done = step(&revoking, 6, &[2, 3], Some(&[2]), &[]);
         assert_eq!(
             (done.epoch, done.progress, done.revoking.is_empty()),
             (6, Progress::Stable, true)
@@ -203,15 +207,15 @@ mod tests {
     }
 
     #[test]
-    fn the_target_may_move_on_while_partitions_are_given_up() {
-        let told = step(&stable(5, &[1, 2]), 6, &[2], Some(&[1, 2]), &[]);
-        let again = step(&told, 9, &[3], Some(&[2]), &[]);
+    fn target_may_change_during_a_revocation() {
+        let revoking = step(&stable(5, &[1, 2]), 6, &[2], Some(&[1, 2]), &[]);
+        let again = step(&revoking, 9, &[3], Some(&[2]), &[]);
         assert_eq!((again.epoch, again.progress), (6, Progress::Unrevoked));
         assert_eq!((again.assigned.is_empty(), again.revoking), (true, holding(&[2], 5)));
     }
 
     #[test]
-    fn what_others_hold_is_waited_for() {
+    fn member_waits_for_unreleased_partitions() {
         let waits = step(&stable(5, &[1]), 6, &[1, 2, 3], None, &[2]);
         assert_eq!((waits.epoch, waits.progress), (6, Progress::Unreleased));
         assert_eq!(super::super::member::parts(&waits.assigned), parts(&[1, 3]));
@@ -224,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_it_owns_nothing_has_given_up_all() {
+    fn member_that_owns_nothing_skips_revocation() {
         let next = step(&stable(5, &[1]), 6, &[2], Some(&[]), &[]);
         assert_eq!(
             (next.epoch, next.progress, next.assigned),
@@ -233,16 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_the_future_makes_the_member_come_back_with_nothing() {
+    fn unknown_state_makes_the_member_rejoin_without_partitions() {
         let unknown = Current { progress: Progress::Unknown, ..stable(5, &[1]) };
         let target = parts(&[1]);
-        let at = |owned: Option<&Parts>| {
+        let at = |owned: Option<&PartitionSet>| {
             reconcile(&unknown, &Target { epoch: 7, parts: &target }, owned, |_, _| true)
         };
         assert_eq!(at(None), Err(MustRejoin));
         assert_eq!(at(Some(&parts(&[1]))), Err(MustRejoin));
         assert_eq!(
-            at(Some(&Parts::new())).map(|next| (next.epoch, next.progress)),
+            at(Some(&PartitionSet::new())).map(|next| (next.epoch, next.progress)),
             Ok((7, Progress::Stable))
         );
     }

@@ -1,6 +1,6 @@
 //! Converts between the records of consumer groups in `__consumer_offsets` and their changes.
 
-use super::{Change, Classic, Current, Epoch, Holding, Parts, Progress, Subscription};
+use super::{Change, Classic, Current, Epoch, Holding, PartitionSet, Progress, Subscription};
 use crate::groups::Client;
 use crate::groups::group::{MemberId, Protocol};
 use klamm_protocol::id::PartitionIndex;
@@ -144,7 +144,7 @@ fn read_classic(value: wire::ClassicMemberMetadata) -> Classic {
     }
 }
 
-fn target_value(parts: Parts) -> wire::ConsumerGroupTargetAssignmentMemberValue {
+fn target_value(parts: PartitionSet) -> wire::ConsumerGroupTargetAssignmentMemberValue {
     let topic = |(topic_id, partitions): (_, std::collections::BTreeSet<PartitionIndex>)| {
         wire::TopicPartition { topic_id, partitions: partitions.into_iter().collect() }
     };
@@ -153,8 +153,8 @@ fn target_value(parts: Parts) -> wire::ConsumerGroupTargetAssignmentMemberValue 
     }
 }
 
-fn read_target(value: wire::ConsumerGroupTargetAssignmentMemberValue) -> Parts {
-    let mut parts = Parts::new();
+fn read_target(value: wire::ConsumerGroupTargetAssignmentMemberValue) -> PartitionSet {
+    let mut parts = PartitionSet::new();
     for topic in value.topic_partitions.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         parts.entry(topic.topic_id).or_default().extend(topic.partitions);
     }

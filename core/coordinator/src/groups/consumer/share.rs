@@ -3,9 +3,9 @@
 //! revokes nothing.
 
 use super::assign::metadata_hash;
-use super::member::{Current, Holding, Parts, Subscription};
-use super::wanted::wanted;
-use super::{Change, Epoch, Group, Refused, Turn};
+use super::member::{Current, Holding, PartitionSet, Subscription};
+use super::subscriptions::subscribed_topics;
+use super::{Change, Context, Epoch, Group, Refused};
 use crate::groups::Client;
 use crate::groups::group::MemberId;
 use klamm_protocol::collections::SortedMap;
@@ -35,7 +35,7 @@ impl Group {
         heartbeat: ShareHeartbeat,
         members_max: usize,
         assignable: Assignable<'_>,
-        turn: Turn<'_>,
+        ctx: Context<'_>,
     ) -> Result<Vec<Change>, Refused> {
         self.validate_share_member(&heartbeat, members_max)?;
         let (id, known) = (&heartbeat.member, self.members.get(&heartbeat.member));
@@ -56,10 +56,10 @@ impl Group {
             (self.subscriptions(Some((id, &subscription)), None), self.epoch);
         let has_changed =
             known.is_none_or(|member| member.subscription.topics != subscription.topics);
-        if has_changed || self.topics_seen != Some(turn.topics_version) {
+        if has_changed || self.topics_seen != Some(ctx.topics_version) {
             let metadata_hash = metadata_hash(
-                wanted(subscriptions.clone().map(|(_, it)| it), turn.topics),
-                turn.topics,
+                subscribed_topics(subscriptions.clone().map(|(_, it)| it), ctx.topics),
+                ctx.topics,
             );
             if has_changed || metadata_hash != epoch.metadata_hash {
                 epoch = Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash };
@@ -67,7 +67,7 @@ impl Group {
             }
         }
         let targets =
-            (epoch.epoch > self.assignment_epoch).then(|| assign(subscriptions, assignable, turn));
+            (epoch.epoch > self.assignment_epoch).then(|| assign(subscriptions, assignable, ctx));
         if let Some(targets) = &targets {
             let changed =
                 targets.iter().filter(|(id, parts)| self.targets.get(**id) != Some(parts));
@@ -153,18 +153,18 @@ pub(in crate::groups) fn holding<I: Iterator<Item = PartitionIndex>>(
 fn assign<'a>(
     members: impl Iterator<Item = (&'a MemberId, &'a Subscription)>,
     assignable: Assignable<'_>,
-    turn: Turn<'_>,
-) -> SortedMap<&'a MemberId, Parts> {
+    ctx: Context<'_>,
+) -> SortedMap<&'a MemberId, PartitionSet> {
     let (mut targets, mut subscribers) =
         (SortedMap::new(), SortedMap::<&str, Vec<&MemberId>>::new());
     for (id, subscription) in members {
-        targets.insert(id, Parts::new());
+        targets.insert(id, PartitionSet::new());
         subscription.topics.iter().for_each(|name| subscribers.entry(name).or_default().push(id));
     }
     let mut dealt = 0;
     for (topic, members) in subscribers
         .iter()
-        .filter_map(|(name, members)| Some((turn.topics.by_name(name)?.0, members)))
+        .filter_map(|(name, members)| Some((ctx.topics.by_name(name)?.0, members)))
     {
         let partitions = assignable(topic);
         let rounds = members.len().div_ceil(partitions.len().max(1));

@@ -1,7 +1,7 @@
 //! Estimated memory of a consumer group and of the changes planned for it; see
 //! `coordinator::capacity`.
 
-use super::member::{Current, Parts, Subscription};
+use super::member::{Current, PartitionSet, Subscription};
 use super::{Change, Group};
 use crate::groups::capacity::{ENTRY_BYTES, Growth, MEMBER_BYTES};
 use crate::groups::group::{MemberId, Protocol};
@@ -76,7 +76,7 @@ fn member_bytes(id: &MemberId, subscription: &Subscription) -> usize {
 }
 
 /// Counts partitions only, so that moving them between members is no growth.
-pub(super) fn target_bytes(parts: &Parts) -> usize {
+pub(super) fn target_bytes(parts: &PartitionSet) -> usize {
     parts.values().map(BTreeSet::len).sum::<usize>() * ENTRY_BYTES
 }
 

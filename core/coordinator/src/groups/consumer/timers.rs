@@ -1,6 +1,6 @@
 //! The session and revocation timeouts of a consumer group. The caller supplies the time.
 
-use super::{Group, Progress, Turn};
+use super::{Context, Group, Progress};
 use crate::groups::GroupConfig;
 use crate::groups::group::MemberId;
 use klamm_protocol::id::Uuid;
@@ -9,7 +9,7 @@ use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 impl Group {
-    /// When to call `overdue` next.
+    /// When to call `take_expired` next.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         [self.sessions.first(), self.revocations.first()].into_iter().flatten().min()
@@ -23,7 +23,7 @@ impl Group {
     }
 
     fn start_timers(&mut self, now: Instant, config: &GroupConfig) {
-        self.untold = self.members.keys().cloned().collect();
+        self.assignment_unsent = self.members.keys().cloned().collect();
         if mutant!(SessionsUnresumed) {
             return;
         }
@@ -52,32 +52,32 @@ impl Group {
 
     /// Gives the sessions that began with a load the group's `consumer.session.timeout.ms` instead
     /// of the broker's.
-    pub(crate) fn apply_session_timeout(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn apply_session_timeout(&mut self, ctx: &Context<'_>) {
         let Some(loaded_at) =
-            self.loaded_at.take().filter(|_| turn.session != turn.config.consumer_session)
+            self.loaded_at.take().filter(|_| ctx.session != ctx.config.consumer_session)
         else {
             return;
         };
         for (id, _) in
             self.members.iter().filter(|(_, member)| member.subscription.classic.is_none())
         {
-            self.sessions.set(id.clone(), loaded_at.after(turn.session).max(turn.now.at));
+            self.sessions.set(id.clone(), loaded_at.after(ctx.session).max(ctx.now.at));
         }
     }
 
     /// Removes and returns the members whose session or revocation timeout has expired.
-    pub fn overdue(&mut self, now: Instant) -> Vec<MemberId> {
-        let mut over = Vec::new();
+    pub fn take_expired(&mut self, now: Instant) -> Vec<MemberId> {
+        let mut expired = Vec::new();
         while let Some(id) = self.sessions.pop(now) {
             probe!("a consumer's session ended");
             self.revocations.cancel(&id.0);
-            over.push(id);
+            expired.push(id);
         }
         while let Some(id) = self.revocations.pop(now) {
             probe!("a consumer did not give up its partitions in time");
-            over.push(id);
+            expired.push(id);
         }
-        over
+        expired
     }
 
     /// Restarts a member's session. A classic member has its own session timeout.

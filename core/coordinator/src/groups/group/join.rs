@@ -1,6 +1,8 @@
 //! `JoinGroup`: admits members and assigns their ids. `rebalance` completes the join.
 
-use super::{Answer, Group, Joined, Member, MemberId, Preparing, Protocol, Refused, State, Turn};
+use super::{
+    Answer, Context, Group, Joined, Member, MemberId, Preparing, Protocol, Refused, State,
+};
 use crate::groups::Client;
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
@@ -63,31 +65,31 @@ impl Join {
 
 impl Group {
     /// Handles a join request.
-    pub fn join(&mut self, join: Join, turn: &mut Turn<'_>) {
-        if !self.has_room_for(&join.member, turn) {
+    pub fn join(&mut self, join: Join, ctx: &mut Context<'_>) {
+        if !self.has_room_for(&join.member, ctx) {
             probe!("a member was refused for the group's size");
-            self.remove_member(&join.member, turn);
-            self.go_on_after_initial(turn);
-            return refuse(&join, ErrorCode::GROUP_MAX_SIZE_REACHED, "", turn);
+            self.remove_member(&join.member, ctx);
+            self.try_complete_join_unless_delayed(ctx);
+            return refuse(&join, ErrorCode::GROUP_MAX_SIZE_REACHED, "", ctx);
         }
         if !self.accepts(&join) {
-            return refuse(&join, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, &join.member, turn);
+            return refuse(&join, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, &join.member, ctx);
         }
-        if join.member.is_empty() { self.join_new(join, turn) } else { self.join_known(join, turn) }
+        if join.member.is_empty() { self.join_new(join, ctx) } else { self.join_known(join, ctx) }
     }
 
     /// Whether the group has room for the member. During a rebalance only members that have
     /// rejoined count, so the last to rejoin are rejected.
-    fn has_room_for(&self, member: &str, turn: &Turn<'_>) -> bool {
+    fn has_room_for(&self, member: &str, ctx: &Context<'_>) -> bool {
         let found = self.members.get(member);
         match self.state {
             State::Empty => true,
             State::Preparing(_) => {
                 found.is_some_and(|m| m.joining.is_some())
-                    || self.members.joining() < turn.config.max_size
+                    || self.members.joining() < ctx.config.max_size
             }
             State::Completing(_) | State::Stable(_) => {
-                found.is_some() || self.members.len() < turn.config.max_size
+                found.is_some() || self.members.len() < ctx.config.max_size
             }
         }
     }
@@ -101,37 +103,37 @@ impl Group {
             && join.protocols.iter().any(|p| self.members.all_support(&p.name))
     }
 
-    fn join_new(&mut self, join: Join, turn: &mut Turn<'_>) {
-        let id = new_id(join.instance.as_deref().unwrap_or(&join.client.id), turn.rng);
+    fn join_new(&mut self, join: Join, ctx: &mut Context<'_>) {
+        let id = new_id(join.instance.as_deref().unwrap_or(&join.client.id), ctx.rng);
         if let Some(instance) = &join.instance {
             return match self.members.holder(instance).cloned() {
                 Some(old) if mutant!(StaticNotFenced) => {
-                    self.replace_static(&old, old.clone(), join, turn)
+                    self.replace_static(&old, old.clone(), join, ctx)
                 }
-                Some(old) => self.replace_static(&old, id, join, turn),
-                None => self.add(id, join, turn),
+                Some(old) => self.replace_static(&old, id, join, ctx),
+                None => self.add(id, join, ctx),
             };
         }
         if !join.needs_id_first() {
-            return self.add(id, join, turn);
+            return self.add(id, join, ctx);
         }
         self.pending.insert(id.clone());
-        self.begin_pending_session(id.clone(), join.session, turn);
-        refuse(&join, ErrorCode::MEMBER_ID_REQUIRED, &id.0, turn);
+        self.begin_pending_session(id.clone(), join.session, ctx);
+        refuse(&join, ErrorCode::MEMBER_ID_REQUIRED, &id.0, ctx);
     }
 
-    fn join_known(&mut self, join: Join, turn: &mut Turn<'_>) {
+    fn join_known(&mut self, join: Join, ctx: &mut Context<'_>) {
         let id = MemberId::new(&join.member);
         // Only dynamic members are given an id before they join.
         if join.instance.is_none() && self.pending.contains(&id) {
-            return self.add(id, join, turn);
+            return self.add(id, join, ctx);
         }
         if let Err(error) = self.validate_member(&join.member, join.instance.as_deref()) {
-            return refuse(&join, error, &join.member, turn);
+            return refuse(&join, error, &join.member, ctx);
         }
         let member = self.members.get(&id.0).expect("validated above");
         let changed = member.protocols != join.protocols;
-        let goes_on = match self.state {
+        let keeps_generation = match self.state {
             State::Preparing(_) => false,
             // Its join response was lost.
             State::Completing(_) => !changed,
@@ -139,30 +141,30 @@ impl Group {
             State::Stable(_) => !changed && !self.is_leader(&id.0),
             State::Empty => unreachable!("an empty group has no members, so validation failed"),
         };
-        if goes_on {
+        if keeps_generation {
             let joined = self.joined(&id);
-            return turn.out.answers.push((join.token, Answer::Join(Ok(joined))));
+            return ctx.out.answers.push((join.token, Answer::Join(Ok(joined))));
         }
-        self.update(&id, join, turn);
-        self.rebalance(turn);
+        self.update(&id, join, ctx);
+        self.rebalance(ctx);
     }
 
-    fn add(&mut self, id: MemberId, join: Join, turn: &mut Turn<'_>) {
+    fn add(&mut self, id: MemberId, join: Join, ctx: &mut Context<'_>) {
         if let State::Preparing(Preparing { initial: Some(initial), .. }) = &mut self.state {
-            initial.came = true;
+            initial.has_new_member = true;
         }
         if self.members.is_empty() {
             self.protocol_type = Some(join.protocol_type.clone());
         }
         self.leader.get_or_insert_with(|| id.clone());
         self.pending.remove(&id);
-        self.begin_new_session(id.clone(), turn);
+        self.begin_new_session(id.clone(), ctx);
         self.members.insert(id, join.into_member());
-        self.rebalance(turn);
+        self.rebalance(ctx);
     }
 
     /// Updates a member from its join request, which then waits.
-    fn update(&mut self, id: &MemberId, join: Join, turn: &mut Turn<'_>) {
+    fn update(&mut self, id: &MemberId, join: Join, ctx: &mut Context<'_>) {
         let before = self.members.change(&id.0, |member| {
             member.session = join.session;
             member.rebalance = join.rebalance;
@@ -173,38 +175,38 @@ impl Group {
             probe!("a member joined again while its join waited");
             let refused =
                 Refused { error: ErrorCode::REBALANCE_IN_PROGRESS, member: id.to_string() };
-            turn.out.answers.push((token, Answer::Join(Err(refused))));
+            ctx.out.answers.push((token, Answer::Join(Err(refused))));
         }
     }
 
     /// Replaces a static member that rejoined without its member id (KIP-345). It gets a new id,
     /// and the old one is fenced.
-    fn replace_static(&mut self, old: &MemberId, id: MemberId, join: Join, turn: &mut Turn<'_>) {
+    fn replace_static(&mut self, old: &MemberId, id: MemberId, join: Join, ctx: &mut Context<'_>) {
         probe!("a static member took its place under a new id");
-        let led = self.leader.clone().expect("a group with members has a leader");
-        self.rename_member(old, &id, &join.client, turn);
+        let previous_leader = self.leader.clone().expect("a group with members has a leader");
+        self.rename_member(old, &id, &join.client, ctx);
         let (token, skips) = (join.token, join.knows_skip_assignment());
-        self.update(&id, join, turn);
+        self.update(&id, join, ctx);
         match self.state {
             State::Stable(_) if self.protocol == Some(self.members.elect_protocol()) => {}
-            State::Stable(_) | State::Completing(_) => return self.prepare_rebalance(turn),
-            State::Preparing(_) => return self.go_on_after_initial(turn),
+            State::Stable(_) | State::Completing(_) => return self.prepare_rebalance(ctx),
+            State::Preparing(_) => return self.try_complete_join_unless_delayed(ctx),
             State::Empty => unreachable!("an empty group has no static members"),
         }
         // Nothing has changed for the other members, so there is no rebalance.
         self.members.change(&id.0, |member| member.joining.take());
         self.subscribed = self.subscriptions();
-        turn.out.store = true;
+        ctx.out.store = true;
         let joined = self.joined(&id);
-        let leads = joined.leader == id;
+        let is_leader = joined.leader == id;
         // An old client would compute an assignment as the leader, and be rejected. So it gets the
         // previous leader's id.
         let joined = if skips {
-            Joined { skip_assignment: leads, ..joined }
+            Joined { skip_assignment: is_leader, ..joined }
         } else {
-            Joined { leader: led, members: Vec::new(), ..joined }
+            Joined { leader: previous_leader, members: Vec::new(), ..joined }
         };
-        turn.out.answers.push((token, Answer::Join(Ok(joined))));
+        ctx.out.answers.push((token, Answer::Join(Ok(joined))));
     }
 
     fn rename_member(
@@ -212,14 +214,14 @@ impl Group {
         old: &MemberId,
         new: &MemberId,
         client: &Client,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) {
         let mut member = self.members.remove(&old.0).expect("it holds its instance");
         let refused = Refused { error: ErrorCode::FENCED_INSTANCE_ID, member: old.to_string() };
-        turn.out
+        ctx.out
             .answers
             .extend(member.joining.take().map(|token| (token, Answer::Join(Err(refused)))));
-        turn.out.answers.extend(
+        ctx.out.answers.extend(
             member
                 .syncing
                 .take()
@@ -236,7 +238,7 @@ impl Group {
             unsynced.members.insert(new.clone());
         }
         self.sessions.cancel(&old.0);
-        self.extend_session(new, turn);
+        self.extend_session(new, ctx);
     }
 
     /// Member ids that were issued but not used to join yet.
@@ -246,8 +248,8 @@ impl Group {
     }
 }
 
-fn refuse(join: &Join, error: ErrorCode, member: &str, turn: &mut Turn<'_>) {
-    turn.out
+fn refuse(join: &Join, error: ErrorCode, member: &str, ctx: &mut Context<'_>) {
+    ctx.out
         .answers
         .push((join.token, Answer::Join(Err(Refused { error, member: member.to_owned() }))));
 }
@@ -273,7 +275,7 @@ mod tests {
 
     /// The id is written to a record, however long the client id is.
     #[test]
-    fn an_id_fits_into_a_string_however_long_the_name() {
+    fn member_id_fits_into_a_string_for_any_client_id() {
         let mut rng = klamm_protocol::rng::stream(1, "ids");
         for name in ["c".repeat(STRING_MAX), "é".repeat(STRING_MAX / 2)] {
             assert!((STRING_MAX - 1..=STRING_MAX).contains(&new_id(&name, &mut rng).0.len()));

@@ -1,7 +1,7 @@
 //! `LeaveGroup`: members leave, or an admin client removes static members. The request never waits
 //! in the group.
 
-use super::{Group, State, Turn};
+use super::{Context, Group, State};
 use klamm_protocol::error::ErrorCode;
 
 impl Group {
@@ -9,17 +9,17 @@ impl Group {
     /// in the same order.
     pub fn leave(
         &mut self,
-        leavers: &[(String, Option<String>)],
-        turn: &mut Turn<'_>,
+        leaving: &[(String, Option<String>)],
+        ctx: &mut Context<'_>,
     ) -> Vec<Result<(), ErrorCode>> {
-        let outcomes: Vec<_> = leavers
+        let outcomes: Vec<_> = leaving
             .iter()
-            .map(|(member, instance)| self.leave_one(member, instance.as_deref(), turn))
+            .map(|(member, instance)| self.leave_one(member, instance.as_deref(), ctx))
             .collect();
         if outcomes.iter().any(Result::is_ok) {
             match self.state {
-                State::Stable(_) | State::Completing(_) => self.prepare_rebalance(turn),
-                State::Preparing(_) => self.go_on_after_initial(turn),
+                State::Stable(_) | State::Completing(_) => self.prepare_rebalance(ctx),
+                State::Preparing(_) => self.try_complete_join_unless_delayed(ctx),
                 State::Empty => {}
             }
         }
@@ -30,7 +30,7 @@ impl Group {
         &mut self,
         member: &str,
         instance: Option<&str>,
-        turn: &mut Turn<'_>,
+        ctx: &mut Context<'_>,
     ) -> Result<(), ErrorCode> {
         if member.is_empty() {
             // An operator removes a static member without knowing its id.
@@ -38,13 +38,13 @@ impl Group {
                 .and_then(|i| self.members.holder(i))
                 .cloned()
                 .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-            self.remove_member(&id.0, turn);
+            self.remove_member(&id.0, ctx);
             return Ok(());
         }
         if !self.pending.contains(member) {
             self.validate_member(member, instance)?;
         }
-        self.remove_member(member, turn);
+        self.remove_member(member, ctx);
         Ok(())
     }
 }

@@ -46,7 +46,7 @@ pub(super) use timers::Sessions;
 pub const CONSUMER: &str = "consumer";
 
 /// The context of a call on a group.
-pub struct Turn<'a> {
+pub struct Context<'a> {
     pub now: Now,
     pub config: &'a GroupConfig,
     /// Generates member ids.
@@ -159,7 +159,7 @@ struct Initial {
     delay: std::time::Duration,
     remaining: std::time::Duration,
     /// Whether a member has joined since the delay began.
-    came: bool,
+    has_new_member: bool,
 }
 
 /// The members that have joined this generation but not sent `SyncGroup` yet.
@@ -327,10 +327,10 @@ impl Group {
     /// Whether it subscribes to `topic`. A group of consumers whose subscriptions cannot be parsed
     /// counts as subscribed to every topic.
     #[must_use]
-    pub fn reads(&self, topic: &str) -> bool {
+    pub fn is_subscribed_to(&self, topic: &str) -> bool {
         self.subscribed
             .as_ref()
-            .map_or_else(|| self.is_of_consumers(), |topics| topics.contains(topic))
+            .map_or_else(|| self.has_consumer_protocol(), |topics| topics.contains(topic))
     }
 
     /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
@@ -347,7 +347,7 @@ impl Group {
                 Some(Age::OfCommit)
             }
             State::Empty => Some(Age::Since(self.since)),
-            State::Stable(_) if self.is_of_consumers() && self.subscribed.is_some() => {
+            State::Stable(_) if self.has_consumer_protocol() && self.subscribed.is_some() => {
                 Some(Age::OfCommit)
             }
             State::Preparing(_) | State::Completing(_) | State::Stable(_) => None,
@@ -356,7 +356,7 @@ impl Group {
 
     /// Whether its members are consumers, whose metadata can be parsed.
     #[must_use]
-    pub fn is_of_consumers(&self) -> bool {
+    pub fn has_consumer_protocol(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER)
     }
 
@@ -491,7 +491,7 @@ impl Group {
 
     /// Parses the members' subscriptions, if they are consumers and a protocol is selected.
     fn subscriptions(&self) -> Option<BTreeSet<String>> {
-        if !self.is_of_consumers() {
+        if !self.has_consumer_protocol() {
             return None;
         }
         if self.members.is_empty() {

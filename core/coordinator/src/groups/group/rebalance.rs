@@ -1,8 +1,8 @@
 //! The steps of a rebalance, from its start to the new generation. Requests are handled elsewhere.
 
 use super::{
-    Answer, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused, State,
-    Synced, Turn, Unsynced,
+    Answer, Context, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused,
+    State, Synced, Unsynced,
 };
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
@@ -14,40 +14,40 @@ pub(super) const NEW_MEMBER_JOIN: Duration = Duration::from_secs(5 * 60);
 
 impl Group {
     /// Starts a rebalance, or continues the one in progress.
-    pub(super) fn rebalance(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn rebalance(&mut self, ctx: &mut Context<'_>) {
         match self.state {
-            State::Preparing(_) => self.go_on_after_initial(turn),
-            State::Empty | State::Completing(_) | State::Stable(_) => self.prepare_rebalance(turn),
+            State::Preparing(_) => self.try_complete_join_unless_delayed(ctx),
+            State::Empty | State::Completing(_) | State::Stable(_) => self.prepare_rebalance(ctx),
         }
     }
 
-    pub(super) fn prepare_rebalance(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn prepare_rebalance(&mut self, ctx: &mut Context<'_>) {
         if matches!(self.state, State::Completing(_)) {
-            self.send_back_to_join(turn);
+            self.abort_syncs(ctx);
         }
         let longest = self.members.longest_rebalance();
         let initial = matches!(self.state, State::Empty).then(|| {
-            let delay = turn.config.initial_delay;
-            Initial { delay, remaining: longest.saturating_sub(delay), came: false }
+            let delay = ctx.config.initial_delay;
+            Initial { delay, remaining: longest.saturating_sub(delay), has_new_member: false }
         });
-        let until = turn.now.at.after(initial.as_ref().map_or(longest, |initial| initial.delay));
+        let until = ctx.now.at.after(initial.as_ref().map_or(longest, |initial| initial.delay));
         let first = initial.is_some();
-        self.enter(State::Preparing(Preparing { until, initial }), turn.now);
+        self.enter(State::Preparing(Preparing { until, initial }), ctx.now);
         if !first && self.all_joined() {
-            self.complete_join(turn);
+            self.complete_join(ctx);
         }
     }
 
     /// Aborts a generation that has no assignment yet. Members with a waiting sync must rejoin.
-    fn send_back_to_join(&mut self, turn: &mut Turn<'_>) {
+    fn abort_syncs(&mut self, ctx: &mut Context<'_>) {
         for id in self.members.ids() {
             let token = self.members.change(&id.0, |member| {
                 member.assignment = Bytes::new();
                 member.syncing.take()
             });
             if let Some(token) = token.flatten() {
-                turn.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
-                self.extend_session(&id, turn);
+                ctx.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
+                self.extend_session(&id, ctx);
             }
         }
     }
@@ -57,62 +57,62 @@ impl Group {
     }
 
     /// Completes the join if all members have joined, except during the initial delay.
-    pub(super) fn go_on_after_initial(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn try_complete_join_unless_delayed(&mut self, ctx: &mut Context<'_>) {
         let State::Preparing(Preparing { initial: None, .. }) = self.state else { return };
         if self.all_joined() {
-            self.complete_join(turn);
+            self.complete_join(ctx);
         }
     }
 
     /// Completes the join if all members have joined, even during the initial delay. Called after a
     /// member has expired.
-    pub(super) fn go_on_if_all_joined(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn try_complete_join(&mut self, ctx: &mut Context<'_>) {
         if matches!(self.state, State::Preparing(_)) && self.all_joined() {
-            self.complete_join(turn);
+            self.complete_join(ctx);
         }
     }
 
     /// Handles the timeout of `Preparing`.
-    pub(super) fn joining_over(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn on_join_timeout(&mut self, ctx: &mut Context<'_>) {
         let State::Preparing(Preparing { until, initial }) = &mut self.state else { return };
         if let Some(initial) = initial
-            && initial.came
+            && initial.has_new_member
             && !initial.remaining.is_zero()
         {
-            initial.came = false;
-            let delay = turn.config.initial_delay.min(initial.remaining);
+            initial.has_new_member = false;
+            let delay = ctx.config.initial_delay.min(initial.remaining);
             initial.remaining = initial.remaining.saturating_sub(initial.delay);
             initial.delay = delay;
-            *until = turn.now.at.after(delay);
+            *until = ctx.now.at.after(delay);
             return;
         }
-        self.complete_join(turn);
+        self.complete_join(ctx);
     }
 
     /// Removes the members that did not sync in time.
-    pub(super) fn syncing_over(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn on_sync_timeout(&mut self, ctx: &mut Context<'_>) {
         let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else {
             return;
         };
         probe!("members that never synced were removed");
         for id in std::mem::take(&mut unsynced.members) {
-            self.remove_member(&id.0, turn);
+            self.remove_member(&id.0, ctx);
         }
-        self.prepare_rebalance(turn);
+        self.prepare_rebalance(ctx);
     }
 
     /// Ends `Preparing`: removes the dynamic members that have not joined, and starts a new
     /// generation.
-    fn complete_join(&mut self, turn: &mut Turn<'_>) {
+    fn complete_join(&mut self, ctx: &mut Context<'_>) {
         let late = self.members.iter().filter(|(_, m)| m.joining.is_none() && m.instance.is_none());
         for id in late.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.remove_member(&id.0, turn);
+            self.remove_member(&id.0, ctx);
         }
         if !self.members.is_empty() && !self.elect_joined_leader() {
             probe!("nobody joined but absent static members");
             // The rebalance continues until they rejoin or their sessions expire.
             let until =
-                turn.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
+                ctx.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
             self.state = State::Preparing(Preparing { until, initial: None });
             return;
         }
@@ -121,11 +121,11 @@ impl Group {
         if self.members.is_empty() {
             self.protocol = None;
             self.subscribed = self.subscriptions();
-            self.enter(State::Empty, turn.now);
-            turn.out.store = true;
+            self.enter(State::Empty, ctx.now);
+            ctx.out.store = true;
             return;
         }
-        self.begin_generation(turn);
+        self.begin_generation(ctx);
     }
 
     /// Replaces a leader that has not joined with a member that has. Returns whether there is a
@@ -142,14 +142,14 @@ impl Group {
         true
     }
 
-    fn begin_generation(&mut self, turn: &mut Turn<'_>) {
+    fn begin_generation(&mut self, ctx: &mut Context<'_>) {
         self.protocol = Some(self.members.elect_protocol());
         self.subscribed = self.subscriptions();
         let ids = self.members.ids();
-        let until = turn.now.at.after(self.members.longest_rebalance());
+        let until = ctx.now.at.after(self.members.longest_rebalance());
         self.enter(
             State::Completing(Unsynced { members: ids.iter().cloned().collect(), until }),
-            turn.now,
+            ctx.now,
         );
         for id in &ids {
             let token = self.members.change(&id.0, |member| {
@@ -157,9 +157,9 @@ impl Group {
                 member.joining.take()
             });
             if let Some(token) = token.flatten() {
-                turn.out.answers.push((token, Answer::Join(Ok(self.joined(id)))));
+                ctx.out.answers.push((token, Answer::Join(Ok(self.joined(id)))));
             }
-            self.extend_session(id, turn);
+            self.extend_session(id, ctx);
         }
     }
 
@@ -198,7 +198,7 @@ impl Group {
 
     /// Removes a member or pending id, fails its waiting requests, and replaces it as leader. Does
     /// not start a rebalance.
-    pub(super) fn remove_member(&mut self, id: &str, turn: &mut Turn<'_>) {
+    pub(super) fn remove_member(&mut self, id: &str, ctx: &mut Context<'_>) {
         self.sessions.cancel(id);
         self.pending.remove(id);
         if let State::Completing(unsynced) | State::Stable(unsynced) = &mut self.state {
@@ -207,8 +207,8 @@ impl Group {
         let Some(member) = self.members.remove(id) else { return };
         // If its client is still alive, it rejoins as a new member.
         let refused = Refused { error: ErrorCode::UNKNOWN_MEMBER_ID, member: String::new() };
-        turn.out.answers.extend(member.joining.map(|token| (token, Answer::Join(Err(refused)))));
-        turn.out.answers.extend(
+        ctx.out.answers.extend(member.joining.map(|token| (token, Answer::Join(Err(refused)))));
+        ctx.out.answers.extend(
             member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::UNKNOWN_MEMBER_ID)))),
         );
         if self.is_leader(id) {
@@ -217,10 +217,10 @@ impl Group {
     }
 
     /// Starts or continues the rebalance after a member's session has expired.
-    pub(super) fn after_removal(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn after_removal(&mut self, ctx: &mut Context<'_>) {
         match self.state {
-            State::Completing(_) | State::Stable(_) => self.prepare_rebalance(turn),
-            State::Preparing(_) => self.go_on_if_all_joined(turn),
+            State::Completing(_) | State::Stable(_) => self.prepare_rebalance(ctx),
+            State::Preparing(_) => self.try_complete_join(ctx),
             State::Empty => {}
         }
     }

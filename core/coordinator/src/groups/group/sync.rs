@@ -1,7 +1,7 @@
 //! `SyncGroup` and `Heartbeat`: members fetch their assignment and keep their session alive.
 //! Neither starts a rebalance.
 
-use super::{Answer, Group, MemberId, State, Turn};
+use super::{Answer, Context, Group, MemberId, State};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
@@ -27,9 +27,9 @@ pub struct Sync {
 
 impl Group {
     /// Handles a sync request.
-    pub fn sync(&mut self, mut sync: Sync, turn: &mut Turn<'_>) {
+    pub fn sync(&mut self, mut sync: Sync, ctx: &mut Context<'_>) {
         if let Err(error) = self.validate_sync(&sync) {
-            return turn.out.answers.push((sync.token, Answer::Sync(Err(error))));
+            return ctx.out.answers.push((sync.token, Answer::Sync(Err(error))));
         }
         let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else {
             unreachable!("validated: members have joined this generation");
@@ -38,20 +38,20 @@ impl Group {
         let before = self.members.change(&sync.member, |member| member.syncing.replace(sync.token));
         if let Some(token) = before.expect("validated above") {
             probe!("a member synced again while its sync waited");
-            turn.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
+            ctx.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
         }
         match &self.state {
             State::Completing(unsynced) if self.is_leader(&sync.member) => {
                 let unsynced = unsynced.clone();
                 self.assign(&mut sync.assignments);
-                self.enter(State::Stable(unsynced), turn.now);
-                turn.out.store = true;
+                self.enter(State::Stable(unsynced), ctx.now);
+                ctx.out.store = true;
                 let waiting = self.members.iter().filter(|(_, m)| m.syncing.is_some());
                 for id in waiting.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-                    self.answer_sync(&id, turn);
+                    self.answer_sync(&id, ctx);
                 }
             }
-            State::Stable(_) => self.answer_sync(&MemberId::new(&sync.member), turn),
+            State::Stable(_) => self.answer_sync(&MemberId::new(&sync.member), ctx),
             State::Empty | State::Preparing(_) | State::Completing(_) => {}
         }
     }
@@ -61,8 +61,8 @@ impl Group {
         if sync.generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        let differs = |said: &Option<String>, is: &Option<String>| {
-            said.is_some() && is.is_some() && said != is
+        let differs = |sent: &Option<String>, is: &Option<String>| {
+            sent.is_some() && is.is_some() && sent != is
         };
         if differs(&sync.protocol_type, &self.protocol_type)
             || differs(&sync.protocol, &self.protocol)
@@ -86,16 +86,16 @@ impl Group {
         }
     }
 
-    fn answer_sync(&mut self, id: &MemberId, turn: &mut Turn<'_>) {
+    fn answer_sync(&mut self, id: &MemberId, ctx: &mut Context<'_>) {
         let token = self
             .members
             .change(&id.0, |member| member.syncing.take())
             .flatten()
             .expect("its sync waits");
         let synced = self.synced(self.members.get(&id.0).expect("changed above"));
-        turn.out.answers.push((token, Answer::Sync(Ok(synced))));
+        ctx.out.answers.push((token, Answer::Sync(Ok(synced))));
         // Its session timer may have fired, and been ignored, while it waited.
-        self.extend_session(id, turn);
+        self.extend_session(id, ctx);
     }
 
     /// Handles a heartbeat.
@@ -108,13 +108,13 @@ impl Group {
         member: &str,
         instance: Option<&str>,
         generation: i32,
-        turn: &Turn<'_>,
+        ctx: &Context<'_>,
     ) -> Result<(), ErrorCode> {
         self.validate_member(member, instance)?;
         if !self.is_current(member, generation) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        self.extend_session(&MemberId::new(member), turn);
+        self.extend_session(&MemberId::new(member), ctx);
         match self.state {
             State::Preparing(_) => Err(ErrorCode::REBALANCE_IN_PROGRESS),
             State::Empty => Err(ErrorCode::UNKNOWN_MEMBER_ID),
@@ -124,9 +124,9 @@ impl Group {
 
     /// Extends the session for an offset commit, unless the commit indicates that the member missed
     /// a rebalance.
-    pub fn committed(&mut self, member: &str, turn: &Turn<'_>) {
+    pub fn committed(&mut self, member: &str, ctx: &Context<'_>) {
         if matches!(self.state, State::Stable(_) | State::Preparing(_)) {
-            self.extend_session(&MemberId::new(member), turn);
+            self.extend_session(&MemberId::new(member), ctx);
         }
     }
 }

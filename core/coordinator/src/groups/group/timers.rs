@@ -2,7 +2,7 @@
 //! The caller supplies the time.
 
 use super::rebalance::NEW_MEMBER_JOIN;
-use super::{Group, MemberId, State, Turn};
+use super::{Context, Group, MemberId, State};
 use crate::groups::capacity::ENTRY_BYTES;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::probe;
@@ -75,18 +75,18 @@ impl Group {
     }
 
     /// Handles the expired timeouts.
-    pub fn tick(&mut self, turn: &mut Turn<'_>) {
-        while let Some(member) = self.sessions.pop(turn.now.at) {
-            self.session_over(&member, turn);
+    pub fn tick(&mut self, ctx: &mut Context<'_>) {
+        while let Some(member) = self.sessions.pop(ctx.now.at) {
+            self.on_session_timeout(&member, ctx);
         }
         match &self.state {
-            State::Preparing(preparing) if preparing.until <= turn.now.at => {
-                self.joining_over(turn)
+            State::Preparing(preparing) if preparing.until <= ctx.now.at => {
+                self.on_join_timeout(ctx)
             }
             State::Completing(unsynced) | State::Stable(unsynced)
-                if !unsynced.members.is_empty() && unsynced.until <= turn.now.at =>
+                if !unsynced.members.is_empty() && unsynced.until <= ctx.now.at =>
             {
-                self.syncing_over(turn);
+                self.on_sync_timeout(ctx);
             }
             State::Empty | State::Preparing(_) | State::Completing(_) | State::Stable(_) => {}
         }
@@ -94,51 +94,51 @@ impl Group {
 
     /// Starts the sessions of a restored group. A group that exceeds its size limit rebalances, so
     /// that members can commit before they are removed.
-    pub fn resume(&mut self, turn: &mut Turn<'_>) {
+    pub fn resume(&mut self, ctx: &mut Context<'_>) {
         for id in self.members.ids() {
-            self.extend_session(&id, turn);
+            self.extend_session(&id, ctx);
         }
-        if self.members.len() > turn.config.max_size {
+        if self.members.len() > ctx.config.max_size {
             probe!("a loaded group was over its limit");
-            self.prepare_rebalance(turn);
+            self.prepare_rebalance(ctx);
         }
     }
 
     /// Starts a rebalance after a downgrade from a consumer group. Until they have rejoined, the
     /// members commit with their old member epochs.
-    pub fn take_over(&mut self, epochs: BTreeMap<String, i32>, turn: &mut Turn<'_>) {
+    pub fn resume_after_downgrade(&mut self, epochs: BTreeMap<String, i32>, ctx: &mut Context<'_>) {
         self.former = epochs;
         for id in self.members.ids() {
-            self.extend_session(&id, turn);
+            self.extend_session(&id, ctx);
         }
-        self.prepare_rebalance(turn);
+        self.prepare_rebalance(ctx);
     }
 
     /// Restarts a member's session.
-    pub(crate) fn extend_session(&mut self, member: &MemberId, turn: &Turn<'_>) {
+    pub(crate) fn extend_session(&mut self, member: &MemberId, ctx: &Context<'_>) {
         let Some(found) = self.members.get(&member.0) else { return };
-        self.sessions.set(member.clone(), turn.now.at.after(found.session));
+        self.sessions.set(member.clone(), ctx.now.at.after(found.session));
     }
 
     /// A new member cannot send heartbeats before it knows its id, so its join gets a long but
     /// finite timeout.
-    pub(super) fn begin_new_session(&mut self, member: MemberId, turn: &Turn<'_>) {
-        self.sessions.set(member, turn.now.at.after(NEW_MEMBER_JOIN));
+    pub(super) fn begin_new_session(&mut self, member: MemberId, ctx: &Context<'_>) {
+        self.sessions.set(member, ctx.now.at.after(NEW_MEMBER_JOIN));
     }
 
     pub(super) fn begin_pending_session(
         &mut self,
         member: MemberId,
         session: Duration,
-        turn: &Turn<'_>,
+        ctx: &Context<'_>,
     ) {
-        self.sessions.set(member, turn.now.at.after(session));
+        self.sessions.set(member, ctx.now.at.after(session));
     }
 
-    fn session_over(&mut self, member: &MemberId, turn: &mut Turn<'_>) {
+    fn on_session_timeout(&mut self, member: &MemberId, ctx: &mut Context<'_>) {
         if self.pending.remove(member) {
             probe!("a pending member never came");
-            return self.go_on_if_all_joined(turn);
+            return self.try_complete_join(ctx);
         }
         let Some(found) = self.members.get(&member.0) else { return };
         // Its session restarts when its request is answered.
@@ -146,7 +146,7 @@ impl Group {
             return;
         }
         probe!("a member's session ended");
-        self.remove_member(&member.0, turn);
-        self.after_removal(turn);
+        self.remove_member(&member.0, ctx);
+        self.after_removal(ctx);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::operations::Request;
 use super::{ShareChange, ShareGroup, records};
-use crate::groups::admin::{ALL_OPERATIONS, not_too_often};
+use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
 use crate::groups::consumer::share::ShareHeartbeat;
 use crate::groups::consumer::{Leave, Member, Refused};
 use crate::groups::consumers::described;
@@ -45,14 +45,14 @@ impl Coordinator {
                 now,
                 token,
                 Body::ShareHeartbeat(response),
-                [(at, self.shard(at).touched(&group))],
+                [(at, self.shard(at).last_append(&group))],
             ),
-            Err(Refused { error: error_code, words }) => {
+            Err(Refused { error: error_code, message }) => {
                 self.reply(
                     token,
                     ShareGroupHeartbeatResponse {
                         error_code,
-                        error_message: Some(words),
+                        error_message: Some(message),
                         ..Default::default()
                     }
                     .into(),
@@ -93,15 +93,15 @@ impl Coordinator {
             client: caller.client,
         };
         let assignable = |topic| share.initialized(topic).into_iter().flatten().copied().collect();
-        let turn = self.turn_of(now, &group, topics);
+        let ctx = self.context_for(now, &group, topics);
         let (changes, topics_version) = (
             share.members.plan_share_heartbeat(
                 heartbeat,
                 self.share.members_max,
                 &assignable,
-                turn,
+                ctx,
             )?,
-            turn.topics_version,
+            ctx.topics_version,
         );
         let growth = share.members.growth(&group, &changes);
         self.admit(now, at, &group, growth)?;
@@ -173,12 +173,12 @@ impl Coordinator {
     ) -> Result<ShareGroupHeartbeatResponse, Refused> {
         let (group, leave) = (
             &body.group_id,
-            Leave { member: MemberId::new(&body.member_id), instance: None, for_a_while: false },
+            Leave { member: MemberId::new(&body.member_id), instance: None, is_temporary: false },
         );
         let changes = self
             .existing_share_group(at, group)?
             .members
-            .plan_leave(&leave, self.turn_of(now, group, topics))?;
+            .plan_leave(&leave, self.context_for(now, group, topics))?;
         self.write_share(now, at, group, changes.into_iter().map(ShareChange::Membership));
         self.schedule(at, group);
         Ok(ShareGroupHeartbeatResponse {
@@ -196,10 +196,10 @@ impl Coordinator {
         group: &str,
         topics: &dyn Topics,
     ) {
-        let expired = self.share_members_mut(at, group).overdue(now.at);
-        let changes = self
-            .share_group(at, group)
-            .map(|share| share.members.plan_removal(&expired, self.turn_of(now, group, topics)));
+        let expired = self.share_members_mut(at, group).take_expired(now.at);
+        let changes = self.share_group(at, group).map(|share| {
+            share.members.plan_removal(&expired, self.context_for(now, group, topics))
+        });
         self.write_share(
             now,
             at,
@@ -220,9 +220,9 @@ impl Coordinator {
             (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
-        for group_id in not_too_often(body.group_ids) {
+        for group_id in limit_repeats(body.group_ids) {
             needs.extend(
-                self.ready(&group_id).ok().map(|at| (at, self.shard(at).touched(&group_id))),
+                self.ready(&group_id).ok().map(|at| (at, self.shard(at).last_append(&group_id))),
             );
             let found = self.locate_share_group(&group_id).and_then(|at| {
                 self.allow_description(at, &group_id, &mut allowance)
@@ -235,10 +235,10 @@ impl Coordinator {
                     authorized_operations,
                     ..describe_group(share, topics)
                 },
-                Err(Refused { error, words }) => DescribedGroup {
+                Err(Refused { error, message }) => DescribedGroup {
                     group_id,
                     error_code: error,
-                    error_message: Some(words),
+                    error_message: Some(message),
                     ..Default::default()
                 },
             });

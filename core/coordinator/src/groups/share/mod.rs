@@ -14,7 +14,7 @@ pub use operations::ShareTask;
 
 use super::capacity::ENTRY_BYTES;
 use super::consumer::{self, Change, Refused};
-use super::kept::{AnyGroup, Kept};
+use super::entry::{AnyGroup, GroupEntry};
 use super::{Coordinator, Topics};
 use crate::groups::decision::Decision;
 use klamm_config::share::GROUP_ID_MAX;
@@ -166,7 +166,7 @@ impl Coordinator {
             ));
         }
         let at = self.ready(group).map_err(|error| Refused::new(error, error.message()))?;
-        if self.kept(at, group).is_some_and(|kept| kept.share().is_none()) {
+        if self.group_entry(at, group).is_some_and(|entry| entry.share().is_none()) {
             return Err(Refused::new(
                 ErrorCode::GROUP_ID_NOT_FOUND,
                 format!("Group {group} is not a share group."),
@@ -176,7 +176,7 @@ impl Coordinator {
     }
 
     pub(super) fn share_group(&self, at: PartitionIndex, group: &str) -> Option<&ShareGroup> {
-        self.kept(at, group).and_then(Kept::share)
+        self.group_entry(at, group).and_then(GroupEntry::share)
     }
 
     fn existing_share_group(
@@ -190,7 +190,7 @@ impl Coordinator {
     }
 
     fn share_members_mut(&mut self, at: PartitionIndex, group: &str) -> &mut consumer::Group {
-        let Some(Kept { group: AnyGroup::Share(share), .. }) =
+        let Some(GroupEntry { group: AnyGroup::Share(share), .. }) =
             self.shard_mut(at).groups.get_mut(group)
         else {
             unreachable!("the caller found a share group")
@@ -220,7 +220,7 @@ impl Coordinator {
         }
         let (shard, mut builder) =
             (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
-        let mark = shard.flights.plan();
+        let mark = shard.appends.plan();
         shard.replay_share(group, &changes, mark);
         changes
             .into_iter()

@@ -54,14 +54,14 @@ impl Coordinator {
         body: &AlterShareGroupOffsetsRequest,
         topics: &dyn Topics,
     ) {
-        if let Err(Refused { error: error_code, words }) =
+        if let Err(Refused { error: error_code, message }) =
             self.start_altering(now, token, body, topics)
         {
             self.reply(
                 token,
                 AlterShareGroupOffsetsResponse {
                     error_code,
-                    error_message: Some(words),
+                    error_message: Some(message),
                     ..Default::default()
                 }
                 .into(),
@@ -133,10 +133,10 @@ impl Coordinator {
             .and_then(|at| self.existing_share_group(at, group).map(|_| at))
         {
             Ok(at) => at,
-            Err(Refused { error: error_code, words }) => {
+            Err(Refused { error: error_code, message }) => {
                 let response = DeleteShareGroupOffsetsResponse {
                     error_code,
-                    error_message: Some(words),
+                    error_message: Some(message),
                     ..Default::default()
                 };
                 return self.reply(token, response.into());

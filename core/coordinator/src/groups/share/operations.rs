@@ -159,7 +159,7 @@ impl Coordinator {
         self.timers.insert((deadline, Due::ShareOperation(group.clone())));
         self.share_operations.uncommitted.insert((
             at,
-            self.shard(at).touched(&group),
+            self.shard(at).last_append(&group),
             group.clone(),
         ));
         self.share_operations.by_group.insert(group, Operation { at, task, request, deadline });
@@ -175,7 +175,7 @@ impl Coordinator {
                 .cloned()
         };
         while let Some(entry) = first(self)
-            .filter(|(shard, mark, _)| *shard == at && self.shard(at).flights.is_safe(*mark))
+            .filter(|(shard, mark, _)| *shard == at && self.shard(at).appends.is_committed(*mark))
         {
             self.share_operations.uncommitted.remove(&entry);
             let (.., group) = entry;
@@ -254,7 +254,7 @@ impl Coordinator {
             group,
             changes.into_iter().chain([ShareChange::Partitions(Some(partitions))]),
         );
-        let needs = [(at, self.shard(at).touched(group))];
+        let needs = [(at, self.shard(at).last_append(group))];
         match request {
             Request::None => {}
             Request::Alter(token, response) => {

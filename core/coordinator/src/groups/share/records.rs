@@ -3,7 +3,7 @@
 use super::{ByTopic, Partitions, ShareChange};
 use crate::groups::Client;
 use crate::groups::consumer::share::holding;
-use crate::groups::consumer::{Change, Current, Epoch, Parts, Subscription};
+use crate::groups::consumer::{Change, Current, Epoch, PartitionSet, Subscription};
 use crate::groups::group::MemberId;
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::api::share_group_heartbeat::TopicPartitions;
@@ -95,7 +95,7 @@ fn read_member(value: MemberValue) -> Subscription {
     Subscription { rack: value.rack_id, client, topics, ..Subscription::default() }
 }
 
-fn target_value(parts: Parts) -> TargetValue {
+fn target_value(parts: PartitionSet) -> TargetValue {
     let topics = parts.into_iter().map(|(topic_id, indexes)| TopicPartition {
         topic_id,
         partitions: indexes.into_iter().collect(),
@@ -103,7 +103,7 @@ fn target_value(parts: Parts) -> TargetValue {
     TargetValue { topic_partitions: topics.collect() }
 }
 
-fn read_target(value: TargetValue) -> Parts {
+fn read_target(value: TargetValue) -> PartitionSet {
     value
         .topic_partitions
         .into_iter()

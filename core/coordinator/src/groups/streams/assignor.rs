@@ -5,7 +5,7 @@
 //! process gets two copies of a task.
 
 use super::tasks::Role;
-use crate::groups::consumer::Parts;
+use crate::groups::consumer::PartitionSet;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::mutant;
@@ -20,14 +20,14 @@ pub(super) struct TaskGroup {
 }
 
 /// A member's process and its previous target.
-pub(super) type Candidate<'a> = (&'a str, Option<&'a Parts>);
+pub(super) type Candidate<'a> = (&'a str, Option<&'a PartitionSet>);
 
 /// Returns the target of each member, in their order.
 pub(super) fn assign(
     groups: &[TaskGroup],
     members: &[Candidate<'_>],
     standby_replicas: usize,
-) -> Vec<Parts> {
+) -> Vec<PartitionSet> {
     if members.is_empty() {
         return Vec::new();
     }
@@ -124,7 +124,7 @@ fn assign_standby(tasks: &mut [Task], loads: &mut Loads, replicas: usize) {
 
 /// The tasks that are assigned so far. Members and processes are numbered.
 struct Loads {
-    targets: Vec<Parts>,
+    targets: Vec<PartitionSet>,
     counts: Vec<usize>,
     process_of: Vec<usize>,
     processes: Vec<Process>,
@@ -162,7 +162,7 @@ impl Loads {
         }
         let ranking = processes.iter().map(Process::rank).zip(0..).collect();
         Self {
-            targets: vec![Parts::new(); members.len()],
+            targets: vec![PartitionSet::new(); members.len()],
             counts: vec![0; members.len()],
             process_of,
             processes,
@@ -207,7 +207,7 @@ mod tests {
         counts.iter().enumerate().map(group).collect()
     }
 
-    fn of_role(target: &Parts, role: Role) -> Vec<(Uuid, PartitionIndex)> {
+    fn of_role(target: &PartitionSet, role: Role) -> Vec<(Uuid, PartitionIndex)> {
         let of_role = target.iter().filter(|(key, _)| Role::of(**key) == role);
         of_role
             .flat_map(|(key, indexes)| {
@@ -219,9 +219,9 @@ mod tests {
     fn run(
         groups: &[TaskGroup],
         processes: &[String],
-        previous: &[Parts],
+        previous: &[PartitionSet],
         replicas: usize,
-    ) -> Vec<Parts> {
+    ) -> Vec<PartitionSet> {
         let members: Vec<_> = processes
             .iter()
             .enumerate()

@@ -4,7 +4,7 @@ use super::StreamsGroup;
 use super::layout::Layout;
 use super::tasks::to_assignment;
 use super::topology::Topology;
-use crate::groups::admin::{ALL_OPERATIONS, not_too_often};
+use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
 use crate::groups::consumer::{Member, Refused, parts};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
@@ -28,23 +28,23 @@ impl Coordinator {
             (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
-        for group_id in not_too_often(body.group_ids) {
+        for group_id in limit_repeats(body.group_ids) {
             let found = if group_id.is_empty() {
                 Err(ErrorCode::INVALID_GROUP_ID)
             } else {
                 self.ready(&group_id)
             };
-            needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group_id))));
+            needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
             groups.push(
                 match found.and_then(|at| self.allow_description(at, &group_id, &mut allowance)) {
                     Ok(at) => match self.streams_group(at, &group_id) {
                         Ok(group) => {
                             DescribedGroup { group_id, authorized_operations, ..group.describe() }
                         }
-                        Err(Refused { error, words }) => DescribedGroup {
+                        Err(Refused { error, message }) => DescribedGroup {
                             group_id,
                             error_code: error,
-                            error_message: Some(words),
+                            error_message: Some(message),
                             ..Default::default()
                         },
                     },

@@ -4,7 +4,7 @@ use super::StreamsGroup;
 use super::tasks::Role;
 use super::topology::Topology;
 use crate::groups::Topics;
-use crate::groups::consumer::Parts;
+use crate::groups::consumer::PartitionSet;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::wire::api::streams_group_heartbeat::{
     Endpoint, EndpointToPartitions, TopicPartition,
@@ -41,7 +41,7 @@ impl StreamsGroup {
         topology: &Topology,
         topics: &dyn Topics,
     ) -> Vec<EndpointToPartitions> {
-        let mut by_endpoint: SortedMap<(&str, u16), Parts> = SortedMap::new();
+        let mut by_endpoint: SortedMap<(&str, u16), PartitionSet> = SortedMap::new();
         for (id, endpoint) in
             self.details.iter().filter_map(|(id, details)| Some((id, details.endpoint.as_ref()?)))
         {
@@ -56,7 +56,7 @@ impl StreamsGroup {
                 tasks.entry(*key).or_default().extend(indexes.keys());
             }
         }
-        let describe = |((host, port), tasks): ((&str, u16), Parts)| EndpointToPartitions {
+        let describe = |((host, port), tasks): ((&str, u16), PartitionSet)| EndpointToPartitions {
             user_endpoint: Endpoint { host: host.to_owned(), port },
             active_partitions: partitions(&tasks, Role::Active, topology, topics),
             standby_partitions: partitions(&tasks, Role::Standby, topology, topics),
@@ -67,7 +67,7 @@ impl StreamsGroup {
 
 /// A topic may have fewer partitions than its subtopology has tasks.
 fn partitions(
-    tasks: &Parts,
+    tasks: &PartitionSet,
     role: Role,
     topology: &Topology,
     topics: &dyn Topics,

@@ -8,7 +8,8 @@ use super::{Details, Inputs, StreamsChange, StreamsGroup, complete};
 use crate::groups::Client;
 use crate::groups::capacity::Growth;
 use crate::groups::consumer::{
-    Beat, Beaten, Change, Current, Epoch, Parts, Refused, Subscription, Turn, removal,
+    Change, Context, Current, Epoch, Heartbeat, HeartbeatResult, PartitionSet, Refused,
+    Subscription, removal,
 };
 use crate::groups::group::MemberId;
 use klamm_config::streams::StreamsSettings;
@@ -30,7 +31,7 @@ const ASSIGNMENT_DELAYED: i8 = 5;
 pub(super) struct Plan {
     pub(super) changes: Vec<StreamsChange>,
     pub(super) growth: Growth,
-    pub(super) outcome: Beaten,
+    pub(super) outcome: HeartbeatResult,
     pub(super) statuses: Vec<Status>,
     pub(super) topology: Arc<Topology>,
     pub(super) layout: Arc<Layout>,
@@ -43,9 +44,9 @@ impl StreamsGroup {
         mut body: StreamsGroupHeartbeatRequest,
         client: Client,
         settings: &StreamsSettings,
-        turn: Turn<'_>,
+        ctx: Context<'_>,
     ) -> Result<Plan, Refused> {
-        let (heartbeat, now) = (membership_part(&mut body, client), turn.now.at);
+        let (heartbeat, now) = (membership_part(&mut body, client), ctx.now.at);
         let (id, member) = (&heartbeat.member, self.members.validate_dynamic_member(&heartbeat)?);
         let is_new = !self.members.members().contains_key(id);
         if is_new && self.members.members().len() >= settings.members_max {
@@ -58,7 +59,7 @@ impl StreamsGroup {
         let (subscription, details) =
             (heartbeat.update(&member.subscription), self.updated_details(id, &mut body));
         let topology = self.agree_on_topology(body.topology.take().map(Topology::new))?;
-        let layout = self.layout(&topology, turn)?;
+        let layout = self.layout(&topology, ctx)?;
         validate_owned(heartbeat.owned.as_ref(), &member.current, &topology, &layout)?;
 
         let has_changed =
@@ -161,15 +162,15 @@ impl StreamsGroup {
         }
     }
 
-    fn layout(&self, topology: &Topology, turn: Turn<'_>) -> Result<Arc<Layout>, Refused> {
+    fn layout(&self, topology: &Topology, ctx: Context<'_>) -> Result<Arc<Layout>, Refused> {
         match &self.unstored.layout {
             Some((version, layout))
-                if *version == turn.topics_version
+                if *version == ctx.topics_version
                     || (mutant!(StreamsTopicsUnwatched) && layout.is_ready()) =>
             {
                 Ok(layout.clone())
             }
-            _ => Layout::new(topology, turn.topics)
+            _ => Layout::new(topology, ctx.topics)
                 .map(Arc::new)
                 .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why)),
         }
@@ -182,14 +183,14 @@ impl StreamsGroup {
         groups: &[TaskGroup],
         settings: &StreamsSettings,
         changes: &mut Vec<Change>,
-    ) -> Parts {
+    ) -> PartitionSet {
         let mut members: Vec<_> = self.details.iter().filter(|(id, _)| *id != own.0).collect();
         members.insert(members.partition_point(|(id, _)| *id < own.0), own);
         let candidates: Vec<_> = members
             .iter()
             .map(|(id, details)| (details.process.as_str(), self.members.target(&id.0)))
             .collect();
-        let mut own_target = Parts::new();
+        let mut own_target = PartitionSet::new();
         for ((id, _), target) in members.into_iter().zip(assignor::assign(
             groups,
             &candidates,
@@ -214,7 +215,7 @@ impl StreamsGroup {
         let holds = |current: &Current| {
             [Role::Active, Role::Standby]
                 .iter()
-                .any(|role| current.given(role.instead_of(key), index).is_some())
+                .any(|role| current.assigned_epoch(role.instead_of(key), index).is_some())
         };
         let from = (process.to_owned(), MemberId::new(""));
         let mut others = self
@@ -244,10 +245,10 @@ impl StreamsGroup {
 }
 
 /// Extracts the fields that the request shares with a consumer group heartbeat.
-fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> Beat {
+fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> Heartbeat {
     let owned = body.active_tasks.as_ref().zip(body.standby_tasks.as_ref());
     let Subscription { instance, regex, assignor, classic, .. } = Subscription::default();
-    Beat {
+    Heartbeat {
         member: MemberId::new(&body.member_id),
         epoch: body.member_epoch,
         owned: owned.map(|(active, standby)| tasks::to_parts(active, standby)),
@@ -265,17 +266,16 @@ fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> B
 /// A member may still have a task that no longer exists, if its topic was created again with fewer
 /// partitions.
 fn validate_owned(
-    owned: Option<&Parts>,
+    owned: Option<&PartitionSet>,
     current: &Current,
     topology: &Topology,
     layout: &Layout,
 ) -> Result<(), Refused> {
     for (key, indexes) in owned.into_iter().flatten().filter(|_| layout.is_ready()) {
         let count = topology.subtopology(*key).map_or(0, |it| layout.tasks(&it.subtopology_id));
-        if !indexes
-            .iter()
-            .all(|index| (0..count).contains(&index.0) || current.given(*key, *index).is_some())
-        {
+        if !indexes.iter().all(|index| {
+            (0..count).contains(&index.0) || current.assigned_epoch(*key, *index).is_some()
+        }) {
             return Err(Refused::new(
                 ErrorCode::INVALID_REQUEST,
                 "The member owns a task that does not exist in the topology.",

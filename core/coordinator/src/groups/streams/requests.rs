@@ -3,11 +3,11 @@
 
 use super::heartbeat::Plan;
 use super::{StreamsChange, StreamsGroup, records, tasks};
-use crate::groups::consumer::{Change, Refused, Turn};
+use crate::groups::consumer::{Change, Context, Refused};
 use crate::groups::decision::Decision;
+use crate::groups::entry::{AnyGroup, GroupEntry};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
-use crate::groups::kept::{AnyGroup, Kept};
 use crate::groups::records::Event;
 use crate::groups::{Caller, Coordinator, GroupConfig, Slot, Topics};
 use klamm_protocol::error::ErrorCode;
@@ -53,14 +53,14 @@ impl Coordinator {
                     now,
                     token,
                     Body::StreamsHeartbeat(response),
-                    [(at, self.shard(at).touched(&group))],
+                    [(at, self.shard(at).last_append(&group))],
                 );
                 missing
             }
-            Err(Refused { error: error_code, words }) => {
+            Err(Refused { error: error_code, message }) => {
                 self.reply(
                     token,
-                    Response { error_code, error_message: Some(words), ..Default::default() }
+                    Response { error_code, error_message: Some(message), ..Default::default() }
                         .into(),
                 );
                 Vec::new()
@@ -82,16 +82,20 @@ impl Coordinator {
             (body.endpoint_information_epoch, body.shutdown_application);
         let replaces_classic = is_join
             && self
-                .kept(at, &id)
-                .is_some_and(|kept| kept.classic().is_some() && kept.group.is_empty());
-        let group = if replaces_classic || (is_join && self.kept(at, &id).is_none()) {
+                .group_entry(at, &id)
+                .is_some_and(|entry| entry.classic().is_some() && entry.group.is_empty());
+        let group = if replaces_classic || (is_join && self.group_entry(at, &id).is_none()) {
             &new
         } else {
             self.streams_group(at, &id)?
         };
         let settings = self.streams.of(topics.set_for(&id));
-        let plan =
-            group.plan_heartbeat(body, caller.client, &settings, self.turn_of(now, &id, topics))?;
+        let plan = group.plan_heartbeat(
+            body,
+            caller.client,
+            &settings,
+            self.context_for(now, &id, topics),
+        )?;
         let Plan { changes, growth, outcome, mut statuses, topology, layout, delayed_until } = plan;
         self.admit(now, at, &id, growth)?;
         if replaces_classic {
@@ -117,10 +121,10 @@ impl Coordinator {
                 .map(|status| Status { status_detail: status.status_detail + &suffix, ..status }),
         );
         let (endpoint_information_epoch, partitions_by_user_endpoint) =
-            self.on_streams_group((now, topics), at, &id, |group, turn| {
-                group.members.beaten(&outcome, has_new_assignment, turn);
+            self.on_streams_group((now, topics), at, &id, |group, ctx| {
+                group.members.on_heartbeat(&outcome, has_new_assignment, ctx);
                 (group.unstored.layout, group.unstored.delayed_until) =
-                    (Some((turn.topics_version, layout)), delayed_until);
+                    (Some((ctx.topics_version, layout)), delayed_until);
                 group.request_shutdown(requests_shutdown, &outcome.member);
                 statuses.extend(group.unstored.shutdown_requester.as_ref().map(shutdown_status));
                 group.endpoints(known_endpoints, &topology, topics)
@@ -174,7 +178,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) {
         let changes = self.on_streams_group((now, topics), at, id, |group, _| {
-            let expired = group.members.overdue(now.at);
+            let expired = group.members.take_expired(now.at);
             group.plan_removal(&expired)
         });
         self.write_streams(now, at, id, changes);
@@ -188,7 +192,8 @@ impl Coordinator {
         at: PartitionIndex,
         id: &str,
     ) {
-        let tombstones = self.kept(at, id).and_then(Kept::streams).map(StreamsGroup::tombstones);
+        let tombstones =
+            self.group_entry(at, id).and_then(GroupEntry::streams).map(StreamsGroup::tombstones);
         self.write_streams(now, at, id, tombstones.unwrap_or_default());
     }
 
@@ -199,7 +204,7 @@ impl Coordinator {
     ) -> Result<&StreamsGroup, Refused> {
         let not_found =
             |why: &str| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {id} {why}."));
-        self.kept(at, id)
+        self.group_entry(at, id)
             .ok_or_else(|| not_found("not found"))?
             .streams()
             .ok_or_else(|| not_found("is not a streams group"))
@@ -211,21 +216,22 @@ impl Coordinator {
         (now, topics): (Now, &dyn Topics),
         at: PartitionIndex,
         id: &str,
-        call: impl FnOnce(&mut StreamsGroup, Turn<'_>) -> T,
+        call: impl FnOnce(&mut StreamsGroup, Context<'_>) -> T,
     ) -> T {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
             unreachable!("the caller found the shard")
         };
-        let Some(Kept { group: AnyGroup::Streams(group), .. }) = shard.groups.get_mut(id) else {
+        let Some(GroupEntry { group: AnyGroup::Streams(group), .. }) = shard.groups.get_mut(id)
+        else {
             unreachable!("the caller found the group")
         };
         let (session, topics_version) = (
             self.streams.of(topics.set_for(id)).session,
             self.topics_version ^ topics.permissions_version(),
         );
-        let turn = Turn { now, config: &self.config, session, topics, topics_version };
-        group.members.apply_session_timeout(&turn);
-        let result = call(group, turn);
+        let ctx = Context { now, config: &self.config, session, topics, topics_version };
+        group.members.apply_session_timeout(&ctx);
+        let result = call(group, ctx);
         self.schedule(at, id);
         result
     }
@@ -243,12 +249,12 @@ impl Coordinator {
         }
         let (shard, mut builder) =
             (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
-        let mark = shard.flights.plan();
+        let mark = shard.appends.plan();
         shard.replay_streams(id, &changes, mark);
         let topology = shard
             .groups
             .get(id)
-            .and_then(Kept::streams)
+            .and_then(GroupEntry::streams)
             .and_then(|group| group.topology.clone())
             .unwrap_or_default();
         changes

@@ -1,10 +1,10 @@
-//! Tasks in the form of `consumer::Parts`. A task is a partition of a subtopology, and a key for
-//! its subtopology and role replaces the topic id.
+//! Tasks in the form of `consumer::PartitionSet`. A task is a partition of a subtopology, and a key
+//! for its subtopology and role replaces the topic id.
 //!
 //! Keys are never stored or sent. The topology maps them back to names.
 
 use super::topology::Topology;
-use crate::groups::consumer::Parts;
+use crate::groups::consumer::PartitionSet;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::wire::api::streams_group_describe::Assignment;
 use klamm_protocol::wire::api::streams_group_heartbeat::TaskIds;
@@ -36,8 +36,8 @@ impl Role {
     }
 }
 
-pub(super) fn to_parts(active: &[TaskIds], standby: &[TaskIds]) -> Parts {
-    let mut parts = Parts::new();
+pub(super) fn to_parts(active: &[TaskIds], standby: &[TaskIds]) -> PartitionSet {
+    let mut parts = PartitionSet::new();
     for (role, list) in [(Role::Active, active), (Role::Standby, standby)] {
         for tasks in list.iter().filter(|tasks| !tasks.partitions.is_empty()) {
             parts.entry(role.key(&tasks.subtopology_id)).or_default().extend(&tasks.partitions);
@@ -46,7 +46,7 @@ pub(super) fn to_parts(active: &[TaskIds], standby: &[TaskIds]) -> Parts {
     parts
 }
 
-pub(super) fn to_assignment(parts: &Parts, topology: &Topology) -> Assignment {
+pub(super) fn to_assignment(parts: &PartitionSet, topology: &Topology) -> Assignment {
     let list = |role| {
         let named = topology.named(role, parts).into_iter();
         named

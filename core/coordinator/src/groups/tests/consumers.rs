@@ -41,16 +41,16 @@ impl Bench {
         })
     }
 
-    fn beaten(&self, token: Token) -> &Answer {
+    fn heartbeat_result(&self, token: Token) -> &Answer {
         let Response::ConsumerGroupHeartbeat(body) = self.answer(token) else {
             panic!("no heartbeat: {:?}", self.answer(token))
         };
         body
     }
 
-    pub(super) fn beat_now(&mut self, body: Request) -> Answer {
+    pub(super) fn heartbeat_now(&mut self, body: Request) -> Answer {
         let token = self.beat(body);
-        self.beaten(token).clone()
+        self.heartbeat_result(token).clone()
     }
 
     pub(super) fn describe_consumers(&mut self, group: &str) -> Described {
@@ -96,7 +96,7 @@ impl Bench {
 #[test]
 fn one_member_joins_commits_and_leaves() {
     let mut bench = Bench::new();
-    let joined = bench.beat_now(joining("g", "m"));
+    let joined = bench.heartbeat_now(joining("g", "m"));
     assert_eq!(
         (joined.error_code, joined.member_epoch, joined.heartbeat_interval_ms),
         (ErrorCode::NONE, 1, 5_000)
@@ -110,19 +110,19 @@ fn one_member_joins_commits_and_leaves() {
         "it is told everything"
     );
     let heard = Request { topic_partitions: Some(expected), ..at_epoch("g", "m", 1) };
-    assert_eq!(bench.beat_now(heard).assignment, None);
-    assert_eq!(bench.beat_now(at_epoch("g", "m", 1)).assignment, None);
+    assert_eq!(bench.heartbeat_now(heard).assignment, None);
+    assert_eq!(bench.heartbeat_now(at_epoch("g", "m", 1)).assignment, None);
     assert_eq!(bench.commit_of("g", "m", 1, 7), ErrorCode::NONE);
     assert_eq!(bench.commit_of("g", "m", 2, 8), ErrorCode::STALE_MEMBER_EPOCH);
     assert_eq!(bench.commit_of("g", "x", 1, 8), ErrorCode::UNKNOWN_MEMBER_ID);
-    let left = bench.beat_now(at_epoch("g", "m", -1));
+    let left = bench.heartbeat_now(at_epoch("g", "m", -1));
     assert_eq!((left.error_code, left.member_epoch), (ErrorCode::NONE, -1));
     assert_eq!(bench.offset("g"), Ok(7));
     assert_eq!(bench.describe_consumers("g").group_state, "Empty");
 }
 
 #[test]
-fn an_assignment_is_told_when_its_records_are_safe() {
+fn assignment_is_sent_once_its_records_are_committed() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
     let joined = bench.beat(joining("g", "m"));
@@ -131,29 +131,35 @@ fn an_assignment_is_told_when_its_records_are_safe() {
         bench.waits(joined) && bench.waits(quiet),
         "the second shows what the first has planned"
     );
-    let refused = bench.beat_now(at_epoch("g", "m", 9));
+    let refused = bench.heartbeat_now(at_epoch("g", "m", 9));
     assert_eq!(refused.error_code, ErrorCode::FENCED_MEMBER_EPOCH, "bad news promises nothing");
-    bench.make_all_safe();
-    assert_eq!((bench.beaten(joined).member_epoch, bench.beaten(quiet).member_epoch), (1, 1));
+    bench.commit_all_logs();
+    assert_eq!(
+        (bench.heartbeat_result(joined).member_epoch, bench.heartbeat_result(quiet).member_epoch),
+        (1, 1)
+    );
 }
 
 #[test]
-fn what_was_not_safe_is_not_told_and_not_kept() {
+fn uncommitted_state_is_neither_sent_nor_retained() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
     let waits = bench.beat(joining("g", "m"));
     bench.pass(Duration::from_secs(5));
-    assert_eq!(bench.beaten(waits).error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+    assert_eq!(bench.heartbeat_result(waits).error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
     let waits = bench.beat(joining("g", "m"));
     bench.elect(bench.coordinator.partition_of("g"));
-    assert_eq!(bench.beaten(waits).error_code, ErrorCode::NOT_COORDINATOR);
+    assert_eq!(bench.heartbeat_result(waits).error_code, ErrorCode::NOT_COORDINATOR);
     bench.crash(false);
     bench.safe_at_once = true;
-    assert_eq!(bench.beat_now(at_epoch("g", "m", 1)).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(
+        bench.heartbeat_now(at_epoch("g", "m", 1)).error_code,
+        ErrorCode::GROUP_ID_NOT_FOUND
+    );
 }
 
 #[test]
-fn a_group_survives_a_restart_and_its_silent_members_do_not() {
+fn group_survives_a_restart_and_expires_inactive_members() {
     let mut bench = Bench::new();
     bench.beat(joining("g", "a"));
     bench.beat(joining("g", "b"));
@@ -161,7 +167,7 @@ fn a_group_survives_a_restart_and_its_silent_members_do_not() {
     let before = bench.describe_consumers("g");
     assert_eq!((before.group_epoch, before.assignment_epoch, before.members.len()), (2, 2, 2));
     bench.pass(Duration::from_secs(30));
-    assert_eq!(bench.beat_now(at_epoch("g", "b", 2)).error_code, ErrorCode::NONE);
+    assert_eq!(bench.heartbeat_now(at_epoch("g", "b", 2)).error_code, ErrorCode::NONE);
     bench.pass(Duration::from_secs(20));
     let after = bench.describe_consumers("g");
     assert_eq!(
@@ -173,7 +179,7 @@ fn a_group_survives_a_restart_and_its_silent_members_do_not() {
 }
 
 #[test]
-fn tools_see_members_states_and_types() {
+fn describe_and_list_report_members_states_and_types() {
     let mut bench = Bench::new();
     bench.beat(joining("new", "m"));
     bench.stable("old");
@@ -219,12 +225,12 @@ fn tools_see_members_states_and_types() {
 }
 
 #[test]
-fn tools_see_what_a_member_holds_until_it_has_given_it_up() {
+fn describe_includes_partitions_pending_revocation() {
     let mut bench = Bench::new();
     bench.beat(joining("g", "a"));
     bench.beat(joining("g", "b"));
     let told = bench
-        .beat_now(at_epoch("g", "a", 1))
+        .heartbeat_now(at_epoch("g", "a", 1))
         .assignment
         .expect("it is to give something up")
         .topic_partitions;
@@ -256,7 +262,7 @@ fn a_group_is_deleted_when_its_members_are_gone() {
 }
 
 #[test]
-fn offsets_of_what_nobody_reads_expire_and_then_the_group() {
+fn unsubscribed_offsets_expire_and_then_the_group() {
     let mut bench = Bench::new();
     bench.coordinator.config.retention = Duration::from_secs(60);
     bench.coordinator.config.retention_check = Duration::from_secs(10);
@@ -276,14 +282,14 @@ fn offsets_of_what_nobody_reads_expire_and_then_the_group() {
 }
 
 #[test]
-fn offsets_of_a_group_that_is_used_between_two_looks_stay() {
+fn use_between_expiration_checks_retains_offsets() {
     let mut bench = Bench::new();
     bench.coordinator.config.retention = Duration::from_secs(60);
     bench.coordinator.config.retention_check = Duration::from_secs(10);
     bench.crash(true);
     for run in 0..5 {
         let member = format!("m{run}");
-        let joined = bench.beat_now(joining("g", &member));
+        let joined = bench.heartbeat_now(joining("g", &member));
         bench.commit_of("g", &member, joined.member_epoch, run);
         bench.beat(at_epoch("g", &member, -1));
         bench.pass(Duration::from_secs(45));
@@ -292,17 +298,17 @@ fn offsets_of_a_group_that_is_used_between_two_looks_stay() {
 }
 
 #[test]
-fn a_group_without_members_is_of_whichever_protocol_comes_next() {
+fn empty_group_takes_the_protocol_of_the_next_member() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("g");
     bench.commit_of("g", &member, generation, 3);
     assert_eq!(
-        bench.beat_now(joining("g", "m")).error_code,
+        bench.heartbeat_now(joining("g", "m")).error_code,
         ErrorCode::GROUP_ID_NOT_FOUND,
         "its members are no consumers"
     );
     bench.pass(Duration::from_secs(11));
-    assert_eq!(bench.beat_now(joining("g", "m")).error_code, ErrorCode::NONE);
+    assert_eq!(bench.heartbeat_now(joining("g", "m")).error_code, ErrorCode::NONE);
     assert_eq!(
         (bench.offset("g"), bench.describe_consumers("g").group_state.as_str()),
         (Ok(3), "Stable")
@@ -323,23 +329,23 @@ fn a_group_without_members_is_of_whichever_protocol_comes_next() {
 }
 
 #[test]
-fn offsets_kept_by_a_tool_are_there_for_the_first_member() {
+fn first_member_sees_offsets_committed_by_an_admin_client() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
-    assert_eq!(bench.beat_now(joining("g", "m")).error_code, ErrorCode::NONE);
+    assert_eq!(bench.heartbeat_now(joining("g", "m")).error_code, ErrorCode::NONE);
     assert_eq!(bench.offset("g"), Ok(5));
     bench.crash(true);
     assert_eq!((bench.offset("g"), bench.describe_consumers("g").members.len()), (Ok(5), 1));
 }
 
 #[test]
-fn a_request_that_makes_no_sense_is_refused_in_kafkas_words() {
+fn invalid_heartbeat_is_rejected_with_kafka_messages() {
     let mut bench = Bench::new();
     let mut refused = |body: Request| {
-        let answer = bench.beat_now(body);
+        let answer = bench.heartbeat_now(body);
         (answer.error_code, answer.error_message.unwrap_or_default())
     };
-    let invalid = |words: &str| (ErrorCode::INVALID_REQUEST, words.to_owned());
+    let invalid = |message: &str| (ErrorCode::INVALID_REQUEST, message.to_owned());
     assert_eq!(refused(joining("", "m")), invalid("GroupId can't be empty."));
     assert_eq!(refused(joining("g", "")), invalid("MemberId can't be empty."));
     assert_eq!(
@@ -363,26 +369,29 @@ fn a_request_that_makes_no_sense_is_refused_in_kafkas_words() {
     let owning = Request { topic_partitions: None, ..joining("g", "m") };
     assert_eq!(refused(owning), invalid("TopicPartitions must be empty when (re-)joining."));
     let assignor = Request { server_assignor: Some("mine".to_owned()), ..joining("g", "m") };
-    let words = "ServerAssignor mine is not supported. Supported assignors: uniform, range.";
-    assert_eq!(refused(assignor), (ErrorCode::UNSUPPORTED_ASSIGNOR, words.to_owned()));
+    let message = "ServerAssignor mine is not supported. Supported assignors: uniform, range.";
+    assert_eq!(refused(assignor), (ErrorCode::UNSUPPORTED_ASSIGNOR, message.to_owned()));
     assert_eq!(refused(at_epoch("g", "m", 1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
     assert_eq!(refused(at_epoch("g", "m", -1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
     assert_eq!(bench.list(&[], &[]), Ok(vec![]), "none of them made a group");
 }
 
 #[test]
-fn the_oldest_version_is_given_an_id() {
+fn version_0_join_gets_a_generated_member_id() {
     let mut bench = Bench::new();
     let body = joining("g", "");
     let token = bench.ask(0, |coordinator, now, caller, catalog| {
         coordinator.consumer_heartbeat(now, caller, body, catalog)
     });
-    let id = bench.beaten(token).member_id.clone().expect("it was let in");
-    assert_eq!((id.len(), bench.beat_now(at_epoch("g", &id, 1)).error_code), (22, ErrorCode::NONE));
+    let id = bench.heartbeat_result(token).member_id.clone().expect("it was let in");
+    assert_eq!(
+        (id.len(), bench.heartbeat_now(at_epoch("g", &id, 1)).error_code),
+        (22, ErrorCode::NONE)
+    );
 }
 
 #[test]
-fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
+fn offset_fetch_by_a_member_needs_its_current_epoch() {
     let mut bench = Bench::new();
     bench.beat(joining("g", "m"));
     let mut fetch = |member: &str, member_epoch: i32| {
@@ -408,25 +417,27 @@ fn a_member_that_asks_for_offsets_must_be_of_its_epoch() {
 /// Seed 390: a delayed join reverted a member's later subscription without its knowledge, so no
 /// member consumed that topic.
 #[test]
-fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
+fn delayed_join_does_not_permanently_revert_a_subscription() {
     passes!("a consumer is asked whether it wants what its join said");
     let mut bench = Bench::new();
     let late =
         Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
-    let member_epoch = bench.beat_now(late.clone()).member_epoch;
-    let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
-    bench.beat_now(late);
+    let member_epoch = bench.heartbeat_now(late.clone()).member_epoch;
+    let member_epoch =
+        bench.heartbeat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
+    bench.heartbeat_now(late);
     for _ in 0..2 {
         assert_eq!(
-            bench.beat_now(at_epoch("g", "m", member_epoch)).error_code,
+            bench.heartbeat_now(at_epoch("g", "m", member_epoch)).error_code,
             ErrorCode::NOT_COORDINATOR
         );
     }
-    let member_epoch = bench.beat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
+    let member_epoch =
+        bench.heartbeat_now(Request { member_epoch, ..joining("g", "m") }).member_epoch;
     assert_eq!(bench.describe_consumers("g").members[0].subscribed_topic_names, ["t"]);
-    bench.beat_now(joining("g", "m"));
+    bench.heartbeat_now(joining("g", "m"));
     assert_eq!(
-        bench.beat_now(at_epoch("g", "m", member_epoch)).error_code,
+        bench.heartbeat_now(at_epoch("g", "m", member_epoch)).error_code,
         ErrorCode::NONE,
         "a join that changes nothing leaves no doubt"
     );
@@ -435,10 +446,10 @@ fn a_join_that_comes_late_does_not_take_a_subscription_back_for_good() {
 #[test]
 fn an_unknown_member_is_reported_before_its_other_errors() {
     let mut bench = Bench::new();
-    bench.beat_now(joining("g", "m"));
+    bench.heartbeat_now(joining("g", "m"));
     let invalid_regex =
         Request { subscribed_topic_regex: Some("(".into()), ..at_epoch("g", "x", 1) };
-    assert_eq!(bench.beat_now(invalid_regex).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(bench.heartbeat_now(invalid_regex).error_code, ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
 #[test]
@@ -448,28 +459,34 @@ fn a_static_leave_in_version_0_is_validated_by_the_group() {
     let token = bench.ask(0, |coordinator, now, caller, catalog| {
         coordinator.consumer_heartbeat(now, caller, body, catalog)
     });
-    assert_eq!(bench.beaten(token).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(bench.heartbeat_result(token).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
 #[test]
 fn a_fenced_heartbeat_does_not_confirm_a_subscription() {
     let mut bench = Bench::new();
-    bench.beat_now(joining("g", "m"));
+    bench.heartbeat_now(joining("g", "m"));
     let epoch = bench
-        .beat_now(Request { subscribed_topic_names: Some(vec!["u".into()]), ..joining("g", "m") })
+        .heartbeat_now(Request {
+            subscribed_topic_names: Some(vec!["u".into()]),
+            ..joining("g", "m")
+        })
         .member_epoch;
     assert_eq!(
-        bench.beat_now(Request { member_epoch: 9, ..joining("g", "m") }).error_code,
+        bench.heartbeat_now(Request { member_epoch: 9, ..joining("g", "m") }).error_code,
         ErrorCode::FENCED_MEMBER_EPOCH
     );
-    assert_eq!(bench.beat_now(at_epoch("g", "m", epoch)).error_code, ErrorCode::NOT_COORDINATOR);
+    assert_eq!(
+        bench.heartbeat_now(at_epoch("g", "m", epoch)).error_code,
+        ErrorCode::NOT_COORDINATOR
+    );
 }
 
 #[test]
 fn a_stale_partition_fails_the_whole_commit() {
     let mut bench = Bench::new();
-    bench.beat_now(joining("g", "m"));
-    bench.beat_now(Request {
+    bench.heartbeat_now(joining("g", "m"));
+    bench.heartbeat_now(Request {
         subscribed_topic_names: Some(vec!["t".into(), "u".into()]),
         ..at_epoch("g", "m", 1)
     });
@@ -488,7 +505,7 @@ fn a_stale_partition_fails_the_whole_commit() {
 fn a_loaded_group_keeps_its_own_session_timeout() {
     let mut bench = Bench::new();
     bench.catalog.1.insert("consumer.session.timeout.ms".to_owned(), "60000".to_owned());
-    bench.beat_now(joining("g", "m"));
+    bench.heartbeat_now(joining("g", "m"));
     for at in Vec::from_iter(bench.logs.keys().copied()) {
         bench.elect(at);
     }

@@ -57,11 +57,11 @@ impl Bench {
 }
 
 #[test]
-fn a_classic_group_becomes_a_consumer_group_and_a_classic_one_again_while_it_lives() {
+fn live_group_is_upgraded_and_downgraded() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
     assert_eq!(bench.commit_of("g", &old, 1, 5), ErrorCode::NONE);
-    let joined = bench.beat_now(joining("g", "new"));
+    let joined = bench.heartbeat_now(joining("g", "new"));
     assert_eq!((joined.error_code, joined.member_epoch), (ErrorCode::NONE, 2));
     assert!(
         joined.assignment.is_some_and(|assignment| assignment.topic_partitions.is_empty()),
@@ -73,8 +73,11 @@ fn a_classic_group_becomes_a_consumer_group_and_a_classic_one_again_while_it_liv
     assert_eq!(bench.rejoin("g", &old), 2);
     assert_eq!(bench.commit_of("g", &old, 1, 7), ErrorCode::ILLEGAL_GENERATION);
     let kept = bench.given("g", &old, 2).expect("its share");
-    let rest =
-        bench.beat_now(at_epoch("g", "new", 2)).assignment.expect("what is free").topic_partitions;
+    let rest = bench
+        .heartbeat_now(at_epoch("g", "new", 2))
+        .assignment
+        .expect("what is free")
+        .topic_partitions;
     assert_eq!(kept.len() + rest[0].partitions.len(), 3);
     assert!(kept.iter().all(|index| !rest[0].partitions.contains(&PartitionIndex(*index))));
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::NONE);
@@ -133,12 +136,12 @@ fn a_group_whose_members_share_a_partition_stays_classic() {
         };
         bench
             .ask(3, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
-        assert_eq!(bench.beat_now(joining("g", "new")).error_code, expected);
+        assert_eq!(bench.heartbeat_now(joining("g", "new")).error_code, expected);
     }
 }
 
 #[test]
-fn a_classic_member_that_does_not_come_back_is_taken_out() {
+fn classic_member_that_does_not_rejoin_is_removed() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
     bench.beat(joining("g", "new"));
@@ -160,24 +163,24 @@ fn a_classic_member_that_does_not_come_back_is_taken_out() {
 }
 
 #[test]
-fn a_group_that_rebalances_is_waited_for_and_a_policy_may_forbid() {
+fn upgrade_waits_for_a_rebalance_and_obeys_the_migration_policy() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
     let another = bench.join("g", "");
     let id = bench.joined(another).member_id.clone();
     bench.join("g", &id);
     assert_eq!(
-        bench.beat_now(joining("g", "new")).error_code,
+        bench.heartbeat_now(joining("g", "new")).error_code,
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
     );
     assert_eq!(bench.heartbeat("g", &old, 1), ErrorCode::REBALANCE_IN_PROGRESS);
     bench.has_all("h");
     bench.coordinator.config.migration = Migration { upgrades: false, downgrades: true };
-    assert_eq!(bench.beat_now(joining("h", "new")).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(bench.heartbeat_now(joining("h", "new")).error_code, ErrorCode::GROUP_ID_NOT_FOUND);
 }
 
 #[test]
-fn a_classic_member_keeps_to_the_protocol_that_all_of_them_know() {
+fn classic_member_must_support_the_common_protocol() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
     bench.beat(joining("g", "new"));
@@ -219,7 +222,7 @@ fn a_classic_member_keeps_to_the_protocol_that_all_of_them_know() {
 }
 
 #[test]
-fn a_leave_of_the_classic_protocol_takes_out_any_member() {
+fn classic_leave_removes_a_member_of_either_protocol() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
     bench.beat(joining("g", "new"));
@@ -255,7 +258,7 @@ fn the_timers_of_a_group_that_changed_its_protocol_outlive_the_leadership() {
     bench.has_all("g");
     // So that the old timer and the new one are not the same.
     bench.pass(Duration::from_secs(1));
-    assert_eq!(bench.beat_now(joining("g", "new")).error_code, ErrorCode::NONE);
+    assert_eq!(bench.heartbeat_now(joining("g", "new")).error_code, ErrorCode::NONE);
     (0..3).for_each(|at| bench.coordinator.lost(PartitionIndex(at)));
     bench.pass(Duration::from_secs(60));
 }

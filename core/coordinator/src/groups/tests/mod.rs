@@ -155,7 +155,7 @@ impl Bench {
         let end = log.end();
         self.coordinator.placed(at, mark, end);
         if self.safe_at_once {
-            self.make_safe(at);
+            self.commit_log(at);
         }
     }
 
@@ -168,15 +168,15 @@ impl Bench {
         self.coordinator.loaded(self.now, at, run, &batches);
     }
 
-    fn make_safe(&mut self, at: PartitionIndex) {
+    fn commit_log(&mut self, at: PartitionIndex) {
         let log = self.logs.get_mut(&at).unwrap();
         log.high = log.end();
         self.coordinator.high(at, log.high);
         self.carry_out();
     }
 
-    fn make_all_safe(&mut self) {
-        (0..3).for_each(|index| self.make_safe(PartitionIndex(index)));
+    fn commit_all_logs(&mut self) {
+        (0..3).for_each(|index| self.commit_log(PartitionIndex(index)));
     }
 
     /// Restarts the process. Uncommitted records may be lost.
@@ -423,7 +423,7 @@ impl Bench {
         states: &[&str],
         types: &[&str],
     ) -> Result<Vec<(String, String, String)>, ErrorCode> {
-        let own = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        let own = |message: &[&str]| message.iter().map(|word| (*word).to_owned()).collect();
         let body = ListGroupsRequest { states_filter: own(states), types_filter: own(types) };
         let token = self.ask(5, |coordinator, _, caller, _| coordinator.list(&caller, &body));
         let Response::ListGroups(body) = self.answer(token) else { panic!("no list") };

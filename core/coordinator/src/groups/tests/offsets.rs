@@ -51,7 +51,7 @@ fn by_id(id: u8, partitions: Vec<OffsetCommitRequestPartition>) -> OffsetCommitR
 }
 
 #[test]
-fn each_partition_is_judged_for_itself() {
+fn commit_validates_each_partition_separately() {
     let mut bench = Bench::new();
     let topics = vec![
         named("t", vec![part(0, 5, "hello ☃"), part(9, 5, ""), part(1, -7, "")]),
@@ -75,7 +75,7 @@ fn each_partition_is_judged_for_itself() {
 }
 
 #[test]
-fn metadata_is_limited_in_characters_of_java() {
+fn metadata_limit_counts_utf16_units() {
     let mut bench = Bench::new();
     bench.coordinator.config.metadata_max = 4;
     // A snowman is one UTF-16 unit, an emoji two.
@@ -88,7 +88,7 @@ fn metadata_is_limited_in_characters_of_java() {
 }
 
 #[test]
-fn who_is_in_no_group_commits_where_there_are_no_members() {
+fn commit_without_membership_needs_an_empty_group() {
     let mut bench = Bench::new();
     let bare = bench.commit("g", 5);
     assert_eq!(bench.committed(bare), ErrorCode::NONE);
@@ -135,7 +135,7 @@ fn a_commit_keeps_the_session_alive() {
 }
 
 #[test]
-fn topics_go_by_id_from_version_10_on() {
+fn version_10_identifies_topics_by_id() {
     let mut bench = Bench::new();
     let codes = commit_topics(
         &mut bench,
@@ -167,7 +167,7 @@ fn topics_go_by_id_from_version_10_on() {
 /// Each record repeats the group and topic, so a batch can be thousands of times larger than its
 /// request.
 #[test]
-fn a_commit_that_would_be_too_large_to_be_written_is_refused() {
+fn commit_too_large_for_a_batch_is_rejected() {
     let mut bench = Bench::new();
     let many = |count: usize| vec![named("t", vec![part(0, 5, &"m".repeat(4_000)); count])];
     assert_eq!(commit_topics(&mut bench, 9, many(200)), [ErrorCode::NONE; 200]);
@@ -178,7 +178,7 @@ fn a_commit_that_would_be_too_large_to_be_written_is_refused() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_takes_its_offsets_along() {
+fn topic_deletion_deletes_its_offsets() {
     let mut bench = Bench::new();
     commit_topics(
         &mut bench,
@@ -195,7 +195,7 @@ fn a_topic_that_is_deleted_takes_its_offsets_along() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_while_a_shard_loads_is_not_forgotten_to_be_forgotten() {
+fn topic_deletion_during_a_load_is_applied_afterwards() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.loads_wait = true;
@@ -209,7 +209,7 @@ fn a_topic_that_is_deleted_while_a_shard_loads_is_not_forgotten_to_be_forgotten(
 }
 
 #[test]
-fn offsets_of_a_topic_that_was_deleted_are_not_those_of_its_successor() {
+fn recreated_topic_does_not_inherit_offsets() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.catalog.0.insert("t".into(), (Uuid([77; 16]), 3));
@@ -219,7 +219,7 @@ fn offsets_of_a_topic_that_was_deleted_are_not_those_of_its_successor() {
 }
 
 #[test]
-fn old_fetches_say_their_errors_where_their_clients_look() {
+fn old_fetch_versions_report_errors_in_their_own_fields() {
     let mut bench = Bench::new();
     let ask = |bench: &mut Bench, version| {
         let topic = OffsetFetchRequestTopic {
@@ -249,7 +249,7 @@ fn old_fetches_say_their_errors_where_their_clients_look() {
 }
 
 #[test]
-fn offsets_are_deleted_unless_somebody_reads_there() {
+fn offset_delete_rejects_subscribed_topics() {
     let mut bench = Bench::new();
     let ask = |bench: &mut Bench, group: &str, topic: &str, index: i32| {
         let partitions =
@@ -276,7 +276,7 @@ fn offsets_are_deleted_unless_somebody_reads_there() {
 }
 
 #[test]
-fn offsets_expire_when_nobody_has_needed_them_for_long() {
+fn offsets_expire_after_the_retention_period() {
     passes!("a group that nobody needs was deleted");
     let mut bench = Bench::new();
     let day = Duration::from_secs(24 * 3600);
@@ -294,7 +294,7 @@ fn offsets_expire_when_nobody_has_needed_them_for_long() {
 }
 
 #[test]
-fn the_offsets_of_members_expire_only_where_they_do_not_read_any_more() {
+fn active_group_expires_only_offsets_of_unsubscribed_topics() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("g");
     let mut body = Bench::commit_request("g", &member, generation, 5);
@@ -318,7 +318,7 @@ fn the_offsets_of_members_expire_only_where_they_do_not_read_any_more() {
 }
 
 #[test]
-fn an_old_client_says_itself_how_long_its_offsets_live() {
+fn old_client_sets_its_own_retention() {
     let mut bench = Bench::new();
     let body =
         OffsetCommitRequest { retention_time_ms: 60_000, ..Bench::commit_request("g", "", -1, 5) };

@@ -87,7 +87,7 @@ impl World {
                 let accepted = self.groups[group].accepted;
                 self.fetches.push((token, group, accepted));
             }
-            Step::Safe(at) => self.bench.make_safe(PartitionIndex(at)),
+            Step::Safe(at) => self.bench.commit_log(PartitionIndex(at)),
             Step::Pass(ms) => self.bench.pass(Duration::from_millis(ms.into())),
             Step::Crash { keep_unsafe } => {
                 // Connections close with the process, so unsent responses are lost.
@@ -190,10 +190,10 @@ impl World {
             }
             let (live, read) = (self.bench.coordinator.shard(at), reader.shard(at));
             assert!(live.groups.keys().eq(read.groups.keys()), "the log holds other groups");
-            for (kept, read) in live.groups.values().zip(read.groups.values()) {
-                assert_eq!(kept.offsets, read.offsets, "the log holds other offsets");
+            for (entry, read) in live.groups.values().zip(read.groups.values()) {
+                assert_eq!(entry.offsets, read.offsets, "the log holds other offsets");
                 let (group, read) = (
-                    kept.classic().expect("all are classic"),
+                    entry.classic().expect("all are classic"),
                     read.classic().expect("all are classic"),
                 );
                 if matches!(group.state(), group::State::Empty | group::State::Stable(_)) {
@@ -233,12 +233,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_accepted_is_never_lost(steps in proptest::collection::vec(step(), 1..100)) {
+    fn acknowledged_commits_are_never_lost(steps in proptest::collection::vec(step(), 1..100)) {
         let mut world = World::new();
         for step in &steps {
             world.step(step);
         }
-        world.bench.make_all_safe();
+        world.bench.commit_all_logs();
         world.hear();
         for (group, name) in GROUPS.iter().enumerate() {
             let offset = world.bench.offset(name);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_group_lies_where_kafka_puts_it() {
+fn group_partition_matches_kafka() {
     let coordinator = Coordinator::new(GroupConfig::default(), 0);
     // Computed with Kafka's own class.
     let rows = [
@@ -23,20 +23,20 @@ fn a_group_lies_where_kafka_puts_it() {
 }
 
 #[test]
-fn an_answer_waits_until_what_it_shows_is_safe() {
+fn response_waits_until_its_records_are_committed() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
     let commit = bench.commit("g", 5);
     let fetch = bench.fetch("g");
     assert!(bench.waits(commit) && bench.waits(fetch));
     let at = bench.coordinator.partition_of("g");
-    bench.make_safe(at);
+    bench.commit_log(at);
     assert_eq!(bench.committed(commit), ErrorCode::NONE);
     assert_eq!(bench.fetched(fetch), Ok(5));
 }
 
 #[test]
-fn an_answer_about_one_group_does_not_wait_for_another() {
+fn response_does_not_wait_for_another_group() {
     let mut bench = Bench::new();
     let commit = bench.commit("g", 5);
     assert_eq!(bench.committed(commit), ErrorCode::NONE);
@@ -50,7 +50,7 @@ fn an_answer_about_one_group_does_not_wait_for_another() {
 }
 
 #[test]
-fn the_assignment_is_told_when_its_record_is_safe_and_heartbeats_never_wait() {
+fn sync_waits_for_its_record_and_heartbeats_never_wait() {
     let mut bench = Bench::new();
     let first = bench.join("g", "");
     let member = bench.joined(first).member_id.clone();
@@ -61,12 +61,12 @@ fn the_assignment_is_told_when_its_record_is_safe_and_heartbeats_never_wait() {
     let sync = bench.sync("g", &member, 1);
     assert!(bench.waits(sync));
     assert_eq!(bench.heartbeat("g", &member, 1), ErrorCode::NONE);
-    bench.make_all_safe();
+    bench.commit_all_logs();
     assert_eq!(bench.synced(sync), ErrorCode::NONE);
 }
 
 #[test]
-fn a_wait_ends_with_an_error_that_makes_clients_try_again() {
+fn held_response_times_out_with_a_retriable_error() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("m");
     bench.safe_at_once = false;
@@ -82,11 +82,11 @@ fn a_wait_ends_with_an_error_that_makes_clients_try_again() {
     assert_eq!(bench.committed(of_member), ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(bench.fetched(fetch), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(bench.deleted(delete), ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    bench.make_all_safe();
+    bench.commit_all_logs();
 }
 
 #[test]
-fn an_answer_about_two_shards_waits_for_both() {
+fn response_for_two_shards_waits_for_both() {
     let mut bench = Bench::new();
     let groups: Vec<String> = (0..3)
         .map(|at| {
@@ -110,15 +110,15 @@ fn an_answer_about_two_shards_waits_for_both() {
     };
     let fetch = bench
         .ask(8, |coordinator, now, caller, catalog| coordinator.fetch(now, &caller, body, catalog));
-    bench.make_safe(PartitionIndex(0));
+    bench.commit_log(PartitionIndex(0));
     assert!(bench.waits(fetch));
-    bench.make_safe(PartitionIndex(1));
+    bench.commit_log(PartitionIndex(1));
     let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
     assert_eq!(body.groups.iter().map(|group| group.topics.len()).collect::<Vec<_>>(), [1, 1, 0]);
 }
 
 #[test]
-fn a_deletion_that_is_not_safe_is_not_shown_either() {
+fn uncommitted_deletion_is_not_visible() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.safe_at_once = false;
@@ -126,7 +126,7 @@ fn a_deletion_that_is_not_safe_is_not_shown_either() {
     let again = bench.delete("g");
     let fetch = bench.fetch("g");
     assert!(bench.waits(delete) && bench.waits(again) && bench.waits(fetch));
-    bench.make_all_safe();
+    bench.commit_all_logs();
     assert_eq!(
         (bench.deleted(delete), bench.deleted(again)),
         (ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND)
@@ -135,7 +135,7 @@ fn a_deletion_that_is_not_safe_is_not_shown_either() {
 }
 
 #[test]
-fn what_was_written_comes_back_after_a_crash() {
+fn written_state_survives_a_crash() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("g");
     bench.commit("h", 7);
@@ -153,7 +153,7 @@ fn what_was_written_comes_back_after_a_crash() {
 }
 
 #[test]
-fn nothing_is_answered_from_a_shard_that_is_loading() {
+fn loading_shard_serves_no_requests() {
     let mut bench = Bench::new();
     let (member, generation) = bench.stable("g");
     bench.commit("g2", 5);
@@ -181,7 +181,7 @@ fn nothing_is_answered_from_a_shard_that_is_loading() {
 }
 
 #[test]
-fn a_load_of_an_earlier_life_is_ignored() {
+fn read_of_an_obsolete_load_is_ignored() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     let at = bench.coordinator.partition_of("g");
@@ -200,7 +200,7 @@ fn a_load_of_an_earlier_life_is_ignored() {
 }
 
 #[test]
-fn a_lost_append_takes_back_what_was_computed_from_it() {
+fn lost_append_discards_the_state_derived_from_it() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.refusing = true;
@@ -211,7 +211,7 @@ fn a_lost_append_takes_back_what_was_computed_from_it() {
 }
 
 #[test]
-fn whoever_waits_looks_elsewhere_when_the_leadership_ends() {
+fn waiting_requests_fail_when_the_leadership_ends() {
     let mut bench = Bench::new();
     let (leader, _) = bench.stable("g");
     bench.safe_at_once = false;
@@ -230,7 +230,7 @@ fn whoever_waits_looks_elsewhere_when_the_leadership_ends() {
 }
 
 #[test]
-fn a_loaded_tail_is_shown_when_it_is_safe() {
+fn loaded_tail_is_visible_once_committed() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
     bench.commit("g", 5);
@@ -238,7 +238,7 @@ fn a_loaded_tail_is_shown_when_it_is_safe() {
     bench.elect(at);
     let fetch = bench.fetch("g");
     assert!(bench.waits(fetch), "the new leader has the record, but not every replica may have it");
-    bench.make_safe(at);
+    bench.commit_log(at);
     assert_eq!(bench.fetched(fetch), Ok(5));
 }
 
@@ -296,7 +296,7 @@ fn only_groups_without_members_are_deleted() {
 }
 
 #[test]
-fn requests_that_name_nothing_sensible_are_refused() {
+fn invalid_requests_are_rejected() {
     let mut bench = Bench::new();
     let no_group = bench.join("", "");
     assert_eq!(bench.joined(no_group).error_code, ErrorCode::INVALID_GROUP_ID);
@@ -325,7 +325,7 @@ fn requests_that_name_nothing_sensible_are_refused() {
 }
 
 #[test]
-fn broken_records_are_skipped_and_said() {
+fn unreadable_records_are_skipped_with_a_warning() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     let at = bench.coordinator.partition_of("g");

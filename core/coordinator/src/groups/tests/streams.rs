@@ -147,7 +147,7 @@ fn the_first_assignment_waits_for_more_members() {
 }
 
 #[test]
-fn a_silent_member_is_removed_and_an_unused_group_expires() {
+fn inactive_member_is_removed_and_an_unused_group_expires() {
     let mut bench = bench();
     bench.send_streams(join_t("a"));
     bench.crash(false);

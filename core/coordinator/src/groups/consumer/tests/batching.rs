@@ -75,10 +75,10 @@ fn joins_within_the_interval_share_one_assignment() {
 fn a_delayed_join_or_leave_makes_no_pass_over_the_members() {
     let (table, consumers) = large_group();
     let topics = Counted(&table.catalog, Cell::new(0));
-    let turn = Turn { topics: &topics, ..table.turn() };
+    let ctx = Context { topics: &topics, ..table.context() };
     let (joined, _) =
-        table.group.plan_heartbeat(&consumer(PARTITIONS).beat, turn).expect("it is admitted");
-    let left = table.group.plan_leave(&consumers[0].leave(), turn).expect("a member");
+        table.group.plan_heartbeat(&consumer(PARTITIONS).heartbeat, ctx).expect("it is admitted");
+    let left = table.group.plan_leave(&consumers[0].leave(), ctx).expect("a member");
     assert_eq!(topics.1.get(), 0);
     let next = Change::Epoch(Some(Epoch { epoch: table.group.epoch() + 1, ..table.group.epoch }));
     assert!(joined.contains(&next) && left.contains(&next));
@@ -96,21 +96,21 @@ fn changes_of_topics_and_subscriptions_are_assigned_at_once() {
     assert_eq!(of_another_topic.owned, owned(U, &[0, 1, 2]));
 
     settle(&mut table, &mut consumers.iter_mut().collect::<Vec<_>>());
-    let unsubscribe = Beat {
+    let unsubscribe = Heartbeat {
         topics: Some(BTreeSet::new()),
         owned: Some(consumers[0].owned.clone()),
         ..consumers[0].short()
     };
-    assert_eq!(table.send(&unsubscribe).expect("a member").assignment, Some(Parts::new()));
+    assert_eq!(table.send(&unsubscribe).expect("a member").assignment, Some(PartitionSet::new()));
 }
 
 #[test]
 fn a_classic_member_joins_at_the_group_epoch() {
     let (mut table, _) = large_group();
-    let beaten = table
-        .send(&Beat { classic: Some(Classic::default()), ..consumer(PARTITIONS).beat })
+    let heartbeat_result = table
+        .send(&Heartbeat { classic: Some(Classic::default()), ..consumer(PARTITIONS).heartbeat })
         .expect("it is admitted");
-    assert_eq!(beaten.epoch, table.group.epoch());
+    assert_eq!(heartbeat_result.epoch, table.group.epoch());
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_join_leaves_room_for_the_partitions_of_members_that_left() {
     let growth = |table: &Table| {
         let (changes, _) = table
             .group
-            .plan_heartbeat(&consumer(PARTITIONS + 1).beat, table.turn())
+            .plan_heartbeat(&consumer(PARTITIONS + 1).heartbeat, table.context())
             .expect("it is admitted");
         let Growth::Members(bytes) = table.group.growth("g", &changes) else {
             panic!("a join adds a member")

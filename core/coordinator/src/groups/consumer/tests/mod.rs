@@ -58,8 +58,8 @@ impl Table {
         }
     }
 
-    fn turn(&self) -> Turn<'_> {
-        Turn {
+    fn context(&self) -> Context<'_> {
+        Context {
             now: self.now,
             config: &self.config,
             session: self.config.consumer_session,
@@ -76,25 +76,25 @@ impl Table {
         self.group.check();
     }
 
-    fn send(&mut self, beat: &Beat) -> Result<Beaten, Refused> {
-        let (changes, beaten) = self.group.plan_heartbeat(beat, self.turn())?;
-        let is_told =
-            beat.epoch == 0 || changes.iter().any(|change| matches!(change, Change::Current(..)));
+    fn send(&mut self, heartbeat: &Heartbeat) -> Result<HeartbeatResult, Refused> {
+        let (changes, heartbeat_result) = self.group.plan_heartbeat(heartbeat, self.context())?;
+        let has_new_assignment = heartbeat.epoch == 0
+            || changes.iter().any(|change| matches!(change, Change::Current(..)));
         self.write(changes);
         let (config, catalog) = (self.config.clone(), self.catalog.clone());
-        let turn = Turn {
+        let ctx = Context {
             now: self.now,
             config: &config,
             session: config.consumer_session,
             topics: &catalog,
             topics_version: self.topics_version,
         };
-        self.group.beaten(&beaten, is_told, turn);
-        Ok(beaten)
+        self.group.on_heartbeat(&heartbeat_result, has_new_assignment, ctx);
+        Ok(heartbeat_result)
     }
 
     fn leave(&mut self, leave: &Leave) -> Result<(), Refused> {
-        let changes = self.group.plan_leave(leave, self.turn())?;
+        let changes = self.group.plan_leave(leave, self.context())?;
         self.write(changes);
         Ok(())
     }
@@ -103,8 +103,8 @@ impl Table {
         let end = self.now.at.after(Duration::from_secs(seconds));
         while let Some(at) = self.group.deadline().filter(|at| *at <= end) {
             self.now.at = at.max(self.now.at);
-            let over = self.group.overdue(self.now.at);
-            let changes = self.group.plan_removal(&over, self.turn());
+            let over = self.group.take_expired(self.now.at);
+            let changes = self.group.plan_removal(&over, self.context());
             self.write(changes);
         }
         self.now.at = end;
@@ -119,22 +119,22 @@ impl Table {
 /// A client that follows the coordinator's assignments.
 #[derive(Clone, Debug)]
 struct Consumer {
-    beat: Beat,
+    heartbeat: Heartbeat,
     epoch: i32,
-    owned: Parts,
+    owned: PartitionSet,
 }
 
-fn owned(topic: Uuid, indexes: &[i32]) -> Parts {
+fn owned(topic: Uuid, indexes: &[i32]) -> PartitionSet {
     if indexes.is_empty() {
-        Parts::new()
+        PartitionSet::new()
     } else {
-        Parts::from([(topic, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
+        PartitionSet::from([(topic, indexes.iter().map(|i| PartitionIndex(*i)).collect())])
     }
 }
 
 impl Consumer {
     fn new(id: &str, topics: &[&str]) -> Self {
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             member: MemberId::new(id),
             epoch: 0,
             instance: None,
@@ -143,62 +143,66 @@ impl Consumer {
             topics: Some(topics.iter().map(|topic| (*topic).to_owned()).collect()),
             regex: None,
             assignor: None,
-            owned: Some(Parts::new()),
+            owned: Some(PartitionSet::new()),
             client: Client { id: "app".into(), host: "/10.0.0.1".into() },
             classic: None,
         };
-        Self { beat, epoch: 0, owned: Parts::new() }
+        Self { heartbeat, epoch: 0, owned: PartitionSet::new() }
     }
 
     fn under(mut self, instance: &str) -> Self {
-        self.beat.instance = Some(instance.to_owned());
+        self.heartbeat.instance = Some(instance.to_owned());
         self
     }
 
-    fn would_like(mut self, assignor: &str) -> Self {
-        self.beat.assignor = Some(assignor.to_owned());
+    fn prefer(mut self, assignor: &str) -> Self {
+        self.heartbeat.assignor = Some(assignor.to_owned());
         self
     }
 
     fn join(&mut self, table: &mut Table) -> Result<(), Refused> {
-        (self.epoch, self.owned) = (0, Parts::new());
-        let beaten =
-            table.send(&Beat { epoch: 0, owned: Some(Parts::new()), ..self.beat.clone() })?;
-        self.hear(beaten);
+        (self.epoch, self.owned) = (0, PartitionSet::new());
+        let heartbeat_result = table.send(&Heartbeat {
+            epoch: 0,
+            owned: Some(PartitionSet::new()),
+            ..self.heartbeat.clone()
+        })?;
+        self.hear(heartbeat_result);
         Ok(())
     }
 
     /// A heartbeat that reports only the owned partitions.
     fn tell(&mut self, table: &mut Table) -> Result<(), Refused> {
-        let beaten = table.send(&Beat { owned: Some(self.owned.clone()), ..self.short() })?;
-        self.hear(beaten);
+        let heartbeat_result =
+            table.send(&Heartbeat { owned: Some(self.owned.clone()), ..self.short() })?;
+        self.hear(heartbeat_result);
         Ok(())
     }
 
-    fn short(&self) -> Beat {
-        Beat {
+    fn short(&self) -> Heartbeat {
+        Heartbeat {
             epoch: self.epoch,
             rebalance_ms: None,
             topics: None,
             regex: None,
             assignor: None,
             owned: None,
-            ..self.beat.clone()
+            ..self.heartbeat.clone()
         }
     }
 
-    fn hear(&mut self, beaten: Beaten) {
-        self.epoch = beaten.epoch;
-        if let Some(assignment) = beaten.assignment {
+    fn hear(&mut self, heartbeat_result: HeartbeatResult) {
+        self.epoch = heartbeat_result.epoch;
+        if let Some(assignment) = heartbeat_result.assignment {
             self.owned = assignment;
         }
     }
 
     fn leave(&self) -> Leave {
         Leave {
-            member: self.beat.member.clone(),
-            instance: self.beat.instance.clone(),
-            for_a_while: false,
+            member: self.heartbeat.member.clone(),
+            instance: self.heartbeat.instance.clone(),
+            is_temporary: false,
         }
     }
 
@@ -224,7 +228,7 @@ fn error<T: std::fmt::Debug>(outcome: Result<T, Refused>) -> ErrorCode {
 }
 
 #[test]
-fn one_member_joins_gets_all_and_leaves() {
+fn single_member_joins_gets_all_partitions_and_leaves() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t", "none"]));
     assert_eq!(table.group.state(), State::Empty);
     a.join(&mut table).expect("it is let in");
@@ -242,7 +246,7 @@ fn one_member_joins_gets_all_and_leaves() {
 }
 
 #[test]
-fn a_second_member_is_given_what_the_first_gives_up() {
+fn second_member_gets_the_partitions_that_the_first_revokes() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -254,7 +258,9 @@ fn a_second_member_is_given_what_the_first_gives_up() {
     b.tell(&mut table).expect("a member");
     assert_eq!(b.count(), 0, "they are not given up yet");
     assert_eq!(
-        table.send(&Beat { owned: Some(had), ..a.short() }).map(|beaten| beaten.epoch),
+        table
+            .send(&Heartbeat { owned: Some(had), ..a.short() })
+            .map(|heartbeat_result| heartbeat_result.epoch),
         Ok(1),
         "it still has them"
     );
@@ -265,7 +271,7 @@ fn a_second_member_is_given_what_the_first_gives_up() {
 }
 
 #[test]
-fn what_only_a_late_join_was_told_the_member_is_told_again() {
+fn assignment_sent_only_to_a_delayed_join_is_resent() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["u"]), Consumer::new("b", &["u"]));
     a.join(&mut table).expect("it is let in");
@@ -273,10 +279,10 @@ fn what_only_a_late_join_was_told_the_member_is_told_again() {
     a.tell(&mut table).expect("it is told to give up one");
     a.tell(&mut table).expect("it has given it up");
     let late =
-        table.send(&b.beat).expect("it was long on its way, and nobody waits for the answer");
+        table.send(&b.heartbeat).expect("it was long on its way, and nobody waits for the answer");
     assert_eq!((late.epoch, late.assignment.map(|parts| parts.len())), (b.epoch, Some(1)));
-    for says in [Some(Parts::new()), None, None] {
-        let told = table.send(&Beat { owned: says, ..b.short() }).expect("a member");
+    for says in [Some(PartitionSet::new()), None, None] {
+        let told = table.send(&Heartbeat { owned: says, ..b.short() }).expect("a member");
         assert_eq!(
             told.assignment.as_ref().map(BTreeMap::len),
             Some(1),
@@ -286,15 +292,19 @@ fn what_only_a_late_join_was_told_the_member_is_told_again() {
     }
     b.tell(&mut table).expect("a member");
     assert_eq!((b.count(), table.group.state()), (1, State::Stable));
-    assert_eq!(table.send(&b.short()).map(|beaten| beaten.assignment), Ok(None));
+    assert_eq!(
+        table.send(&b.short()).map(|heartbeat_result| heartbeat_result.assignment),
+        Ok(None)
+    );
     table.group.resume(table.now.at, &table.config);
-    let after_loading =
-        [0, 1].map(|_| table.send(&b.short()).map(|beaten| beaten.assignment.is_some()));
+    let after_loading = [0, 1].map(|_| {
+        table.send(&b.short()).map(|heartbeat_result| heartbeat_result.assignment.is_some())
+    });
     assert_eq!(after_loading, [Ok(true), Ok(false)], "once, lest it had not heard before");
 }
 
 #[test]
-fn the_place_of_a_member_that_left_is_filled_by_the_next_heartbeat() {
+fn next_heartbeat_reassigns_the_partitions_of_a_member_that_left() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -307,7 +317,7 @@ fn the_place_of_a_member_that_left_is_filled_by_the_next_heartbeat() {
 }
 
 #[test]
-fn uniform_moves_no_more_than_it_must() {
+fn uniform_assignor_minimizes_movement() {
     let mut table = Table::new();
     let mut members: Vec<Consumer> =
         ["a", "b", "c"].iter().map(|id| Consumer::new(id, &["t"])).collect();
@@ -324,11 +334,11 @@ fn uniform_moves_no_more_than_it_must() {
 }
 
 #[test]
-fn range_splits_topics_of_one_size_alike() {
+fn range_assignor_splits_equal_topics_identically() {
     let mut table = Table::new();
     table.grow("u", 6);
-    let mut a = Consumer::new("a", &["t", "u"]).would_like("range");
-    let mut b = Consumer::new("b", &["t", "u"]).would_like("range");
+    let mut a = Consumer::new("a", &["t", "u"]).prefer("range");
+    let mut b = Consumer::new("b", &["t", "u"]).prefer("range");
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
@@ -344,14 +354,14 @@ fn range_splits_topics_of_one_size_alike() {
 }
 
 #[test]
-fn the_assignor_that_most_would_like_is_taken() {
+fn most_preferred_assignor_is_selected() {
     let config = GroupConfig::default();
-    let wish = |assignor: Option<&str>| Subscription {
+    let vote = |assignor: Option<&str>| Subscription {
         assignor: assignor.map(str::to_owned),
         ..Subscription::default()
     };
-    let of = |wishes: &[Option<&str>]| {
-        preferred(wishes.iter().map(|w| wish(*w)).collect::<Vec<_>>().iter(), &config)
+    let of = |votes: &[Option<&str>]| {
+        preferred(votes.iter().map(|w| vote(*w)).collect::<Vec<_>>().iter(), &config)
     };
     assert_eq!(of(&[None, None]), Assignor::Uniform);
     assert_eq!(of(&[None, Some("range")]), Assignor::Range);
@@ -365,16 +375,22 @@ fn the_assignor_that_most_would_like_is_taken() {
 }
 
 #[test]
-fn each_member_reads_only_what_it_wants() {
+fn members_get_only_subscribed_topics() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["u"]));
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!((&a.owned, &b.owned), (&owned(T, &[0, 1, 2, 3, 4, 5]), &owned(U, &[0, 1])));
-    assert!(table.group.reads("t") && table.group.reads("u") && !table.group.reads("v"));
-    b.beat.topics = Some(["t".to_owned()].into());
-    let told = table.send(&Beat { topics: b.beat.topics.clone(), ..b.short() }).expect("a member");
+    assert!(
+        table.group.is_subscribed_to("t")
+            && table.group.is_subscribed_to("u")
+            && !table.group.is_subscribed_to("v")
+    );
+    b.heartbeat.topics = Some(["t".to_owned()].into());
+    let told = table
+        .send(&Heartbeat { topics: b.heartbeat.topics.clone(), ..b.short() })
+        .expect("a member");
     assert_eq!(
         (told.epoch, table.group.epoch()),
         (b.epoch, 3),
@@ -382,35 +398,39 @@ fn each_member_reads_only_what_it_wants() {
     );
     b.hear(told);
     settle(&mut table, &mut [&mut a, &mut b]);
-    assert_eq!((a.count(), b.count(), table.group.reads("u")), (3, 3, false));
+    assert_eq!((a.count(), b.count(), table.group.is_subscribed_to("u")), (3, 3, false));
 }
 
 #[test]
-fn an_expression_stands_for_the_topics_that_match_it_now() {
+fn regex_subscription_follows_the_matching_topics() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &[]));
-    a.beat.regex = Some("t|v.*".into());
+    a.heartbeat.regex = Some("t|v.*".into());
     a.join(&mut table).expect("it is let in");
-    assert_eq!((a.count(), table.group.reads("v1"), table.group.reads("u")), (6, true, false));
+    assert_eq!(
+        (a.count(), table.group.is_subscribed_to("v1"), table.group.is_subscribed_to("u")),
+        (6, true, false)
+    );
     table.catalog.0.insert("v1".into(), (Uuid([3; 16]), 2));
     table.topics_version += 1;
     a.tell(&mut table).expect("a member");
     assert_eq!((a.epoch, a.count()), (2, 8));
-    let both = Beat { topics: Some(["u".to_owned()].into()), ..a.short() };
+    let both = Heartbeat { topics: Some(["u".to_owned()].into()), ..a.short() };
     let told = table.send(&both).expect("a member");
     a.hear(told);
     assert_eq!(a.count(), 10, "beside the topics that it names");
-    let told = table.send(&Beat { regex: Some(String::new()), ..a.short() }).expect("a member");
+    let told =
+        table.send(&Heartbeat { regex: Some(String::new()), ..a.short() }).expect("a member");
     a.hear(told);
     settle(&mut table, &mut [&mut a]);
     assert_eq!(a.owned, owned(U, &[0, 1]), "an empty one stands for none");
     assert_eq!(
-        error(table.send(&Beat { regex: Some("(".into()), ..a.short() })),
+        error(table.send(&Heartbeat { regex: Some("(".into()), ..a.short() })),
         ErrorCode::INVALID_REGULAR_EXPRESSION
     );
 }
 
 #[test]
-fn topics_that_come_grow_and_go_begin_a_new_epoch() {
+fn topic_creation_expansion_and_deletion_bump_the_epoch() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t", "v"]));
     a.join(&mut table).expect("it is let in");
     table.grow("u", 9);
@@ -438,15 +458,15 @@ fn topics_that_come_grow_and_go_begin_a_new_epoch() {
 }
 
 #[test]
-fn a_member_of_another_epoch_is_fenced() {
+fn member_with_a_wrong_epoch_is_fenced() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
-    let early = Beat { epoch: 2, ..a.short() };
+    let early = Heartbeat { epoch: 2, ..a.short() };
     assert_eq!(error(table.send(&early)), ErrorCode::FENCED_MEMBER_EPOCH);
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
-    let behind = |owned: Option<Parts>| Beat { epoch: 1, owned, ..a.short() };
+    let behind = |owned: Option<PartitionSet>| Heartbeat { epoch: 1, owned, ..a.short() };
     assert_eq!(
         error(table.send(&behind(None))),
         ErrorCode::FENCED_MEMBER_EPOCH,
@@ -458,7 +478,7 @@ fn a_member_of_another_epoch_is_fenced() {
         "it has what it was not given"
     );
     assert_eq!(
-        table.send(&behind(Some(a.owned.clone()))).map(|beaten| beaten.epoch),
+        table.send(&behind(Some(a.owned.clone()))).map(|heartbeat_result| heartbeat_result.epoch),
         Ok(2),
         "an answer was lost"
     );
@@ -467,24 +487,24 @@ fn a_member_of_another_epoch_is_fenced() {
 }
 
 #[test]
-fn an_answer_that_was_lost_is_given_again() {
+fn lost_response_is_resent() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
-    table.send(&a.beat).expect("it is let in");
+    table.send(&a.heartbeat).expect("it is let in");
     a.join(&mut table).expect("it asks again");
     assert_eq!(
         (a.epoch, a.count(), table.group.epoch(), table.group.members().len()),
         (1, 6, 1, 1)
     );
-    let full = Beat { epoch: 1, owned: Some(Parts::new()), ..a.beat.clone() };
+    let full = Heartbeat { epoch: 1, owned: Some(PartitionSet::new()), ..a.heartbeat.clone() };
     assert_eq!(
-        table.send(&full).map(|beaten| beaten.assignment),
+        table.send(&full).map(|heartbeat_result| heartbeat_result.assignment),
         Ok(Some(a.owned.clone())),
         "whoever says all is told all"
     );
 }
 
 #[test]
-fn a_full_group_takes_nobody_more() {
+fn full_group_rejects_new_members() {
     let mut table = Table::new();
     table.config.consumer_max_size = 1;
     let (mut a, mut b) = (Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
@@ -494,7 +514,7 @@ fn a_full_group_takes_nobody_more() {
 }
 
 #[test]
-fn who_is_not_heard_of_is_taken_out() {
+fn member_is_removed_when_its_session_expires() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -510,7 +530,7 @@ fn who_is_not_heard_of_is_taken_out() {
 }
 
 #[test]
-fn who_does_not_give_up_in_time_is_taken_out() {
+fn member_is_removed_when_its_revocation_times_out() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -520,7 +540,7 @@ fn who_does_not_give_up_in_time_is_taken_out() {
     for _ in 0..5 {
         table.pass(11);
         table
-            .send(&Beat { owned: Some(had.clone()), ..a.short() })
+            .send(&Heartbeat { owned: Some(had.clone()), ..a.short() })
             .expect("it lives, and holds on");
         b.tell(&mut table).expect("a member");
     }
@@ -531,7 +551,7 @@ fn who_does_not_give_up_in_time_is_taken_out() {
 }
 
 #[test]
-fn who_joins_again_has_all_its_time_again() {
+fn rejoin_restarts_the_revocation_timeout() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -544,7 +564,7 @@ fn who_joins_again_has_all_its_time_again() {
 }
 
 #[test]
-fn who_gave_up_in_time_stays() {
+fn member_that_revokes_in_time_stays() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -558,7 +578,7 @@ fn who_gave_up_in_time_stays() {
 }
 
 #[test]
-fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
+fn commit_needs_the_current_epoch_or_a_retained_partition() {
     passes!("a commit of a partition that a consumer no longer holds was refused");
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
@@ -581,7 +601,7 @@ fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
         table
             .group
             .validate_commit("a", epoch, 9)
-            .and_then(|()| table.group.may_commit_of("a", epoch, T, index))
+            .and_then(|()| table.group.validate_partition_commit("a", epoch, T, index))
     };
     assert_eq!((commit(1, kept), commit(2, kept)), (Ok(()), Ok(())));
     assert_eq!(commit(1, lost), Err(ErrorCode::STALE_MEMBER_EPOCH), "it is another's by now");
@@ -589,7 +609,7 @@ fn commits_are_taken_of_members_of_their_epoch_and_of_what_they_kept() {
 }
 
 #[test]
-fn offsets_are_told_to_members_of_their_epoch_and_to_tools() {
+fn offset_fetch_needs_the_current_epoch_or_no_member_id() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
     a.join(&mut table).expect("it is let in");
     assert_eq!(table.group.validate_fetch(None, -1), Ok(()));
@@ -618,7 +638,10 @@ fn a_second_revocation_fences_commits_for_the_partitions_of_the_first() {
     assert_eq!((a.epoch, a.count()), (2, 2));
     assert_eq!(
         (0..6)
-            .filter(|index| table.group.may_commit_of("a", 1, T, PartitionIndex(*index)).is_ok())
+            .filter(|index| table
+                .group
+                .validate_partition_commit("a", 1, T, PartitionIndex(*index))
+                .is_ok())
             .count(),
         3
     );
@@ -635,8 +658,8 @@ fn revoked_partitions_that_are_in_the_target_again_return_at_once() {
 #[test]
 fn a_member_that_unsubscribes_during_a_revocation_loses_the_topic() {
     let (mut table, a, mut b) = revoking();
-    let response = table.send(&Beat { topics: Some(BTreeSet::new()), ..a.short() }).unwrap();
-    assert_eq!((response.epoch, response.assignment), (1, Some(Parts::new())));
+    let response = table.send(&Heartbeat { topics: Some(BTreeSet::new()), ..a.short() }).unwrap();
+    assert_eq!((response.epoch, response.assignment), (1, Some(PartitionSet::new())));
     b.tell(&mut table).unwrap();
     assert_eq!(b.count(), 0, "the revocation is not acknowledged yet");
 }

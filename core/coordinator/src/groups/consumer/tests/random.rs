@@ -20,7 +20,7 @@ enum Step {
     Subscribe(usize, Vec<usize>),
     Leave {
         who: usize,
-        for_a_while: bool,
+        is_temporary: bool,
     },
     /// The client crashes, and a new process starts.
     Crash(usize),
@@ -44,7 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => who.clone().prop_map(Step::Short),
         8 => who.clone().prop_map(Step::GiveUp),
         2 => (who.clone(), topics).prop_map(|(who, topics)| Step::Subscribe(who, topics)),
-        1 => (who.clone(), any::<bool>()).prop_map(|(who, for_a_while)| Step::Leave { who, for_a_while }),
+        1 => (who.clone(), any::<bool>()).prop_map(|(who, is_temporary)| Step::Leave { who, is_temporary }),
         1 => who.prop_map(Step::Crash),
         1 => (0..TOPICS.len(), 1..5_i32).prop_map(|(topic, by)| Step::Grow(topic, by)),
         3 => (0..25_u64).prop_map(Step::Pass),
@@ -58,7 +58,7 @@ struct Client {
     consumer: Consumer,
     is_in: bool,
     /// The partitions that it has yet to revoke.
-    reads: BTreeSet<(Uuid, PartitionIndex)>,
+    consuming: BTreeSet<(Uuid, PartitionIndex)>,
     /// When the client considers its session expired, and stops consuming.
     lives_until: Instant,
     /// The deadline for acknowledging a new assignment, after which it also stops.
@@ -70,7 +70,7 @@ impl Client {
     fn stop(&mut self) {
         self.is_in = false;
         self.says_until = None;
-        self.reads.clear();
+        self.consuming.clear();
         self.consumer.owned.clear();
     }
 }
@@ -80,12 +80,12 @@ struct World {
     clients: Vec<Client>,
 }
 
-fn flat(parts: &Parts) -> BTreeSet<(Uuid, PartitionIndex)> {
+fn flat(parts: &PartitionSet) -> BTreeSet<(Uuid, PartitionIndex)> {
     parts.iter().flat_map(|(topic, indexes)| indexes.iter().map(|index| (*topic, *index))).collect()
 }
 
-fn grouped(set: &BTreeSet<(Uuid, PartitionIndex)>) -> Parts {
-    let mut parts = Parts::new();
+fn grouped(set: &BTreeSet<(Uuid, PartitionIndex)>) -> PartitionSet {
+    let mut parts = PartitionSet::new();
     for (topic, index) in set {
         parts.entry(*topic).or_default().insert(*index);
     }
@@ -103,12 +103,12 @@ impl World {
                 consumer = consumer.under(&format!("i{at}"));
             }
             if at % 3 == 1 {
-                consumer = consumer.would_like("range");
+                consumer = consumer.prefer("range");
             }
             Client {
                 consumer,
                 is_in: false,
-                reads: BTreeSet::new(),
+                consuming: BTreeSet::new(),
                 lives_until: Instant(0),
                 says_until: None,
                 lives: 0,
@@ -121,22 +121,22 @@ impl World {
         match step {
             Step::Tell { who, heard } => self.tell(*who, *heard),
             Step::Short(who) if self.clients[*who].is_in => {
-                let beat = self.clients[*who].consumer.short();
-                self.send(*who, &beat, true);
+                let heartbeat = self.clients[*who].consumer.short();
+                self.send(*who, &heartbeat, true);
             }
             Step::Short(_) => {}
             Step::GiveUp(who) => {
                 let client = &mut self.clients[*who];
-                client.reads = flat(&client.consumer.owned);
+                client.consuming = flat(&client.consumer.owned);
             }
             Step::Subscribe(who, topics) => {
                 let client = &mut self.clients[*who];
-                client.consumer.beat.topics =
+                client.consumer.heartbeat.topics =
                     Some(topics.iter().map(|topic| TOPICS[*topic].to_owned()).collect());
                 self.tell(*who, true);
             }
-            Step::Leave { who, for_a_while } => self.leave(*who, *for_a_while),
-            Step::Crash(who) => self.begin_anew(*who),
+            Step::Leave { who, is_temporary } => self.leave(*who, *is_temporary),
+            Step::Crash(who) => self.restart_client(*who),
             Step::Grow(topic, by) => {
                 let count = self.table.catalog.0[TOPICS[*topic]].1;
                 self.table.grow(TOPICS[*topic], (count + by).min(12));
@@ -156,41 +156,45 @@ impl World {
     /// A full heartbeat, or a join.
     fn tell(&mut self, who: usize, heard: bool) {
         let client = &mut self.clients[who];
-        let beat = if client.is_in {
-            Beat {
+        let heartbeat = if client.is_in {
+            Heartbeat {
                 epoch: client.consumer.epoch,
-                owned: Some(grouped(&client.reads)),
-                ..client.consumer.beat.clone()
+                owned: Some(grouped(&client.consuming)),
+                ..client.consumer.heartbeat.clone()
             }
         } else {
             // A member stops consuming before it joins.
             client.stop();
-            Beat { epoch: 0, owned: Some(Parts::new()), ..client.consumer.beat.clone() }
+            Heartbeat {
+                epoch: 0,
+                owned: Some(PartitionSet::new()),
+                ..client.consumer.heartbeat.clone()
+            }
         };
-        self.send(who, &beat, heard);
+        self.send(who, &heartbeat, heard);
     }
 
-    fn send(&mut self, who: usize, beat: &Beat, heard: bool) {
-        let has_said = beat.owned.as_ref() == Some(&self.clients[who].consumer.owned);
-        let outcome = self.table.send(beat);
+    fn send(&mut self, who: usize, heartbeat: &Heartbeat, heard: bool) {
+        let has_said = heartbeat.owned.as_ref() == Some(&self.clients[who].consumer.owned);
+        let outcome = self.table.send(heartbeat);
         if !heard {
             return;
         }
         let now = self.table.now.at;
         let client = &mut self.clients[who];
         match outcome {
-            Ok(beaten) => {
+            Ok(heartbeat_result) => {
                 client.is_in = true;
                 client.lives_until = now.after(self.table.config.consumer_session);
                 let before = client.consumer.owned.clone();
-                client.consumer.hear(beaten);
+                client.consumer.hear(heartbeat_result);
                 if client.consumer.owned != before {
                     client.says_until = Some(now.after(REBALANCE));
                 } else if has_said {
                     client.says_until = None;
                 }
                 // It consumes new partitions immediately, and revoked ones for a while longer.
-                client.reads.extend(flat(&client.consumer.owned));
+                client.consuming.extend(flat(&client.consumer.owned));
             }
             Err(refused) => {
                 let fenced = [
@@ -205,20 +209,20 @@ impl World {
         }
     }
 
-    fn leave(&mut self, who: usize, for_a_while: bool) {
+    fn leave(&mut self, who: usize, is_temporary: bool) {
         let client = &mut self.clients[who];
-        client.reads.clear();
-        let is_static = client.consumer.beat.instance.is_some();
-        let leave = Leave { for_a_while: for_a_while && is_static, ..client.consumer.leave() };
+        client.consuming.clear();
+        let is_static = client.consumer.heartbeat.instance.is_some();
+        let leave = Leave { is_temporary: is_temporary && is_static, ..client.consumer.leave() };
         // A member that was removed gets an error.
         let _ = self.table.leave(&leave);
-        self.begin_anew(who);
+        self.restart_client(who);
     }
 
-    fn begin_anew(&mut self, who: usize) {
+    fn restart_client(&mut self, who: usize) {
         let client = &mut self.clients[who];
         client.lives += 1;
-        client.consumer.beat.member = MemberId::new(&format!("m{who}-{}", client.lives));
+        client.consumer.heartbeat.member = MemberId::new(&format!("m{who}-{}", client.lives));
         client.stop();
     }
 
@@ -227,7 +231,7 @@ impl World {
     fn pass(&mut self, seconds: u64) {
         let end = self.table.now.at.after(Duration::from_secs(seconds));
         for client in &mut self.clients {
-            let holds_on = client.reads != flat(&client.consumer.owned);
+            let holds_on = client.consuming != flat(&client.consumer.owned);
             if client.lives_until <= end
                 || client.says_until.is_some_and(|until| until <= end)
                 || holds_on
@@ -241,7 +245,7 @@ impl World {
     fn check(&self) {
         let mut readers: BTreeMap<(Uuid, PartitionIndex), usize> = BTreeMap::new();
         for (who, client) in self.clients.iter().enumerate() {
-            for part in &client.reads {
+            for part in &client.consuming {
                 let other = readers.insert(*part, who);
                 assert_eq!(other, None, "{part:?} is read by two: {other:?} and {who}");
             }
@@ -272,7 +276,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_partition_is_read_by_two_and_in_the_end_all_that_is_wanted_is_read(steps in proptest::collection::vec(step(), 1..120)) {
+    fn no_partition_has_two_consumers_and_all_are_eventually_assigned(steps in proptest::collection::vec(step(), 1..120)) {
         let mut world = World::new();
         for some in steps.chunks(10) {
             some.iter().for_each(|step| world.step(step));
@@ -280,14 +284,14 @@ proptest! {
         }
         world.heal();
         world.check_replay();
-        let wanted: BTreeSet<String> = world.clients.iter().flat_map(|c| c.consumer.beat.topics.clone().unwrap_or_default()).collect();
+        let wanted: BTreeSet<String> = world.clients.iter().flat_map(|c| c.consumer.heartbeat.topics.clone().unwrap_or_default()).collect();
         let expected: usize = wanted.iter().map(|topic| usize::try_from(world.table.catalog.0[topic].1).expect("a count")).sum();
-        let read: usize = world.clients.iter().map(|client| client.reads.len()).sum();
+        let read: usize = world.clients.iter().map(|client| client.consuming.len()).sum();
         prop_assert_eq!(read, expected);
         prop_assert_eq!(world.table.group.state(), State::Stable);
         for client in &world.clients {
-            let topics = client.consumer.beat.topics.clone().unwrap_or_default();
-            let names = client.reads.iter().map(|(topic, _)| world.table.catalog.by_id(*topic).expect("a topic").0.to_owned());
+            let topics = client.consumer.heartbeat.topics.clone().unwrap_or_default();
+            let names = client.consuming.iter().map(|(topic, _)| world.table.catalog.by_id(*topic).expect("a topic").0.to_owned());
             prop_assert!(names.collect::<BTreeSet<_>>().is_subset(&topics), "it reads what it does not want");
         }
     }

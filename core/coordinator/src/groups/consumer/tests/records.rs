@@ -53,7 +53,7 @@ fn all() -> Vec<Change> {
         Change::Member(id(), Some(Subscription::default())),
         Change::AssignmentEpoch(Some(3)),
         Change::Target(id(), Some(owned(T, &[0, 4]))),
-        Change::Target(id(), Some(Parts::new())),
+        Change::Target(id(), Some(PartitionSet::new())),
         Change::Current(id(), Some(Current::default())),
     ];
     all.extend(states.map(|progress| Change::Current(id(), Some(current(progress)))));
@@ -67,14 +67,14 @@ fn all() -> Vec<Change> {
 }
 
 #[test]
-fn every_change_comes_back_as_it_was_written() {
+fn every_change_round_trips() {
     for change in all() {
         assert_eq!(back(change.clone()), Some(("g".to_owned(), change)));
     }
 }
 
 #[test]
-fn records_have_kafkas_keys_and_forms() {
+fn records_match_kafka_keys_and_formats() {
     let id = || MemberId::new("m");
     assert_eq!(bytes(Change::Epoch(None)), (b"\0\x03\0\x01g".to_vec(), None));
     assert_eq!(bytes(Change::Topics(None)), (b"\0\x04\0\x01g".to_vec(), None));
@@ -101,7 +101,7 @@ fn records_have_kafkas_keys_and_forms() {
 }
 
 #[test]
-fn holdings_of_older_versions_count_from_the_members_epoch() {
+fn missing_assignment_epochs_default_to_the_member_epoch() {
     let change = Change::Current(
         MemberId::new("m"),
         Some(Current {
@@ -122,7 +122,7 @@ fn holdings_of_older_versions_count_from_the_members_epoch() {
     else {
         panic!("a current assignment")
     };
-    assert_eq!(current.given(T, PartitionIndex(1)), Some(6));
+    assert_eq!(current.assigned_epoch(T, PartitionIndex(1)), Some(6));
 }
 
 /// The group that the records rebuild, without its in-memory state.
@@ -137,8 +137,8 @@ pub(super) fn without_timers(group: &Group) -> Group {
     Group {
         sessions,
         revocations,
-        unheard: BTreeSet::new(),
-        untold: BTreeSet::new(),
+        unacknowledged: BTreeSet::new(),
+        assignment_unsent: BTreeSet::new(),
         topics_seen: None,
         ..group.clone()
     }
@@ -164,7 +164,7 @@ fn the_log_rebuilds_the_group_compacted_or_not() {
     a.join(&mut table).expect("it is let in");
     b.join(&mut table).expect("it is let in");
     settle(&mut table, &mut [&mut a, &mut b]);
-    table.leave(&Leave { for_a_while: true, ..a.leave() }).expect("a static member");
+    table.leave(&Leave { is_temporary: true, ..a.leave() }).expect("a static member");
     c.join(&mut table).expect("it is let in");
     table.leave(&b.leave()).expect("a member");
     c.tell(&mut table).expect("a member");
@@ -179,7 +179,7 @@ fn the_log_rebuilds_the_group_compacted_or_not() {
 }
 
 #[test]
-fn a_loaded_group_takes_out_who_does_not_come_and_compares_its_topics() {
+fn loaded_group_expires_absent_members_and_rechecks_its_topics() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -201,7 +201,7 @@ fn a_loaded_group_takes_out_who_does_not_come_and_compares_its_topics() {
 }
 
 #[test]
-fn a_group_ends_with_a_tombstone_for_each_record() {
+fn group_deletion_writes_a_tombstone_for_each_record() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
     table.write(vec![Change::Topics(Some(()))]);
     a.join(&mut table).expect("it is let in");

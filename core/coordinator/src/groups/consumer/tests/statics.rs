@@ -3,7 +3,7 @@
 use super::*;
 
 fn away(consumer: &Consumer) -> Leave {
-    Leave { for_a_while: true, ..consumer.leave() }
+    Leave { is_temporary: true, ..consumer.leave() }
 }
 
 /// `a` under instance `i`, and `b`, with three partitions each.
@@ -17,7 +17,7 @@ fn pair() -> (Table, Consumer, Consumer) {
 }
 
 #[test]
-fn who_comes_back_finds_its_partitions_and_nobody_else_notices() {
+fn rejoining_member_keeps_its_partitions_without_affecting_others() {
     let (mut table, a, mut b) = pair();
     let epoch = table.group.epoch();
     table.leave(&away(&a)).expect("a static member");
@@ -38,7 +38,7 @@ fn who_comes_back_finds_its_partitions_and_nobody_else_notices() {
 }
 
 #[test]
-fn who_comes_back_under_the_same_id_or_wants_something_else_is_let_in_too() {
+fn member_may_rejoin_with_the_same_id_or_a_new_subscription() {
     let (mut table, mut a, mut b) = pair();
     table.leave(&away(&a)).expect("a static member");
     a.join(&mut table).expect("its place is free");
@@ -51,7 +51,7 @@ fn who_comes_back_under_the_same_id_or_wants_something_else_is_let_in_too() {
 }
 
 #[test]
-fn a_place_that_is_taken_is_not_given_away() {
+fn join_with_an_unreleased_instance_id_is_rejected() {
     let (mut table, mut a, _) = pair();
     let mut other = Consumer::new("x", &["t"]).under("i");
     assert_eq!(error(other.join(&mut table)), ErrorCode::UNRELEASED_INSTANCE_ID);
@@ -62,14 +62,14 @@ fn a_place_that_is_taken_is_not_given_away() {
     assert_eq!(error(table.leave(&a.leave())), ErrorCode::FENCED_INSTANCE_ID);
     let unknown = Consumer::new("x", &["t"]).under("j");
     assert_eq!(
-        error(table.send(&Beat { epoch: 1, ..unknown.beat.clone() })),
+        error(table.send(&Heartbeat { epoch: 1, ..unknown.heartbeat.clone() })),
         ErrorCode::UNKNOWN_MEMBER_ID
     );
     assert_eq!(error(table.leave(&unknown.leave())), ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
 #[test]
-fn who_does_not_come_back_in_its_session_is_taken_out() {
+fn member_that_does_not_rejoin_within_its_session_is_removed() {
     let (mut table, a, mut b) = pair();
     table.pass(20);
     b.tell(&mut table).expect("a member");
@@ -86,7 +86,7 @@ fn who_does_not_come_back_in_its_session_is_taken_out() {
 }
 
 #[test]
-fn who_leaves_for_good_frees_its_instance() {
+fn permanent_leave_releases_the_instance_id() {
     let (mut table, a, _) = pair();
     table.leave(&a.leave()).expect("a member");
     let mut other = Consumer::new("x", &["t"]).under("i");
@@ -94,7 +94,7 @@ fn who_leaves_for_good_frees_its_instance() {
 }
 
 #[test]
-fn what_it_was_to_give_up_is_free_when_it_leaves_for_a_while() {
+fn temporary_leave_releases_partitions_pending_revocation() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("it is let in");
@@ -109,7 +109,7 @@ fn what_it_was_to_give_up_is_free_when_it_leaves_for_a_while() {
 }
 
 #[test]
-fn a_full_group_takes_back_its_own() {
+fn full_group_accepts_a_rejoining_static_member() {
     let (mut table, a, _) = pair();
     table.config.consumer_max_size = 2;
     table.leave(&away(&a)).expect("a static member");

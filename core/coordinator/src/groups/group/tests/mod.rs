@@ -47,11 +47,11 @@ impl Table {
         Token { conn: ConnId(1), seq: self.asked }
     }
 
-    fn turn<T>(&mut self, call: impl FnOnce(&mut Group, &mut Turn<'_>) -> T) -> T {
+    fn call<T>(&mut self, call: impl FnOnce(&mut Group, &mut Context<'_>) -> T) -> T {
         let mut out = Outcome::default();
-        let mut turn =
-            Turn { now: self.now, config: &self.config, rng: &mut self.rng, out: &mut out };
-        let result = call(&mut self.group, &mut turn);
+        let mut ctx =
+            Context { now: self.now, config: &self.config, rng: &mut self.rng, out: &mut out };
+        let result = call(&mut self.group, &mut ctx);
         self.group.check();
         for (token, answer) in out.answers {
             assert!(self.answers.insert(token, answer).is_none(), "{token:?} was answered twice");
@@ -67,7 +67,7 @@ impl Table {
         let end = self.now.at.after(by);
         while let Some(at) = self.group.deadline().filter(|at| *at <= end) {
             self.set_clock(at.max(self.now.at));
-            self.turn(Group::tick);
+            self.call(Group::tick);
         }
         self.set_clock(end);
     }
@@ -79,7 +79,7 @@ impl Table {
 
     fn join(&mut self, join: Join) -> Token {
         let token = self.token();
-        self.turn(|group, turn| group.join(Join { token, ..join }, turn));
+        self.call(|group, ctx| group.join(Join { token, ..join }, ctx));
         token
     }
 
@@ -104,17 +104,17 @@ impl Table {
             protocol: None,
             assignments,
         };
-        self.turn(|group, turn| group.sync(sync, turn));
+        self.call(|group, ctx| group.sync(sync, ctx));
         token
     }
 
     fn heartbeat(&mut self, member: &MemberId, generation: i32) -> Result<(), ErrorCode> {
-        self.turn(|group, turn| group.heartbeat(&member.0, None, generation, turn))
+        self.call(|group, ctx| group.heartbeat(&member.0, None, generation, ctx))
     }
 
     fn leave(&mut self, member: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
-        let leavers = [(member.to_owned(), instance.map(str::to_owned))];
-        self.turn(|group, turn| group.leave(&leavers, turn)).remove(0)
+        let leaving = [(member.to_owned(), instance.map(str::to_owned))];
+        self.call(|group, ctx| group.leave(&leaving, ctx)).remove(0)
     }
 
     fn waits(&self, token: Token) -> bool {
@@ -204,7 +204,7 @@ fn protocol(name: &str, topic: &str) -> Protocol {
 }
 
 #[test]
-fn a_dynamic_member_first_gets_an_id_and_comes_back_with_it() {
+fn dynamic_member_must_rejoin_with_its_issued_id() {
     let mut table = Table::new();
     let first = table.join(consumer(""));
     let (error, id) = table.refused(first);
@@ -226,7 +226,7 @@ fn an_old_client_gets_its_id_with_the_generation() {
 }
 
 #[test]
-fn a_pending_member_that_never_comes_is_forgotten() {
+fn pending_member_expires() {
     passes!("a pending member never came");
     let mut table = Table::new();
     let first = table.join(consumer(""));
@@ -248,7 +248,7 @@ fn a_pending_member_can_leave() {
 }
 
 #[test]
-fn the_leader_learns_all_members_and_the_others_none() {
+fn only_the_leader_gets_the_member_list() {
     let mut table = Table::new();
     let (a, first) = table.arrive();
     let (b, _) = table.arrive();
@@ -264,7 +264,7 @@ fn the_leader_learns_all_members_and_the_others_none() {
 }
 
 #[test]
-fn the_assignment_comes_with_the_leaders_sync_and_is_written() {
+fn leader_sync_stores_and_distributes_the_assignment() {
     let (table, ids) = {
         let mut table = Table::new();
         let (_, a) = table.arrive();
@@ -289,7 +289,7 @@ fn the_assignment_comes_with_the_leaders_sync_and_is_written() {
 }
 
 #[test]
-fn whom_the_leader_forgets_gets_nothing() {
+fn member_omitted_by_the_leader_gets_an_empty_assignment() {
     let mut table = Table::new();
     let (_, a) = table.arrive();
     let (_, b) = table.arrive();
@@ -317,7 +317,7 @@ fn a_sync_is_fenced_by_generation_member_and_protocol() {
             protocol: protocol.map(str::to_owned),
             assignments: BTreeMap::new(),
         };
-        table.turn(|group, turn| group.sync(sync, turn));
+        table.call(|group, ctx| group.sync(sync, ctx));
         assert_eq!(table.synced(token), Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
 }
@@ -331,7 +331,7 @@ fn a_sync_that_is_repeated_gets_the_same_assignment() {
 }
 
 #[test]
-fn a_group_takes_only_its_own_kind_and_a_protocol_that_all_know() {
+fn join_needs_the_same_protocol_type_and_a_common_protocol() {
     let (mut table, _) = Table::stable(1);
     let connect = table.join(Join { protocol_type: "connect".into(), ..consumer("") });
     let stranger = table.join(Join { protocols: vec![protocol("mine", "t")], ..consumer("") });
@@ -350,7 +350,7 @@ fn a_group_takes_only_its_own_kind_and_a_protocol_that_all_know() {
 }
 
 #[test]
-fn the_protocol_with_the_most_votes_among_those_that_all_know_wins() {
+fn common_protocol_with_the_most_votes_is_selected() {
     let mut table = Table::new();
     let mut tokens = Vec::new();
     for names in [["a", "b", "c"], ["c", "b", "x"], ["c", "y", "b"]] {
@@ -363,7 +363,7 @@ fn the_protocol_with_the_most_votes_among_those_that_all_know_wins() {
 }
 
 #[test]
-fn other_kinds_of_groups_are_opaque() {
+fn metadata_of_other_protocol_types_is_opaque() {
     let mut table = Table::new();
     let opaque = Protocol {
         name: "default".into(),
@@ -377,18 +377,18 @@ fn other_kinds_of_groups_are_opaque() {
     });
     table.pass(seconds(3));
     assert_eq!(table.joined(token).members[0].metadata, opaque.metadata);
-    assert!(!table.group.reads("t"));
+    assert!(!table.group.is_subscribed_to("t"));
 }
 
 #[test]
-fn a_group_of_consumers_reads_what_its_members_subscribed_to() {
+fn group_tracks_the_subscriptions_of_its_consumers() {
     let (table, _) = Table::stable(2);
-    assert!(table.group.reads("t") && !table.group.reads("other"));
+    assert!(table.group.is_subscribed_to("t") && !table.group.is_subscribed_to("other"));
     let garbage = Protocol { name: "range".into(), metadata: Bytes::from_static(b"\x00") };
     let mut unread = Table::new();
     unread.join(Join { version: 3, protocols: vec![garbage], ..consumer("") });
     unread.pass(seconds(3));
-    assert!(unread.group.reads("whatever"), "nobody knows, so it may");
+    assert!(unread.group.is_subscribed_to("whatever"), "nobody knows, so it may");
 }
 
 #[test]
@@ -431,14 +431,14 @@ fn members_may_commit_the_old_generation_until_the_new_one_begins() {
 }
 
 #[test]
-fn what_was_written_is_what_comes_back() {
+fn snapshot_restores_the_group() {
     let (mut table, ids) = Table::stable(3);
     let mut restored = Group::restore(table.written.last().unwrap());
     assert_eq!(restored.snapshot(), table.group.snapshot());
     assert_eq!(restored.state().name(), "Stable");
-    assert!(restored.reads("t"));
+    assert!(restored.is_subscribed_to("t"));
     std::mem::swap(&mut table.group, &mut restored);
-    table.turn(Group::resume);
+    table.call(Group::resume);
     assert_eq!(table.heartbeat(&ids[0], 1), Ok(()));
     table.pass(seconds(11));
     assert_eq!(table.state(), "Empty", "all sessions began again, and ended");

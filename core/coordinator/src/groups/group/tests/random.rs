@@ -74,8 +74,8 @@ impl World {
             Step::Heartbeat(who) => {
                 let Known { member, generation, .. } = self.clients[who].clone();
                 let instance = Self::instance(who);
-                let _ = self.table.turn(|group, turn| {
-                    group.heartbeat(&member, instance.as_deref(), generation, turn)
+                let _ = self.table.call(|group, ctx| {
+                    group.heartbeat(&member, instance.as_deref(), generation, ctx)
                 });
             }
             Step::Leave(who) => {
@@ -126,7 +126,7 @@ impl World {
             protocol: None,
             assignments,
         };
-        self.table.turn(|group, turn| group.sync(sync, turn));
+        self.table.call(|group, ctx| group.sync(sync, ctx));
         self.clients[who].sync = Some(token);
     }
 
@@ -213,7 +213,7 @@ impl World {
             .written
             .last()
             .map_or_else(|| Group::new(self.table.now.wall), Group::restore);
-        self.table.turn(Group::resume);
+        self.table.call(Group::resume);
         for known in &mut self.clients {
             // A client whose generation was never written gets an error for its next request.
             known.generation = known.generation.min(self.newest);
@@ -225,7 +225,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_group_keeps_its_promises(steps in proptest::collection::vec(step(), 1..120)) {
+    fn invariants_hold_under_random_steps(steps in proptest::collection::vec(step(), 1..120)) {
         let mut world = World::new();
         for step in &steps {
             world.step(step);
@@ -238,7 +238,7 @@ proptest! {
     }
 
     #[test]
-    fn members_that_go_on_become_a_stable_generation(steps in proptest::collection::vec(step(), 1..80)) {
+    fn active_members_reach_a_stable_generation(steps in proptest::collection::vec(step(), 1..80)) {
         let mut world = World::new();
         for step in &steps {
             world.step(step);

@@ -4,7 +4,7 @@ use super::*;
 use klamm_protocol::passes;
 
 #[test]
-fn the_first_rebalance_waits_for_more_members_but_not_for_ever() {
+fn initial_rebalance_waits_a_bounded_time_for_more_members() {
     let mut table = Table::new();
     let (a, _) = table.arrive();
     table.pass(seconds(2));
@@ -17,7 +17,7 @@ fn the_first_rebalance_waits_for_more_members_but_not_for_ever() {
 }
 
 #[test]
-fn the_first_delay_ends_with_the_rebalance_time_out() {
+fn initial_delay_is_capped_by_the_rebalance_timeout() {
     let mut table = Table::new();
     let short = |version| Join { version, rebalance: seconds(7), ..consumer("") };
     let first = table.join(short(3));
@@ -31,7 +31,7 @@ fn the_first_delay_ends_with_the_rebalance_time_out() {
 }
 
 #[test]
-fn no_delay_is_one_too() {
+fn initial_delay_may_be_zero() {
     let mut table = Table::new();
     table.config.initial_delay = Duration::ZERO;
     let (a, _) = table.arrive();
@@ -40,7 +40,7 @@ fn no_delay_is_one_too() {
 }
 
 #[test]
-fn a_newcomer_makes_everybody_join_again() {
+fn new_member_triggers_a_rebalance() {
     let (mut table, ids) = Table::stable(1);
     let (newcomer, id) = table.arrive();
     assert_eq!(table.state(), "PreparingRebalance");
@@ -54,7 +54,7 @@ fn a_newcomer_makes_everybody_join_again() {
 }
 
 #[test]
-fn who_does_not_join_in_time_is_out() {
+fn member_that_does_not_rejoin_in_time_is_removed() {
     let (mut table, ids) = Table::stable(2);
     let joined =
         table.join(Join { protocols: vec![protocol("range", "u")], ..consumer(&ids[1].0) });
@@ -70,7 +70,7 @@ fn who_does_not_join_in_time_is_out() {
 }
 
 #[test]
-fn a_member_that_falls_silent_is_removed() {
+fn member_without_heartbeats_is_removed() {
     let (mut table, ids) = Table::stable(2);
     table.pass(seconds(6));
     table.heartbeat(&ids[1], 1).unwrap();
@@ -93,7 +93,7 @@ fn a_member_whose_join_waits_needs_no_heartbeat() {
 }
 
 #[test]
-fn a_new_member_that_vanishes_in_a_long_join_is_given_up() {
+fn new_member_expires_during_a_long_join() {
     let (mut table, ids) = Table::stable(1);
     let patient = |member: &str| Join {
         rebalance: seconds(3600),
@@ -111,7 +111,7 @@ fn a_new_member_that_vanishes_in_a_long_join_is_given_up() {
 }
 
 #[test]
-fn who_never_syncs_is_removed_and_the_others_join_again() {
+fn member_that_never_syncs_is_removed_and_triggers_a_rebalance() {
     let (mut table, ids) = Table::stable(2);
     for id in &ids {
         table.join(consumer(&id.0));
@@ -129,7 +129,7 @@ fn who_never_syncs_is_removed_and_the_others_join_again() {
 }
 
 #[test]
-fn a_change_while_syncs_wait_sends_them_back_to_join() {
+fn membership_change_fails_waiting_syncs() {
     let (mut table, ids) = Table::stable(2);
     for id in &ids {
         table.join(consumer(&id.0));
@@ -142,7 +142,7 @@ fn a_change_while_syncs_wait_sends_them_back_to_join() {
 }
 
 #[test]
-fn a_follower_that_joins_unchanged_disturbs_nobody() {
+fn unchanged_follower_rejoin_causes_no_rebalance() {
     let (mut table, ids) = Table::stable(2);
     let again = table.join(consumer(&ids[1].0));
     let joined = table.joined(again);
@@ -155,7 +155,7 @@ fn a_follower_that_joins_unchanged_disturbs_nobody() {
 }
 
 #[test]
-fn a_leader_that_joins_again_wants_a_rebalance() {
+fn leader_rejoin_triggers_a_rebalance() {
     let (mut table, ids) = Table::stable(2);
     let again = table.join(consumer(&ids[0].0));
     assert!(table.waits(again));
@@ -163,7 +163,7 @@ fn a_leader_that_joins_again_wants_a_rebalance() {
 }
 
 #[test]
-fn a_join_whose_answer_was_lost_is_answered_again() {
+fn join_is_answered_again_after_a_lost_response() {
     let (mut table, ids) = Table::stable(2);
     for id in &ids {
         table.join(consumer(&id.0));
@@ -175,7 +175,7 @@ fn a_join_whose_answer_was_lost_is_answered_again() {
 }
 
 #[test]
-fn a_second_join_of_a_waiting_member_takes_the_firsts_place() {
+fn second_join_replaces_the_waiting_one() {
     passes!("a member joined again while its join waited");
     let (mut table, ids) = Table::stable(2);
     let first = table.join(consumer(&ids[0].0));
@@ -186,7 +186,7 @@ fn a_second_join_of_a_waiting_member_takes_the_firsts_place() {
 }
 
 #[test]
-fn a_second_sync_of_a_waiting_member_takes_the_firsts_place() {
+fn second_sync_replaces_the_waiting_one() {
     passes!("a member synced again while its sync waited");
     let mut table = Table::new();
     let ((_, leader), (_, other)) = (table.arrive(), table.arrive());
@@ -223,13 +223,13 @@ fn a_pending_member_holds_the_rebalance_open() {
     let (_, pending) = table.refused(first);
     let again = table.join(consumer(&ids[0].0));
     assert!(table.waits(again));
-    let came = table.join(consumer(&pending));
+    let token = table.join(consumer(&pending));
     assert_eq!(table.joined(again).members.len(), 2);
-    assert_eq!(table.joined(came).generation, 2);
+    assert_eq!(table.joined(token).generation, 2);
 }
 
 #[test]
-fn the_group_takes_no_more_than_its_limit() {
+fn group_rejects_members_beyond_its_max_size() {
     let (mut table, ids) = Table::stable(2);
     table.config.max_size = 2;
     let third = table.join(consumer(""));
@@ -251,6 +251,6 @@ fn a_group_loaded_over_its_limit_rebalances() {
     let (mut table, _) = Table::stable(3);
     table.config.max_size = 2;
     table.group = Group::restore(table.written.last().unwrap());
-    table.turn(Group::resume);
+    table.call(Group::resume);
     assert_eq!(table.state(), "PreparingRebalance");
 }

@@ -18,14 +18,14 @@ fn pair() -> (Table, Vec<MemberId>) {
 }
 
 #[test]
-fn a_static_member_needs_no_second_step() {
+fn static_member_joins_in_one_step() {
     let (table, ids) = pair();
     assert!(ids[0].0.starts_with("a-"));
     assert!(table.group.is_leader(&ids[0].0));
 }
 
 #[test]
-fn a_static_member_that_comes_back_unchanged_causes_no_rebalance() {
+fn unchanged_static_rejoin_causes_no_rebalance() {
     let (mut table, ids) = pair();
     let back = table.join(fixed("", "b"));
     let joined = table.joined(back);
@@ -54,15 +54,15 @@ fn the_old_id_is_fenced_everywhere() {
         Err(ErrorCode::FENCED_INSTANCE_ID)
     );
     assert_eq!(table.group.validate_commit(&old.0, None, 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
-    let beat = table.turn(|group, turn| group.heartbeat(&old.0, Some("b"), 1, turn));
-    assert_eq!(beat, Err(ErrorCode::FENCED_INSTANCE_ID));
+    let heartbeat = table.call(|group, ctx| group.heartbeat(&old.0, Some("b"), 1, ctx));
+    assert_eq!(heartbeat, Err(ErrorCode::FENCED_INSTANCE_ID));
     assert_eq!(table.leave(&old.0, Some("b")), Err(ErrorCode::FENCED_INSTANCE_ID));
     let join = table.join(fixed(&old.0, "b"));
     assert_eq!(table.refused(join), (ErrorCode::FENCED_INSTANCE_ID, old.to_string()));
 }
 
 #[test]
-fn a_leader_that_comes_back_is_told_not_to_assign() {
+fn rejoining_static_leader_skips_assignment() {
     let (mut table, ids) = pair();
     let back = table.join(fixed("", "a"));
     let joined = table.joined(back);
@@ -85,7 +85,7 @@ fn a_static_member_that_changes_the_vote_causes_a_rebalance() {
 }
 
 #[test]
-fn who_waits_under_the_old_id_is_fenced_at_once() {
+fn requests_waiting_under_the_old_id_are_fenced_immediately() {
     let (mut table, ids) = pair();
     let waiting = table.join(fixed(&ids[0].0, "a"));
     let back = table.join(fixed("", "a"));
@@ -102,12 +102,12 @@ fn who_waits_under_the_old_id_is_fenced_at_once() {
 }
 
 #[test]
-fn an_absent_static_member_keeps_its_place_until_its_session_ends() {
+fn absent_static_member_stays_until_its_session_expires() {
     let (mut table, ids) = pair();
     let joined = table.join(Join { session: seconds(1000), ..fixed(&ids[0].0, "a") });
     for _ in 0..7 {
         table.pass(seconds(9));
-        let _ = table.turn(|group, turn| group.heartbeat(&ids[1].0, Some("b"), 1, turn));
+        let _ = table.call(|group, ctx| group.heartbeat(&ids[1].0, Some("b"), 1, ctx));
     }
     assert_eq!(
         table.joined(joined).members.len(),
@@ -130,7 +130,7 @@ fn an_operator_removes_a_static_member_by_its_instance() {
 }
 
 #[test]
-fn a_generation_of_absent_static_members_stays_open() {
+fn rebalance_stays_open_with_only_absent_static_members() {
     passes!("nobody joined but absent static members");
     let (mut table, ids) = pair();
     let patient =

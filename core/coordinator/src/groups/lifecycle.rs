@@ -2,8 +2,8 @@
 //! Requests are handled elsewhere.
 
 use super::consumers::tombstones;
+use super::entry::{AnyGroup, GroupEntry};
 use super::held::Body;
-use super::kept::{AnyGroup, Kept};
 use super::records::{self, Event};
 use super::shard::Shard;
 use super::{Coordinator, Due, Mark, Slot, Topics, share, streams};
@@ -45,7 +45,7 @@ pub(super) struct Loading {
 /// The groups rebuilt from records of `__consumer_offsets`, for comparing a log with its compacted
 /// form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rebuilt(SortedMap<String, Kept>);
+pub struct Rebuilt(SortedMap<String, GroupEntry>);
 
 impl Rebuilt {
     /// Replays the batches in order. A group that has only a name is omitted, because a compacted
@@ -55,7 +55,7 @@ impl Rebuilt {
         let mut loading = Loading::new(0, Offset::ZERO);
         batches.into_iter().for_each(|batch| loading.replay(batch));
         let mut groups = loading.shard.groups;
-        groups.retain(|_, kept| *kept != Kept::new(Timestamp::NONE));
+        groups.retain(|_, entry| *entry != GroupEntry::new(Timestamp::NONE));
         Self(groups)
     }
 }
@@ -81,7 +81,7 @@ impl Coordinator {
         self.lost(partition);
         self.next_run += 1;
         let mut loading = Loading::new(self.next_run, end);
-        loading.shard.flights.reached(high);
+        loading.shard.appends.set_high_watermark(high);
         self.load(now, partition, loading, start);
     }
 
@@ -130,11 +130,11 @@ impl Coordinator {
     /// Abandons the load after a failed read, so the partition is not served. Returns `false` if
     /// that load was obsolete.
     pub fn not_loaded(&mut self, partition: PartitionIndex, run: u64) -> bool {
-        let is_it = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
-        if is_it {
+        let is_current = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
+        if is_current {
             self.slots.remove(&partition);
         }
-        is_it
+        is_current
     }
 
     /// Finishes a load: starts the sessions and begins serving requests.
@@ -145,7 +145,7 @@ impl Coordinator {
                 "skipping {broken} unreadable records in __consumer_offsets-{partition}"
             )));
         }
-        shard.flights.loaded_up_to(end);
+        shard.appends.loaded_up_to(end);
         shard.next_expiry = now.at.after(self.config.retention_check);
         self.timers.insert((shard.next_expiry, Due::Expiry(partition)));
         let groups: Vec<String> = shard.groups.keys().cloned().collect();
@@ -154,13 +154,13 @@ impl Coordinator {
             self.resume(now, partition, &group);
         }
         for (topic, id) in deleted {
-            self.forget_topic(now, partition, &topic, id);
+            self.delete_topic_offsets(now, partition, &topic, id);
         }
     }
 
     fn resume(&mut self, now: Now, partition: PartitionIndex, group: &str) {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
-        match shard.groups.get_mut(group).map(|kept| &mut kept.group) {
+        match shard.groups.get_mut(group).map(|entry| &mut entry.group) {
             Some(AnyGroup::Consumer(consumers)) => {
                 consumers.on_loaded(now.at, &self.config, |_| true)
             }
@@ -169,7 +169,7 @@ impl Coordinator {
             }
             Some(AnyGroup::Streams(streams)) => streams.on_loaded(now.at, &self.config),
             Some(AnyGroup::Classic(_)) | None => {
-                return self.on_group(now, partition, group, |group, turn| group.resume(turn));
+                return self.on_group(now, partition, group, |group, ctx| group.resume(ctx));
             }
         }
         self.schedule(partition, group);
@@ -178,7 +178,7 @@ impl Coordinator {
     /// Notes that the append `mark` is in the log and ends at `end`.
     pub fn placed(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
-            shard.flights.placed(mark, end);
+            shard.appends.placed(mark, end);
             self.release(partition);
         }
     }
@@ -187,17 +187,17 @@ impl Coordinator {
     pub fn high(&mut self, partition: PartitionIndex, high: Offset) {
         match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => {
-                shard.flights.reached(high);
+                shard.appends.set_high_watermark(high);
                 self.release(partition);
             }
-            Some(Slot::Loading(loading)) => loading.shard.flights.reached(high),
+            Some(Slot::Loading(loading)) => loading.shard.appends.set_high_watermark(high),
             None => {}
         }
     }
 
     fn release(&mut self, partition: PartitionIndex) {
         for held in self.shard_mut(partition).released() {
-            self.met(held, partition);
+            self.on_need_committed(held, partition);
         }
         self.release_share_tasks(partition);
     }
@@ -210,16 +210,16 @@ impl Coordinator {
         let Some(Slot::Active(shard)) = self.slots.remove(&partition) else { return };
         probe!("a coordinator's shard was dropped");
         self.timers.remove(&(shard.next_expiry, Due::Expiry(partition)));
-        for (group, kept) in &shard.groups {
-            if let Some(due) = kept.due {
+        for (group, entry) in &shard.groups {
+            if let Some(due) = entry.due {
                 self.timers.remove(&(due, Due::Group(partition, group.clone())));
             }
-            for (token, answer) in kept.group.waiting() {
+            for (token, answer) in entry.group.waiting() {
                 self.reply(token, Body::member(answer).into());
             }
         }
         for (_, held) in &shard.waits {
-            self.spoil(*held, ErrorCode::NOT_COORDINATOR);
+            self.fail(*held, ErrorCode::NOT_COORDINATOR);
         }
         self.fail_share_operations(partition);
     }
@@ -237,18 +237,18 @@ impl Coordinator {
                     let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else {
                         continue;
                     };
-                    let Some(kept) =
-                        shard.groups.get_mut(&group).filter(|kept| kept.due == Some(at))
+                    let Some(entry) =
+                        shard.groups.get_mut(&group).filter(|entry| entry.due == Some(at))
                     else {
                         continue;
                     };
-                    kept.due = None;
-                    match kept.group {
+                    entry.due = None;
+                    match entry.group {
                         AnyGroup::Classic(_) => {
-                            self.on_group(now, partition, &group, |group, turn| group.tick(turn))
+                            self.on_group(now, partition, &group, |group, ctx| group.tick(ctx))
                         }
                         AnyGroup::Consumer(_) => {
-                            self.remove_overdue(now, partition, &group, topics)
+                            self.expire_consumer_members(now, partition, &group, topics)
                         }
                         AnyGroup::Share(_) => {
                             self.expire_share_members(now, partition, &group, topics)
@@ -275,21 +275,24 @@ impl Coordinator {
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
         let (mut events, mut pause) =
             (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
-        self.shard_mut(partition).groups.values_mut().for_each(|kept| kept.looked_at(now.wall));
+        self.shard_mut(partition)
+            .groups
+            .values_mut()
+            .for_each(|entry| entry.on_expiration_check(now.wall));
         let earliest = Timestamp(now.wall.0.saturating_sub(self.uncertainty_ms));
         let (Shard { groups, pending, .. }, mut streams_groups) =
             (self.shard(partition), Vec::new());
-        for (group, kept) in groups {
-            let mut expired = kept.offsets.expired(
-                &kept.group,
-                kept.offsets_age(),
+        for (group, entry) in groups {
+            let mut expired = entry.offsets.expired(
+                &entry.group,
+                entry.offsets_age(),
                 self.config.retention,
                 earliest,
             );
             // The tombstone would also delete the pending offset.
             expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
             let all_gone =
-                expired.len() == kept.offsets.len() && pending.of_group(group).next().is_none();
+                expired.len() == entry.offsets.len() && pending.of_group(group).next().is_none();
             let tombstone = |(topic, partition)| Event::Offset {
                 group: group.clone(),
                 topic,
@@ -297,10 +300,10 @@ impl Coordinator {
                 value: None,
             };
             events.extend(expired.into_iter().map(tombstone));
-            if all_gone && kept.group.is_idle() {
+            if all_gone && entry.group.is_idle() {
                 probe!("a group that nobody needs was deleted");
-                events.extend(tombstones(group, kept));
-                streams_groups.extend(kept.streams().map(|_| group.clone()));
+                events.extend(tombstones(group, entry));
+                streams_groups.extend(entry.streams().map(|_| group.clone()));
             }
             // Many groups may expire together. Requests are served between the steps.
             if events.len() + streams_groups.len() >= EVENTS_MAX {
@@ -320,13 +323,13 @@ impl Coordinator {
     /// Deletes all offsets of a deleted topic.
     pub fn topic_deleted(&mut self, now: Now, topic: &str, id: Uuid) {
         for partition in self.slots.keys().copied().collect::<Vec<_>>() {
-            self.forget_topic(now, partition, topic, id);
+            self.delete_topic_offsets(now, partition, topic, id);
         }
     }
 
     /// A topic with the same name may have been created since and have offsets, so the id is
     /// compared too.
-    fn forget_topic(&mut self, now: Now, partition: PartitionIndex, topic: &str, id: Uuid) {
+    fn delete_topic_offsets(&mut self, now: Now, partition: PartitionIndex, topic: &str, id: Uuid) {
         let shard = match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => shard,
             Some(Slot::Loading(loading)) => return loading.deleted.push((topic.to_owned(), id)),
@@ -339,7 +342,7 @@ impl Coordinator {
             if shard
                 .groups
                 .get(group)
-                .is_none_or(|kept| kept.offsets.get(topic, partition).is_none())
+                .is_none_or(|entry| entry.offsets.get(topic, partition).is_none())
             {
                 events.push(Event::Offset {
                     group: group.to_owned(),
@@ -349,8 +352,8 @@ impl Coordinator {
                 });
             }
         }
-        for (group, kept) in &shard.groups {
-            for partition in kept.offsets.partitions_of(topic, id) {
+        for (group, entry) in &shard.groups {
+            for partition in entry.offsets.partitions_of(topic, id) {
                 events.push(Event::Offset {
                     group: group.clone(),
                     topic: topic.to_owned(),

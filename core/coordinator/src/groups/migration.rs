@@ -6,13 +6,15 @@
 //! again. This module converts the messages and decides whether a group may migrate; the group
 //! decides the assignments.
 
-use super::consumer::{self, Beat, Beaten, Change, Classic, Refused, Speaker, convert};
-use super::consumers::{consumer_events, is_no_consumer_group};
+use super::consumer::{
+    self, Change, Classic, Heartbeat, HeartbeatResult, MemberIdentity, Refused, convert,
+};
+use super::consumers::{consumer_events, not_a_consumer_group};
+use super::entry::GroupEntry;
 use super::group::{
-    self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as Unjoined, State, Synced,
+    self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as JoinRefused, State, Synced,
 };
 use super::held::{Body, refusal};
-use super::kept::Kept;
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use klamm_protocol::collections::SortedSet;
@@ -39,8 +41,8 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<(consumer::Group, Vec<Event>), Refused> {
         let fits = group.members().len() < self.config.consumer_max_size;
-        if !self.config.migration.upgrades || !group.is_of_consumers() || !fits {
-            return Err(is_no_consumer_group(id));
+        if !self.config.migration.upgrades || !group.has_consumer_protocol() || !fits {
+            return Err(not_a_consumer_group(id));
         }
         // Partition ownership is known only in a stable generation. All clients retry this error.
         if !matches!(group.state(), State::Stable(_)) {
@@ -53,7 +55,7 @@ impl Coordinator {
             ));
         }
         let changes =
-            convert::from_classic(group, topics).ok_or_else(|| is_no_consumer_group(id))?;
+            convert::from_classic(group, topics).ok_or_else(|| not_a_consumer_group(id))?;
         probe!("a classic group became a consumer group");
         let mut consumers = consumer::Group::default();
         changes.iter().for_each(|change| consumers.replay(change));
@@ -65,7 +67,9 @@ impl Coordinator {
     /// Converts a consumer group to a classic group if all its members are classic. Returns whether
     /// it did.
     fn downgrade(&mut self, now: Now, at: PartitionIndex, id: &str, topics: &dyn Topics) -> bool {
-        let Some(consumers) = self.kept(at, id).and_then(Kept::consumer) else { return false };
+        let Some(consumers) = self.group_entry(at, id).and_then(GroupEntry::consumer) else {
+            return false;
+        };
         if !self.config.migration.downgrades
             || !consumers.is_all_classic()
             || consumers.members().len() > self.config.max_size
@@ -83,12 +87,12 @@ impl Coordinator {
         events.push(Event::Group { group: id.to_owned(), value: Some(snapshot.clone()) });
         self.write(now, at, &events);
         self.shard_mut(at).restore(id, &snapshot);
-        self.on_group(now, at, id, |group, turn| group.take_over(epochs, turn));
+        self.on_group(now, at, id, |group, ctx| group.resume_after_downgrade(epochs, ctx));
         true
     }
 
     /// `JoinGroup` in a consumer group.
-    pub(super) fn join_consumers(
+    pub(super) fn classic_join_in_consumer_group(
         &mut self,
         now: Now,
         at: PartitionIndex,
@@ -99,8 +103,8 @@ impl Coordinator {
         let (token, group) = (caller.token, body.group_id.clone());
         match self.plan_join(now, at, caller, body, topics) {
             Ok(joined) => {
-                let touched = self.shard(at).touched(&group);
-                self.answer_member(now, token, Answer::Join(Ok(joined)), (at, touched));
+                let last_append = self.shard(at).last_append(&group);
+                self.answer_member(now, token, Answer::Join(Ok(joined)), (at, last_append));
             }
             Err(refused) => self.reply(token, refusal(refused).into()),
         }
@@ -113,22 +117,22 @@ impl Coordinator {
         caller: Caller,
         body: JoinGroupRequest,
         topics: &dyn Topics,
-    ) -> Result<Joined, Unjoined> {
-        let refuse = |error| Unjoined { error, member: String::new() };
+    ) -> Result<Joined, JoinRefused> {
+        let refuse = |error| JoinRefused { error, member: String::new() };
         // Checked before the metadata is parsed, which multiplies its size.
         if body.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>()
             > SUBSCRIPTION_BYTES_MAX
         {
             return Err(refuse(ErrorCode::GROUP_MAX_SIZE_REACHED));
         }
-        let said = body.protocols.first().and_then(|protocol| {
+        let sent = body.protocols.first().and_then(|protocol| {
             ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
         });
-        let (Some(said), CONSUMER) = (said, &*body.protocol_type) else {
+        let (Some(sent), CONSUMER) = (sent, &*body.protocol_type) else {
             return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
         };
-        let is_nameless = body.member_id.is_empty();
-        let id = if is_nameless { Uuid(self.rng.random()).to_string() } else { body.member_id };
+        let lacks_member_id = body.member_id.is_empty();
+        let id = if lacks_member_id { Uuid(self.rng.random()).to_string() } else { body.member_id };
         let protocols: Vec<Protocol> = body
             .protocols
             .into_iter()
@@ -137,41 +141,43 @@ impl Coordinator {
         let protocol = protocols.first().map(|protocol| protocol.name.clone());
         let member = MemberId::new(&id);
         let classic = Classic { session_ms: body.session_timeout_ms, protocols };
-        let consumers =
-            self.kept(at, &body.group_id).and_then(Kept::consumer).expect("the caller found it");
+        let consumers = self
+            .group_entry(at, &body.group_id)
+            .and_then(GroupEntry::consumer)
+            .expect("the caller found it");
         if !consumers.has_protocol_for(&member, &classic) {
             return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
         }
         // KIP-394
-        if is_nameless && body.group_instance_id.is_none() && caller.version >= 4 {
-            return Err(Unjoined { error: ErrorCode::MEMBER_ID_REQUIRED, member: id });
+        if lacks_member_id && body.group_instance_id.is_none() && caller.version >= 4 {
+            return Err(JoinRefused { error: ErrorCode::MEMBER_ID_REQUIRED, member: id });
         }
-        let beat = Beat {
+        let heartbeat = Heartbeat {
             member,
-            epoch: if is_nameless { 0 } else { -1 },
+            epoch: if lacks_member_id { 0 } else { -1 },
             instance: body.group_instance_id,
-            rack: said.rack_id,
+            rack: sent.rack_id,
             rebalance_ms: Some(if caller.version == 0 {
                 body.session_timeout_ms
             } else {
                 body.rebalance_timeout_ms
             }),
-            topics: Some(said.topics.into_iter().collect()),
+            topics: Some(sent.topics.into_iter().collect()),
             regex: Some(String::new()),
             assignor: None,
-            owned: Some(convert::by_id(&said.owned_partitions, topics)),
+            owned: Some(convert::by_id(&sent.owned_partitions, topics)),
             client: caller.client,
             classic: Some(classic),
         };
-        let turn = self.turn_of(now, &body.group_id, topics);
-        let (changes, Beaten { member, epoch, .. }) =
-            consumers.plan_heartbeat(&beat, turn).map_err(|no| refuse(no.error))?;
+        let ctx = self.context_for(now, &body.group_id, topics);
+        let (changes, HeartbeatResult { member, epoch, .. }) =
+            consumers.plan_heartbeat(&heartbeat, ctx).map_err(|no| refuse(no.error))?;
         let growth = consumers.growth(&body.group_id, &changes);
         self.admit(now, at, &body.group_id, growth)
             .map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
         self.write(now, at, &consumer_events(&body.group_id, changes));
-        self.on_consumers((now, topics), at, &body.group_id, |group, turn| {
-            group.classic_joined(&member, turn.now.at)
+        self.on_consumer_group((now, topics), at, &body.group_id, |group, ctx| {
+            group.classic_joined(&member, ctx.now.at)
         });
         let leader = MemberId::new("");
         Ok(Joined {
@@ -186,7 +192,7 @@ impl Coordinator {
     }
 
     /// `SyncGroup` in a consumer group.
-    pub(super) fn sync_consumers(
+    pub(super) fn classic_sync_in_consumer_group(
         &mut self,
         now: Now,
         at: PartitionIndex,
@@ -194,18 +200,20 @@ impl Coordinator {
         body: &SyncGroupRequest,
         topics: &dyn Topics,
     ) {
-        let speaker = Speaker {
+        let identity = MemberIdentity {
             member: &body.member_id,
             instance: body.group_instance_id.as_deref(),
             generation: body.generation_id,
         };
-        let spoken = (body.protocol_type.as_deref(), body.protocol_name.as_deref());
-        match self.on_consumers((now, topics), at, &body.group_id, |group, turn| {
-            group.classic_sync(speaker, spoken, turn.now.at)
+        let protocol = (body.protocol_type.as_deref(), body.protocol_name.as_deref());
+        match self.on_consumer_group((now, topics), at, &body.group_id, |group, ctx| {
+            group.classic_sync(identity, protocol, ctx.now.at)
         }) {
             Ok(parts) => {
-                let consumers =
-                    self.kept(at, &body.group_id).and_then(Kept::consumer).expect("asked above");
+                let consumers = self
+                    .group_entry(at, &body.group_id)
+                    .and_then(GroupEntry::consumer)
+                    .expect("asked above");
                 let id = consumers
                     .classic_id(&body.member_id, body.group_instance_id.as_deref())
                     .expect("it has just spoken");
@@ -217,8 +225,8 @@ impl Coordinator {
                     protocol: body.protocol_name.clone(),
                     assignment,
                 };
-                let touched = self.shard(at).touched(&body.group_id);
-                self.answer_member(now, caller.token, Answer::Sync(Ok(synced)), (at, touched));
+                let last_append = self.shard(at).last_append(&body.group_id);
+                self.answer_member(now, caller.token, Answer::Sync(Ok(synced)), (at, last_append));
             }
             Err(error_code) => self.reply(
                 caller.token,
@@ -228,16 +236,16 @@ impl Coordinator {
     }
 
     /// `Heartbeat` in a consumer group.
-    pub(super) fn beat_consumers(
+    pub(super) fn classic_heartbeat_in_consumer_group(
         &mut self,
         now: Now,
         at: PartitionIndex,
         group: &str,
-        speaker: Speaker<'_>,
+        identity: MemberIdentity<'_>,
         topics: &dyn Topics,
     ) -> Result<(), ErrorCode> {
-        let outcome = self.on_consumers((now, topics), at, group, |group, turn| {
-            group.classic_beat(speaker, turn.now.at)
+        let outcome = self.on_consumer_group((now, topics), at, group, |group, ctx| {
+            group.classic_heartbeat(identity, ctx.now.at)
         });
         let is_known = matches!(outcome, Ok(()) | Err(ErrorCode::REBALANCE_IN_PROGRESS));
         if is_known && self.downgrade(now, at, group, topics) {
@@ -249,24 +257,28 @@ impl Coordinator {
 
     /// `LeaveGroup` in a consumer group. A classic member sends it for itself, and an admin client
     /// for any member.
-    pub(super) fn leave_group_of_consumers(
+    pub(super) fn classic_leave_in_consumer_group(
         &mut self,
         now: Now,
         at: PartitionIndex,
         group: &str,
-        leavers: &[(String, Option<String>)],
+        leaving: &[(String, Option<String>)],
         topics: &dyn Topics,
     ) -> Vec<Result<(), ErrorCode>> {
         let (mut gone, mut seen) = (Vec::new(), SortedSet::new());
         let mut outcomes = Vec::new();
-        let consumers = self.kept(at, group).and_then(Kept::consumer).expect("the caller found it");
-        for (member, instance) in leavers {
+        let consumers = self
+            .group_entry(at, group)
+            .and_then(GroupEntry::consumer)
+            .expect("the caller found it");
+        for (member, instance) in leaving {
             let found = consumers.id_of(member, instance.as_deref());
             outcomes.push(found.map(|id| gone.extend(seen.insert(id.clone()).then_some(id))));
         }
-        let changes: Vec<Change> = consumers.plan_removal(&gone, self.turn_of(now, group, topics));
+        let changes: Vec<Change> =
+            consumers.plan_removal(&gone, self.context_for(now, group, topics));
         self.write(now, at, &consumer_events(group, changes));
-        self.on_consumers((now, topics), at, group, |_, _| ());
+        self.on_consumer_group((now, topics), at, group, |_, _| ());
         outcomes
     }
 }

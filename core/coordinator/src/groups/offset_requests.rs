@@ -1,8 +1,8 @@
 //! Offset requests: commit, fetch and delete. Membership checks are delegated to the group.
 
 use super::capacity::{Allowance, Full, Growth, OFFSET_BYTES, TOPIC_BYTES};
-use super::held::{Body, spoil_fetch};
-use super::kept::{AnyGroup, Kept};
+use super::entry::{AnyGroup, GroupEntry};
+use super::held::{Body, set_fetch_error};
 use super::offsets::{Committed, Offsets};
 use super::records::Event;
 use super::{Caller, Coordinator, Mark, Topics};
@@ -44,16 +44,16 @@ impl Coordinator {
     ) {
         let may = self.may_commit(caller.version, body);
         let (answer, events) = self.plan_commits(now, caller.version, body, may, topics);
-        let shows = may.ok().filter(|_| !events.is_empty()).map(|at| {
+        let needs = may.ok().filter(|_| !events.is_empty()).map(|at| {
             self.write(now, at, &events);
-            if self.kept(at, &body.group_id).and_then(Kept::classic).is_some() {
-                self.on_group(now, at, &body.group_id, |group, turn| {
-                    group.committed(&body.member_id, turn)
+            if self.group_entry(at, &body.group_id).and_then(GroupEntry::classic).is_some() {
+                self.on_group(now, at, &body.group_id, |group, ctx| {
+                    group.committed(&body.member_id, ctx)
                 });
             }
-            (at, self.shard(at).touched(&body.group_id))
+            (at, self.shard(at).last_append(&body.group_id))
         });
-        self.hold(now, caller.token, Body::Commit(answer), shows);
+        self.hold(now, caller.token, Body::Commit(answer), needs);
     }
 
     /// The response to a commit, and the events of the offsets that it accepts. `may` is the
@@ -100,7 +100,7 @@ impl Coordinator {
             });
         }
         if let Some(full) = grown.full {
-            self.warn_of(now, &body.group_id, full);
+            self.warn_limit_reached(now, &body.group_id, full);
         }
         (answer, events)
     }
@@ -118,7 +118,7 @@ impl Coordinator {
             return Ok(());
         };
         let none = Offsets::default();
-        let offsets = self.kept(at, group).map_or(&none, |kept| &kept.offsets);
+        let offsets = self.group_entry(at, group).map_or(&none, |entry| &entry.offsets);
         let mut more = offsets.growth(group, topic, *partition, &value.metadata);
         if more == 0 {
             return Ok(());
@@ -144,7 +144,7 @@ impl Coordinator {
         // For compatibility with old clients, the empty group id may have offsets, but no members.
         let at = self.ready(&body.group_id)?;
         let generation = body.generation_id_or_member_epoch;
-        let Some(kept) = self.kept(at, &body.group_id) else {
+        let Some(entry) = self.group_entry(at, &body.group_id) else {
             return match version {
                 // A consumer without group management stores its offsets in an empty group.
                 _ if generation < 0 => Ok(at),
@@ -152,7 +152,7 @@ impl Coordinator {
                 _ => Err(ErrorCode::ILLEGAL_GENERATION),
             };
         };
-        match &kept.group {
+        match &entry.group {
             AnyGroup::Classic(group) => group.validate_commit(
                 &body.member_id,
                 body.group_instance_id.as_deref(),
@@ -178,18 +178,18 @@ impl Coordinator {
         body: &OffsetCommitRequest,
         topics: &dyn Topics,
     ) -> Result<(), ErrorCode> {
-        let Some((kept, group)) =
-            self.kept(at, &body.group_id).and_then(|kept| Some((kept, kept.members()?)))
+        let Some((entry, group)) =
+            self.group_entry(at, &body.group_id).and_then(|entry| Some((entry, entry.members()?)))
         else {
             return Ok(());
         };
         for topic in &body.topics {
             let Ok((name, id, partitions)) = resolve(version, topic, topics) else { continue };
-            let id = kept.streams().and_then(|streams| streams.key_of(name)).unwrap_or(id);
+            let id = entry.streams().and_then(|streams| streams.key_of(name)).unwrap_or(id);
             for partition in topic.partitions.iter().filter(|it| {
                 (0..partitions).contains(&it.partition_index.0) && self.metadata_fits(it)
             }) {
-                group.may_commit_of(
+                group.validate_partition_commit(
                     &body.member_id,
                     body.generation_id_or_member_epoch,
                     id,
@@ -245,14 +245,17 @@ impl Coordinator {
     ) {
         let (version, require_stable) =
             (caller.version, body.require_stable && !mutant!(PendingOffsetRead));
-        let asked =
-            if version >= 8 { body.groups } else { vec![widen(body.group_id, body.topics)] };
+        let asked = if version >= 8 {
+            body.groups
+        } else {
+            vec![to_batched_request(body.group_id, body.topics)]
+        };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
         let mut allowance = self.allowance(asked.iter().map(|group| &group.group_id));
         for group in asked {
             let found = self.ready(&group.group_id);
-            needs.extend(found.ok().map(|at| (at, self.shard(at).touched(&group.group_id))));
+            needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group.group_id))));
             groups.push(match found {
                 Ok(at) if require_stable => self.withhold_unstable(
                     at,
@@ -274,7 +277,11 @@ impl Coordinator {
                 },
             });
         }
-        let answer = if version >= 8 { wide(groups) } else { narrow(version, groups.remove(0)) };
+        let answer = if version >= 8 {
+            batched_response(groups)
+        } else {
+            single_group_response(version, groups.remove(0))
+        };
         self.hold(now, caller.token, Body::Fetch(answer, version), needs);
     }
 
@@ -298,7 +305,7 @@ impl Coordinator {
                 probe!("an offset is withheld because a transaction is about to commit another");
                 *partition = OffsetFetchResponsePartitions {
                     error_code: ErrorCode::UNSTABLE_OFFSET_COMMIT,
-                    ..none(partition.partition_index)
+                    ..no_offset(partition.partition_index)
                 };
             }
         }
@@ -314,7 +321,7 @@ impl Coordinator {
         allowance: &mut Allowance,
     ) -> OffsetFetchResponseGroup {
         let OffsetFetchRequestGroup { group_id, topics: wanted, member_id, member_epoch } = asked;
-        if let Some(group) = self.kept(at, &group_id).and_then(Kept::members)
+        if let Some(group) = self.group_entry(at, &group_id).and_then(GroupEntry::members)
             && let Err(error_code) = group.validate_fetch(member_id.as_deref(), member_epoch)
         {
             return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
@@ -324,9 +331,9 @@ impl Coordinator {
                 .into_iter()
                 .map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, allowance))
                 .collect(),
-            None => match allowance
-                .take(self.kept(at, &group_id).map_or(0, |kept| kept.offsets.bytes(&group_id)))
-            {
+            None => match allowance.take(
+                self.group_entry(at, &group_id).map_or(0, |entry| entry.offsets.bytes(&group_id)),
+            ) {
                 Ok(()) => self.fetch_all(at, version, &group_id, topics),
                 Err(error_code) => {
                     return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
@@ -354,23 +361,27 @@ impl Coordinator {
         } else {
             Ok((name.clone(), topics.by_name(&name).map_or(Uuid::ZERO, |(id, _)| id)))
         };
-        let look = |index: PartitionIndex| {
+        let fetch_partition = |index: PartitionIndex| {
             let (name, id) = match &known {
                 Ok(known) => known,
                 Err(error) => {
-                    return OffsetFetchResponsePartitions { error_code: *error, ..none(index) };
+                    return OffsetFetchResponsePartitions {
+                        error_code: *error,
+                        ..no_offset(index)
+                    };
                 }
             };
-            let committed = self.kept(at, group).and_then(|kept| kept.offsets.get(name, index));
+            let committed =
+                self.group_entry(at, group).and_then(|entry| entry.offsets.get(name, index));
             let Some(committed) = committed.filter(|committed| committed.is_of(*id)) else {
-                return none(index);
+                return no_offset(index);
             };
             match allowance.take(OFFSET_BYTES + committed.metadata.len()) {
-                Ok(()) => some(index, committed),
-                Err(error_code) => OffsetFetchResponsePartitions { error_code, ..none(index) },
+                Ok(()) => fetched_offset(index, committed),
+                Err(error_code) => OffsetFetchResponsePartitions { error_code, ..no_offset(index) },
             }
         };
-        let partitions = partition_indexes.into_iter().map(look).collect();
+        let partitions = partition_indexes.into_iter().map(fetch_partition).collect();
         OffsetFetchResponseTopics { name, topic_id, partitions }
     }
 
@@ -381,13 +392,13 @@ impl Coordinator {
         group: &str,
         topics: &dyn Topics,
     ) -> Vec<OffsetFetchResponseTopics> {
-        let Some(kept) = self.kept(at, group) else { return Vec::new() };
+        let Some(entry) = self.group_entry(at, group) else { return Vec::new() };
         let mut all = Vec::new();
-        for (name, partitions) in kept.offsets.iter() {
+        for (name, partitions) in entry.offsets.iter() {
             let topic_id = topics.by_name(name).map_or(Uuid::ZERO, |(id, _)| id);
             let of_this = partitions.iter().filter(|(_, committed)| committed.is_of(topic_id));
             let partitions: Vec<_> =
-                of_this.map(|(index, committed)| some(*index, committed)).collect();
+                of_this.map(|(index, committed)| fetched_offset(*index, committed)).collect();
             // A deleted topic has no id for the response.
             if partitions.is_empty() || (version >= 10 && topic_id == Uuid::ZERO) {
                 continue;
@@ -412,12 +423,12 @@ impl Coordinator {
         };
         let found = found.and_then(|at| {
             let group = &self
-                .kept(at, &body.group_id)
-                .filter(|kept| kept.share().is_none())
+                .group_entry(at, &body.group_id)
+                .filter(|entry| entry.share().is_none())
                 .ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?
                 .group;
             // Subscriptions are known only for groups of consumers.
-            if group.is_empty() || group.is_of_consumers() {
+            if group.is_empty() || group.has_consumer_protocol() {
                 Ok(at)
             } else {
                 Err(ErrorCode::NON_EMPTY_GROUP)
@@ -439,7 +450,11 @@ impl Coordinator {
             .map(|topic| topic.name.as_str())
             .filter(|name| topics.by_name(name).is_some())
             .collect();
-        let read = self.kept(at, &body.group_id).expect("found above").group.read_among(named);
+        let read = self
+            .group_entry(at, &body.group_id)
+            .expect("found above")
+            .group
+            .subscribed_among(named);
         let delete = |topic: &OffsetDeleteRequestTopic| {
             self.plan_delete(at, &body.group_id, topic, &read, topics, &mut events)
         };
@@ -448,8 +463,8 @@ impl Coordinator {
             ..OffsetDeleteResponse::default()
         };
         self.write(now, at, &events);
-        let touched = self.shard(at).touched(&body.group_id);
-        self.hold(now, caller.token, Body::DeleteOffsets(answer), [(at, touched)]);
+        let last_append = self.shard(at).last_append(&body.group_id);
+        self.hold(now, caller.token, Body::DeleteOffsets(answer), [(at, last_append)]);
     }
 
     fn plan_delete(
@@ -461,7 +476,7 @@ impl Coordinator {
         topics: &dyn Topics,
         events: &mut Vec<Event>,
     ) -> OffsetDeleteResponseTopic {
-        let kept = self.kept(at, group).expect("the caller found it");
+        let entry = self.group_entry(at, group).expect("the caller found it");
         let known = topics.by_name(&asked.name).map_or(0, |(_, partitions)| partitions);
         let mut answer =
             OffsetDeleteResponseTopic { name: asked.name.clone(), partitions: Vec::new() };
@@ -473,7 +488,7 @@ impl Coordinator {
             } else {
                 ErrorCode::NONE
             };
-            let exists = kept.offsets.get(&asked.name, partition).is_some()
+            let exists = entry.offsets.get(&asked.name, partition).is_some()
                 || self.shard(at).pending.contains(group, &asked.name, partition);
             if error_code == ErrorCode::NONE && exists {
                 events.push(Event::Offset {
@@ -510,7 +525,7 @@ fn resolve<'a>(
     }
 }
 
-fn none(partition_index: PartitionIndex) -> OffsetFetchResponsePartitions {
+fn no_offset(partition_index: PartitionIndex) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: Offset::UNKNOWN,
@@ -520,7 +535,10 @@ fn none(partition_index: PartitionIndex) -> OffsetFetchResponsePartitions {
     }
 }
 
-fn some(partition_index: PartitionIndex, committed: &Committed) -> OffsetFetchResponsePartitions {
+fn fetched_offset(
+    partition_index: PartitionIndex,
+    committed: &Committed,
+) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index,
         committed_offset: committed.offset,
@@ -532,7 +550,7 @@ fn some(partition_index: PartitionIndex, committed: &Committed) -> OffsetFetchRe
 
 /// Converts a single-group request (before version 8) to the batched form. Version 1 has no null
 /// topic list, so an empty list means no topics.
-fn widen(
+fn to_batched_request(
     group_id: String,
     topics: Option<Vec<klamm_protocol::wire::api::offset_fetch::OffsetFetchRequestTopic>>,
 ) -> OffsetFetchRequestGroup {
@@ -552,19 +570,19 @@ fn refuse_all(topics: Option<Vec<OffsetFetchRequestTopics>>) -> Vec<OffsetFetchR
     let topic = |topic: OffsetFetchRequestTopics| OffsetFetchResponseTopics {
         name: topic.name,
         topic_id: topic.topic_id,
-        partitions: topic.partition_indexes.into_iter().map(none).collect(),
+        partitions: topic.partition_indexes.into_iter().map(no_offset).collect(),
     };
     topics.unwrap_or_default().into_iter().map(topic).collect()
 }
 
-fn wide(mut groups: Vec<OffsetFetchResponseGroup>) -> OffsetFetchResponse {
+fn batched_response(mut groups: Vec<OffsetFetchResponseGroup>) -> OffsetFetchResponse {
     for group in groups.iter_mut().filter(|group| group.error_code != ErrorCode::NONE) {
         group.topics.clear();
     }
     OffsetFetchResponse { groups, ..OffsetFetchResponse::default() }
 }
 
-fn narrow(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
+fn single_group_response(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let partition = |partition: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
         partition_index: partition.partition_index,
         committed_offset: partition.committed_offset,
@@ -579,7 +597,7 @@ fn narrow(version: i16, group: OffsetFetchResponseGroup) -> OffsetFetchResponse 
     let topics = group.topics.into_iter().map(topic).collect();
     let mut answer = OffsetFetchResponse { topics, ..OffsetFetchResponse::default() };
     if group.error_code != ErrorCode::NONE {
-        spoil_fetch(&mut answer, version, group.error_code);
+        set_fetch_error(&mut answer, version, group.error_code);
     }
     answer
 }

@@ -14,11 +14,11 @@ use klamm_protocol::time::{Instant, Timestamp};
 
 /// A group with its offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct GroupEntry {
     pub(super) group: AnyGroup,
     pub(super) offsets: Offsets,
     /// The latest append that changed the group.
-    pub(super) touched: Mark,
+    pub(super) last_append: Mark,
     /// The deadline that is registered for the group in the coordinator's timers.
     pub(super) due: Option<Instant>,
     /// When an expiration check first found the group empty and unused since the previous check.
@@ -35,12 +35,12 @@ pub(super) enum AnyGroup {
     Streams(Box<StreamsGroup>),
 }
 
-impl Kept {
+impl GroupEntry {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             group: AnyGroup::Classic(Group::new(now)),
             offsets: Offsets::default(),
-            touched: Mark::LOADED,
+            last_append: Mark::LOADED,
             due: None,
             empty_since: None,
         }
@@ -52,13 +52,13 @@ impl Kept {
     }
 
     /// Records whether the group is empty at an expiration check.
-    pub(super) fn looked_at(&mut self, now: Timestamp) {
+    pub(super) fn on_expiration_check(&mut self, now: Timestamp) {
         self.empty_since = self.group.is_empty().then(|| self.empty_since.unwrap_or(now));
     }
 
     /// Restarts the retention period after a join or commit, which may have happened between two
     /// expiration checks.
-    pub(super) fn was_used(&mut self) {
+    pub(super) fn mark_used(&mut self) {
         self.empty_since = None;
     }
 
@@ -154,22 +154,25 @@ impl AnyGroup {
     }
 
     /// Whether its subscriptions are known, so that offsets of other topics may be deleted.
-    pub(super) fn is_of_consumers(&self) -> bool {
+    pub(super) fn has_consumer_protocol(&self) -> bool {
         match self {
-            Self::Classic(group) => group.is_of_consumers(),
+            Self::Classic(group) => group.has_consumer_protocol(),
             Self::Consumer(_) | Self::Streams(_) => true,
             Self::Share(_) => false,
         }
     }
 
     /// The subset of `topics` that the group is or may be subscribed to.
-    pub(super) fn read_among<'a>(&self, mut topics: SortedSet<&'a str>) -> SortedSet<&'a str> {
+    pub(super) fn subscribed_among<'a>(
+        &self,
+        mut topics: SortedSet<&'a str>,
+    ) -> SortedSet<&'a str> {
         match self {
             Self::Classic(group) => {
-                topics.retain(|topic| group.reads(topic));
+                topics.retain(|topic| group.is_subscribed_to(topic));
                 topics
             }
-            Self::Consumer(group) => group.read_among(&topics),
+            Self::Consumer(group) => group.subscribed_among(&topics),
             Self::Share(_) => topics,
             Self::Streams(group) => {
                 topics.retain(|topic| !group.is_empty() && group.key_of(topic).is_some());

@@ -105,7 +105,7 @@ impl<'a> Matches<'a> {
     }
 
     /// The topics that one member subscribes to, whether or not they exist.
-    pub(super) fn wanted(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
+    pub(super) fn subscribed_topics(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
         let matching = subscription
             .regex
             .as_deref()
@@ -118,7 +118,7 @@ impl<'a> Matches<'a> {
 }
 
 /// The topics that any of the subscriptions includes.
-pub(super) fn wanted<'a>(
+pub(super) fn subscribed_topics<'a>(
     subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
     topics: &'a dyn Topics,
 ) -> SortedSet<&'a str> {

@@ -14,49 +14,49 @@ impl Mark {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Flights {
+pub(crate) struct InFlightAppends {
     planned: Mark,
     /// Each append with its end offset, which is unknown until the log has assigned it.
-    flights: VecDeque<(Mark, Option<Offset>)>,
+    appends: VecDeque<(Mark, Option<Offset>)>,
     high: Offset,
 }
 
-impl Flights {
+impl InFlightAppends {
     /// Whether the append is below the high watermark.
-    pub(crate) fn is_safe(&self, mark: Mark) -> bool {
-        self.flights.front().is_none_or(|(first, _)| mark < *first)
+    pub(crate) fn is_committed(&self, mark: Mark) -> bool {
+        self.appends.front().is_none_or(|(first, _)| mark < *first)
     }
 
     /// Numbers the next append.
     pub(crate) fn plan(&mut self) -> Mark {
         self.planned = Mark(self.planned.0 + 1);
-        self.flights.push_back((self.planned, None));
+        self.appends.push_back((self.planned, None));
         self.planned
     }
 
     /// Notes that the loaded records are committed once the high watermark reaches `end`.
     pub(crate) fn loaded_up_to(&mut self, end: Offset) {
-        assert!(self.flights.is_empty(), "nothing is planned while the shard loads");
-        self.flights.push_back((Mark::LOADED, Some(end)));
-        self.land();
+        assert!(self.appends.is_empty(), "nothing is planned while the shard loads");
+        self.appends.push_back((Mark::LOADED, Some(end)));
+        self.drop_committed();
     }
 
     /// Notes that the append is in the log and ends at `end`.
     pub(crate) fn placed(&mut self, mark: Mark, end: Offset) {
-        let flight = self.flights.iter_mut().rfind(|(planned, _)| *planned == mark);
+        let flight = self.appends.iter_mut().rfind(|(planned, _)| *planned == mark);
         flight.expect("a planned append is in flight").1 = Some(end);
-        self.land();
+        self.drop_committed();
     }
 
     /// Advances the high watermark.
-    pub(crate) fn reached(&mut self, high: Offset) {
+    pub(crate) fn set_high_watermark(&mut self, high: Offset) {
         self.high = self.high.max(high);
-        self.land();
+        self.drop_committed();
     }
 
-    fn land(&mut self) {
+    fn drop_committed(&mut self) {
         while self
-            .flights
+            .appends
             .pop_front_if(|(_, end)| end.is_some_and(|end| end <= self.high))
             .is_some()
         {}
