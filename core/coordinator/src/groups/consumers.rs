@@ -107,7 +107,8 @@ impl Coordinator {
         let group_id = body.group_id.clone();
         let heartbeat = self.to_heartbeat(caller, body);
         let ctx = self.context_for(now, &group_id, topics);
-        let (mut events, mut upgraded) = (Vec::new(), None);
+        let mut events = Vec::new();
+        let mut upgraded = None;
         let (changes, result) = match self.group_entry(at, &group_id) {
             Some(GroupEntry { group: AnyGroup::Consumer(group), .. }) => {
                 group.plan_heartbeat(&heartbeat, ctx)?

@@ -26,7 +26,8 @@ impl Coordinator {
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let Slot::Active(shard) = self.slots.get(&at)? else { return None };
-        let (mut events, mut others) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut others = Vec::new();
         for (id, entry) in &shard.groups {
             match &entry.group {
                 AnyGroup::Classic(group) => {

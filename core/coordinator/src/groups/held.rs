@@ -190,11 +190,15 @@ impl Body {
             }
             Self::Commit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                partitions.for_each(|partition| fail_if_ok(&mut partition.error_code, error));
+                for partition in partitions {
+                    fail_if_ok(&mut partition.error_code, error);
+                }
             }
             Self::TxnCommit(body) => {
                 let partitions = body.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-                partitions.for_each(|partition| fail_if_ok(&mut partition.error_code, error));
+                for partition in partitions {
+                    fail_if_ok(&mut partition.error_code, error);
+                }
             }
             Self::Fetch(body, version) => set_fetch_error(body, *version, error),
             Self::DeleteOffsets(body) => {
@@ -255,7 +259,9 @@ impl Body {
                 }
             }
             Self::DeleteGroups(body) => {
-                body.results.iter_mut().for_each(|result| fail_if_ok(&mut result.error_code, error))
+                for result in &mut body.results {
+                    fail_if_ok(&mut result.error_code, error);
+                }
             }
         }
     }

@@ -53,7 +53,9 @@ impl Rebuilt {
     #[must_use]
     pub fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Self {
         let mut loading = Loading::new(0, Offset::ZERO);
-        batches.into_iter().for_each(|batch| loading.replay(batch));
+        for batch in batches {
+            loading.replay(batch);
+        }
         let mut groups = loading.shard.groups;
         groups.retain(|_, entry| *entry != GroupEntry::new(Timestamp::NONE));
         Self(groups)
@@ -64,7 +66,9 @@ impl Coordinator {
     /// What a shard with these batches would use of the limits.
     pub fn used_by_log(batches: impl Iterator<Item = Batch>) -> [(Limit, usize); 3] {
         let mut loading = Loading::new(0, Offset::ZERO);
-        batches.for_each(|batch| loading.replay(&batch));
+        for batch in batches {
+            loading.replay(&batch);
+        }
         super::capacity::used_by(&loading.shard)
     }
 
@@ -273,15 +277,14 @@ impl Coordinator {
 
     /// Deletes expired offsets, and groups that have neither members nor offsets.
     fn expire(&mut self, now: Now, partition: PartitionIndex) {
-        let (mut events, mut pause) =
-            (Vec::new(), self.config.retention_check.max(RETENTION_CHECK_MIN));
-        self.shard_mut(partition)
-            .groups
-            .values_mut()
-            .for_each(|entry| entry.on_expiration_check(now.wall));
+        let mut events = Vec::new();
+        let mut pause = self.config.retention_check.max(RETENTION_CHECK_MIN);
+        for entry in self.shard_mut(partition).groups.values_mut() {
+            entry.on_expiration_check(now.wall);
+        }
         let earliest = Timestamp(now.wall.0.saturating_sub(self.uncertainty_ms));
-        let (Shard { groups, pending, .. }, mut streams_groups) =
-            (self.shard(partition), Vec::new());
+        let Shard { groups, pending, .. } = self.shard(partition);
+        let mut streams_groups = Vec::new();
         for (group, entry) in groups {
             let mut expired = entry.offsets.expired(
                 &entry.group,
@@ -303,7 +306,9 @@ impl Coordinator {
             if all_gone && entry.group.is_idle() {
                 probe!("a group that nobody needs was deleted");
                 events.extend(tombstones(group, entry));
-                streams_groups.extend(entry.streams().map(|_| group.clone()));
+                if entry.streams().is_some() {
+                    streams_groups.push(group.clone());
+                }
             }
             // Many groups may expire together. Requests are served between the steps.
             if events.len() + streams_groups.len() >= EVENTS_MAX {
@@ -314,7 +319,9 @@ impl Coordinator {
         for events in events.chunks(EVENTS_MAX) {
             self.write(now, partition, events);
         }
-        streams_groups.iter().for_each(|group| self.delete_if_streams_group(now, partition, group));
+        for group in &streams_groups {
+            self.delete_if_streams_group(now, partition, group);
+        }
         let next = now.at.after(pause);
         self.shard_mut(partition).next_expiry = next;
         self.timers.insert((next, Due::Expiry(partition)));
@@ -376,11 +383,15 @@ impl Loading {
     fn replay(&mut self, batch: &Batch) {
         let header = batch.header();
         if header.is_control() {
-            return Marker::of(batch).into_iter().for_each(|marker| {
-                self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED)
-            });
+            if let Some(marker) = Marker::of(batch) {
+                self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED);
+            }
+            return;
         }
-        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return self.broken += 1 };
+        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else {
+            self.broken += 1;
+            return;
+        };
         for record in records {
             if !record.is_ok_and(|record| self.replay_record(header, &record.payload).is_ok()) {
                 self.broken += 1;

@@ -58,7 +58,9 @@ impl Coordinator {
             convert::from_classic(group, topics).ok_or_else(|| not_a_consumer_group(id))?;
         probe!("a classic group became a consumer group");
         let mut consumers = consumer::Group::default();
-        changes.iter().for_each(|change| consumers.replay(change));
+        for change in &changes {
+            consumers.replay(change);
+        }
         let mut events = vec![Event::Group { group: id.to_owned(), value: None }];
         events.extend(consumer_events(id, changes));
         Ok((consumers, events))
@@ -100,7 +102,8 @@ impl Coordinator {
         body: JoinGroupRequest,
         topics: &dyn Topics,
     ) {
-        let (token, group) = (caller.token, body.group_id.clone());
+        let token = caller.token;
+        let group = body.group_id.clone();
         match self.plan_join(now, at, caller, body, topics) {
             Ok(joined) => {
                 let last_append = self.shard(at).last_append(&group);
@@ -265,7 +268,8 @@ impl Coordinator {
         leaving: &[(String, Option<String>)],
         topics: &dyn Topics,
     ) -> Vec<Result<(), ErrorCode>> {
-        let (mut gone, mut seen) = (Vec::new(), SortedSet::new());
+        let mut gone = Vec::new();
+        let mut seen = SortedSet::new();
         let mut outcomes = Vec::new();
         let consumers = self
             .group_entry(at, group)
@@ -273,7 +277,12 @@ impl Coordinator {
             .expect("the caller found it");
         for (member, instance) in leaving {
             let found = consumers.id_of(member, instance.as_deref());
-            outcomes.push(found.map(|id| gone.extend(seen.insert(id.clone()).then_some(id))));
+            if let Ok(id) = &found
+                && seen.insert(id.clone())
+            {
+                gone.push(id.clone());
+            }
+            outcomes.push(found.map(drop));
         }
         let changes: Vec<Change> =
             consumers.plan_removal(&gone, self.context_for(now, group, topics));

@@ -335,7 +335,8 @@ impl Coordinator {
         let before = called.bytes();
         let result = call(called, &mut ctx);
         called.check();
-        let (after, value) = (called.bytes(), out.store.then(|| called.snapshot()));
+        let after = called.bytes();
+        let value = out.store.then(|| called.snapshot());
         shard.resized(before, after);
         if value.is_some() {
             self.write(now, at, &[Event::Group { group: group.to_owned(), value }]);
@@ -399,6 +400,8 @@ fn java_hash(text: &str) -> i32 {
 
 fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    events.iter().for_each(|event| builder.push(now.wall, &records::encode(event)));
+    for event in events {
+        builder.push(now.wall, &records::encode(event));
+    }
     builder
 }

@@ -231,7 +231,8 @@ impl Coordinator {
             expires,
             topic: id,
         };
-        let (group, topic) = (body.group_id.clone(), name.to_owned());
+        let group = body.group_id.clone();
+        let topic = name.to_owned();
         Ok(Event::Offset { group, topic, partition: partition.partition_index, value: Some(value) })
     }
 
@@ -243,8 +244,8 @@ impl Coordinator {
         body: OffsetFetchRequest,
         topics: &dyn Topics,
     ) {
-        let (version, require_stable) =
-            (caller.version, body.require_stable && !mutant!(PendingOffsetRead));
+        let version = caller.version;
+        let require_stable = body.require_stable && !mutant!(PendingOffsetRead);
         let asked = if version >= 8 {
             body.groups
         } else {

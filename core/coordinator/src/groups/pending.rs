@@ -123,7 +123,9 @@ impl PendingOffsets {
         key: &Key,
         is_removed: impl Fn(usize, ProducerId) -> bool,
     ) -> Option<Committed> {
-        let (all, mut positions, mut last) = (self.offsets.get_mut(key)?, 0.., None);
+        let all = self.offsets.get_mut(key)?;
+        let mut positions = 0..;
+        let mut last = None;
         for (_, value) in all.extract_if(.., |(producer, _)| {
             positions.next().is_some_and(|at| is_removed(at, *producer))
         }) {

@@ -75,7 +75,9 @@ impl Shard {
     /// Replays planned events, and returns the mark of the append that will contain them.
     pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
         let mark = self.appends.plan();
-        events.iter().for_each(|event| self.pending.supersede(event));
+        for event in events {
+            self.pending.supersede(event);
+        }
         self.replay_all(events, mark);
         mark
     }
@@ -83,7 +85,9 @@ impl Shard {
     fn replay_all(&mut self, events: &[Event], mark: Mark) {
         for events in events.chunk_by(|a, b| a.group() == b.group()) {
             self.resizing(events[0].group(), |shard| {
-                events.iter().for_each(|event| shard.replay(event, mark))
+                for event in events {
+                    shard.replay(event, mark);
+                }
             });
         }
     }
@@ -171,7 +175,9 @@ impl Shard {
 
     pub(super) fn replay_share(&mut self, group: &str, changes: &[ShareChange], mark: Mark) {
         self.resizing(group, |shard| {
-            changes.iter().for_each(|change| shard.replay_share_change(group, change, mark))
+            for change in changes {
+                shard.replay_share_change(group, change, mark);
+            }
         });
     }
 
@@ -196,7 +202,9 @@ impl Shard {
 
     pub(super) fn replay_streams(&mut self, group: &str, changes: &[StreamsChange], mark: Mark) {
         self.resizing(group, |shard| {
-            changes.iter().for_each(|change| shard.replay_streams_change(group, change, mark))
+            for change in changes {
+                shard.replay_streams_change(group, change, mark);
+            }
         });
     }
 

@@ -46,9 +46,9 @@ impl Coordinator {
                     .iter_mut()
                     .flat_map(|topic| &mut topic.partitions)
                     .filter(|p| p.error_code == ErrorCode::NONE);
-                accepted.for_each(|partition| {
-                    partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE
-                });
+                for partition in accepted {
+                    partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE;
+                }
                 return None;
             }
             Some((at, self.write_pending(now, at, identity, events)))
@@ -100,7 +100,9 @@ impl Coordinator {
         let batch = super::batch_of(now, &events).finish_transactional(identity);
         let shard = self.shard_mut(at);
         let mark = shard.appends.plan();
-        events.into_iter().for_each(|event| shard.add_pending(identity.id, event, mark));
+        for event in events {
+            shard.add_pending(identity.id, event, mark);
+        }
         self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
         mark
     }

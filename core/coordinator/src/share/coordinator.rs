@@ -106,21 +106,24 @@ impl ShareCoordinator {
         ops: Vec<(ShareKey, StateOp)>,
         exists: &dyn Fn(PartitionId) -> bool,
     ) {
-        let (mut held, mut seen) =
-            (Held { api, results: Vec::new(), waits: SortedMap::new() }, SortedSet::new());
-        let (mut planned, mut used) = (
-            SortedMap::<PartitionIndex, Vec<_>>::new(),
-            self.slots.values().map(|it| it.shard.bytes()).sum::<usize>(),
-        );
+        let mut held = Held { api, results: Vec::new(), waits: SortedMap::new() };
+        let mut seen = SortedSet::new();
+        let mut planned = SortedMap::<PartitionIndex, Vec<_>>::new();
+        let mut used = self.slots.values().map(|it| it.shard.bytes()).sum::<usize>();
         for (key, op) in ops.into_iter().filter(|(key, _)| seen.insert(key.id)) {
             let room = Room {
                 for_new: used < share_of_new(self.bytes_max),
                 for_growth: used < self.bytes_max,
             };
             let result = self.shard_of(&key).and_then(|(at, shard)| {
-                let (record, before) = (shard.plan(now.wall, &key, &op, room)?, shard.bytes());
-                exists(key.id).then_some(()).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-                record.iter().for_each(|record| shard.replay(record));
+                let record = shard.plan(now.wall, &key, &op, room)?;
+                let before = shard.bytes();
+                if !exists(key.id) {
+                    return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+                }
+                if let Some(record) = &record {
+                    shard.replay(record);
+                }
                 used = used + shard.bytes() - before;
                 planned.entry(at).or_default().extend(record);
                 held.waits.entry(at).or_default().1.push(held.results.len());
@@ -161,7 +164,9 @@ impl ShareCoordinator {
         slot.records += records.len();
         for records in records.chunks(BATCH_RECORDS) {
             let mut builder = BatchBuilder::new(Compression::None, None);
-            records.iter().for_each(|record| builder.push(now.wall, &record.encode()));
+            for record in records {
+                builder.push(now.wall, &record.encode());
+            }
             slot.last_append = slot.appends.plan();
             self.decisions.push_back(Decision::Append {
                 partition,
@@ -189,14 +194,16 @@ impl ShareCoordinator {
                 }) {
                     let failed =
                         held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
-                    failed.into_iter().for_each(|position| {
-                        held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR)
-                    });
+                    for position in failed {
+                        held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR);
+                    }
                 }
                 held.waits.is_empty()
             };
         let done: Vec<_> = self.held.extract_if(.., is_done).collect();
-        done.into_iter().for_each(|((_, token), held)| self.respond(token, &held));
+        for ((_, token), held) in done {
+            self.respond(token, &held);
+        }
         if let Some(Slot { appends, pruning, .. }) = self.slots.get_mut(&at) {
             self.prunable.extend(
                 pruning
@@ -229,12 +236,9 @@ impl ShareCoordinator {
         }
         if self.next_prune.take_if(|at| *at <= now.at).is_some() && !self.slots.is_empty() {
             self.next_prune = Some(now.at.after(self.prune_interval));
-            self.slots
-                .keys()
-                .copied()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|at| self.snapshot(now, at, exists));
+            for at in self.slots.keys().copied().collect::<Vec<_>>() {
+                self.snapshot(now, at, exists);
+            }
         }
     }
 
@@ -250,8 +254,11 @@ impl ShareCoordinator {
             return;
         }
         probe!("a share coordinator replaces its records with snapshots");
-        let (records, below) = (slot.shard.plan_snapshots(now.wall, exists), slot.end);
-        records.iter().for_each(|record| slot.shard.replay(record));
+        let records = slot.shard.plan_snapshots(now.wall, exists);
+        let below = slot.end;
+        for record in &records {
+            slot.shard.replay(record);
+        }
         slot.records = 0;
         let mark = self.append(now, at, &records);
         self.slots.entry(at).or_default().pruning = Some((mark, below));
@@ -307,7 +314,8 @@ impl ShareCoordinator {
             {
                 slot.records += 1;
                 match record.map(|record| ShareStateRecord::decode(&record.payload)) {
-                    Ok(Ok(record)) => record.iter().for_each(|record| slot.shard.replay(record)),
+                    Ok(Ok(Some(record))) => slot.shard.replay(&record),
+                    Ok(Ok(None)) => {}
                     Ok(Err(_)) | Err(_) => unreadable += 1,
                 }
             }

@@ -107,8 +107,9 @@ pub fn operations(request: &Request) -> Option<Vec<(ShareKey, StateOp)>> {
             operations!(body, |it| StateOp::Read(it.leader_epoch))
         }
         Request::WriteShareGroupState(body) => operations!(body, |it| {
-            let (epoch, start, completed) =
-                (it.state_epoch, it.start_offset, it.delivery_complete_count);
+            let epoch = it.state_epoch;
+            let start = it.start_offset;
+            let completed = it.delivery_complete_count;
             StateOp::Write(State {
                 epoch,
                 leader_epoch: it.leader_epoch,

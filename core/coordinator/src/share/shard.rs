@@ -66,7 +66,8 @@ impl Shard {
         let entry = self.entries.get(key);
         match op {
             StateOp::Initialize { epoch, start } => {
-                let (epoch, start) = (*epoch, Offset::UNKNOWN.max(*start));
+                let epoch = *epoch;
+                let start = Offset::UNKNOWN.max(*start);
                 match entry {
                     Some(entry) if epoch != -1 && epoch < entry.state.epoch => {
                         return Err(ErrorCode::FENCED_STATE_EPOCH);
@@ -156,8 +157,9 @@ impl Shard {
         let before = self.entries.remove(&key).inspect(|entry| self.bytes -= entry.bytes(&key));
         let after = match record {
             ShareStateRecord::Snapshot(_, value) => value.as_ref().map(|it| {
-                let (epoch, start, completed) =
-                    (it.state_epoch, it.start_offset, it.delivery_complete_count);
+                let epoch = it.state_epoch;
+                let start = it.start_offset;
+                let completed = it.delivery_complete_count;
                 let batches = state::merge(it.state_batches.iter(), start);
                 let state =
                     State { epoch, leader_epoch: it.leader_epoch, start, completed, batches };
@@ -180,8 +182,8 @@ impl Shard {
                         it.start_offset
                     };
                     let batches = state::merge(old.batches.iter().chain(&it.state_batches), start);
-                    let (leader_epoch, completed) =
-                        (old.leader_epoch.max(it.leader_epoch), it.delivery_complete_count);
+                    let leader_epoch = old.leader_epoch.max(it.leader_epoch);
+                    let completed = it.delivery_complete_count;
                     Entry {
                         state: State { epoch: old.epoch, leader_epoch, start, completed, batches },
                         snapshot_epoch,

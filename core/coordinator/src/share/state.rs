@@ -75,8 +75,9 @@ pub(super) fn merge<'a>(
         ]);
     }
     bounds.shared_sort_by_key(|(offset, ..)| *offset);
-    let (mut merged, mut open, mut from) =
-        (Vec::new(), SortedMap::<(i16, i8), i32>::new(), Offset::ZERO);
+    let mut merged = Vec::new();
+    let mut open = SortedMap::<(i16, i8), i32>::new();
+    let mut from = Offset::ZERO;
     for (offset, rank, change) in bounds {
         if let Some((&(delivery_count, delivery_state), _)) =
             open.last_key_value().filter(|_| from < offset)

@@ -115,8 +115,10 @@ impl Window {
                 .filter(|it| it.delivery_state == AVAILABLE || !mutant!(ShareLoadForgetsAcks)),
             start,
         );
-        if mutant!(ShareLoadSkipsGaps) {
-            stored.iter_mut().take(1).for_each(|first| first.first_offset = start);
+        if mutant!(ShareLoadSkipsGaps)
+            && let Some(first) = stored.first_mut()
+        {
+            first.first_offset = start;
         }
         Self {
             start,
@@ -209,13 +211,12 @@ impl Window {
                 if is_full || (span.bytes > demand.bytes && !demand.is_first) {
                     break;
                 }
-                let (before, may_continue) = (
-                    acquisition.count,
-                    self.acquire_span(&mut acquisition, settings, demand, at, span.next),
-                );
+                let before = acquisition.count;
+                let may_continue =
+                    self.acquire_span(&mut acquisition, settings, demand, at, span.next);
                 if acquisition.count > before {
-                    (demand.bytes, demand.is_first) =
-                        (demand.bytes.saturating_sub(span.bytes), false);
+                    demand.bytes = demand.bytes.saturating_sub(span.bytes);
+                    demand.is_first = false;
                 }
                 if !may_continue {
                     break;
@@ -226,7 +227,9 @@ impl Window {
         let new = u16::try_from(acquisition.count).unwrap_or(u16::MAX);
         for range in acquisition.acquired.iter().filter(|range| range.delivery_count == 1) {
             let indexes = self.index(range.first_offset)..=self.index(range.last_offset);
-            self.records.range_mut(indexes).for_each(|record| record.neighbors = new);
+            for record in self.records.range_mut(indexes) {
+                record.neighbors = new;
+            }
         }
         demand.records = demand.records.saturating_sub(acquisition.count);
         self.refresh();
@@ -279,10 +282,12 @@ impl Window {
             return true;
         }
         self.changes += 1;
-        let (known, end) = (self.index(from)..self.index(until), self.end());
+        let known = self.index(from)..self.index(until);
+        let end = self.end();
         let archive = |record: &mut Record| {
-            record.status =
-                if record.status == Status::Available { Status::Archived } else { record.status }
+            if record.status == Status::Available {
+                record.status = Status::Archived;
+            }
         };
         self.records.range_mut(known).for_each(archive);
         self.drop_complete();
@@ -290,7 +295,9 @@ impl Window {
             self.start = end.max(until);
         }
         while self.end() < until && self.extend(settings.locks_max) {
-            self.records.back_mut().into_iter().for_each(archive);
+            if let Some(record) = self.records.back_mut() {
+                archive(record);
+            }
         }
         self.end() >= until
     }
@@ -432,7 +439,8 @@ impl Window {
     pub fn advance_to(&mut self, start: Offset) {
         if start > self.start {
             self.records.drain(..self.index(start));
-            (self.start, self.changes) = (start, self.changes + 1);
+            self.start = start;
+            self.changes = self.changes + 1;
             self.refresh();
         }
     }
@@ -449,7 +457,8 @@ impl Window {
                 Status::Archived => (ARCHIVED, record.deliveries),
             };
             if (delivery_state, deliveries) != (AVAILABLE, 0) {
-                let (offset, delivery_count) = (self.offset(index), deliveries.into());
+                let offset = self.offset(index);
+                let delivery_count = deliveries.into();
                 state::push(
                     &mut batches,
                     StateBatch {
@@ -476,7 +485,8 @@ impl Window {
 
     fn drop_complete(&mut self) {
         while self.records.pop_front_if(|record| record.is_complete()).is_some() {
-            (self.start, self.changes) = (self.start.plus(1), self.changes + 1);
+            self.start = self.start.plus(1);
+            self.changes = self.changes + 1;
         }
     }
 

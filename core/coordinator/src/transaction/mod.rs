@@ -256,8 +256,9 @@ impl TransactionCoordinator {
         let txn = &self.entry(at, id).expect("only an ongoing transaction has a timer").txn;
         let next = Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut None }.fence(txn);
         if self.timeout_warnings.allows(now.at) {
-            let (name, producer, timeout_ms) =
-                (&id[..id.floor_char_boundary(256)], next.producer.id.0, next.timeout_ms);
+            let name = &id[..id.floor_char_boundary(256)];
+            let producer = next.producer.id.0;
+            let timeout_ms = next.timeout_ms;
             let text = format!(
                 "aborting the transaction of {name:?} (producer id {producer}): it timed out \
                  after {timeout_ms} ms"
@@ -326,8 +327,8 @@ impl TransactionCoordinator {
                         .entry(at, &id)
                         .expect("an id stays until its markers are written")
                         .txn;
-                    let (is_commit, partitions) =
-                        (txn.status == Status::Prepare { is_commit: true }, txn.partitions.clone());
+                    let is_commit = txn.status == Status::Prepare { is_commit: true };
+                    let partitions = txn.partitions.clone();
                     let decided = Decided {
                         shard: at,
                         producer: txn.producer,
@@ -361,9 +362,13 @@ impl TransactionCoordinator {
         if !ids.is_empty() {
             probe!("a transactional id expires");
             let mut builder = BatchBuilder::new(Compression::None, None);
-            ids.iter().for_each(|id| builder.push(now.wall, &transaction::encode(id, None)));
+            for id in &ids {
+                builder.push(now.wall, &transaction::encode(id, None));
+            }
             let mark = self.append(at, builder);
-            ids.iter().for_each(|id| self.shard(at).remove(id, mark));
+            for id in &ids {
+                self.shard(at).remove(id, mark);
+            }
         }
         // Many ids may expire together. Requests are served between the steps.
         let pause = if ids.len() == TOMBSTONES_MAX {

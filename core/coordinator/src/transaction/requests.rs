@@ -71,7 +71,8 @@ impl TransactionCoordinator {
     }
 
     fn run(&mut self, now: Now, mut waiter: Waiter) {
-        let (at, id) = (waiter.shard, waiter.id.clone());
+        let at = waiter.shard;
+        let id = waiter.id.clone();
         if let Stage::Blocked(operation) = &waiter.stage
             && let Some(outcome) = self.apply(now, at, &id, operation).transpose()
         {
@@ -79,8 +80,8 @@ impl TransactionCoordinator {
             if self.shard(at).appends.is_committed(mark) {
                 return self.events.push_back(Event::Completed(waiter.part, outcome));
             }
-            (waiter.stage, waiter.deadline) =
-                (Stage::Held(mark, outcome), now.at.after(COMMIT_TIMEOUT));
+            waiter.stage = Stage::Held(mark, outcome);
+            waiter.deadline = now.at.after(COMMIT_TIMEOUT);
         }
         self.next_waiter += 1;
         let number = self.next_waiter;
@@ -122,8 +123,8 @@ impl TransactionCoordinator {
         before: Option<usize>,
         next: &Transaction,
     ) -> Result<(), ErrorCode> {
-        let (limit, growth) =
-            (self.config.bytes_max, next.bytes(id).saturating_sub(before.unwrap_or(0)));
+        let limit = self.config.bytes_max;
+        let growth = next.bytes(id).saturating_sub(before.unwrap_or(0));
         let usable = if before.is_some() { limit } else { share_of_new(limit) };
         if growth == 0 || self.bytes() + growth <= usable {
             return Ok(());

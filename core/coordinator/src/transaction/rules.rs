@@ -140,7 +140,8 @@ impl Rules<'_> {
         let mut previous_id = txn.previous_id;
         if producer.epoch > Producer::LAST_EPOCH {
             probe!("a transactional id whose epochs are used up gets a new producer id");
-            (producer, previous_id) = (self.new_producer()?, txn.producer.id);
+            producer = self.new_producer()?;
+            previous_id = txn.producer.id;
         }
         write(
             Transaction {
@@ -189,9 +190,9 @@ impl Rules<'_> {
         }
         let started = if txn.status == Status::Ongoing { txn.started } else { self.wall };
         let mut next = Transaction { status: Status::Ongoing, started, is_v2, ..txn.clone() };
-        missing
-            .into_iter()
-            .for_each(|(topic, indexes)| next.partitions.entry(topic).or_default().extend(indexes));
+        for (topic, indexes) in missing {
+            next.partitions.entry(topic).or_default().extend(indexes);
+        }
         write(next, Reply::Missing(Partitions::new()))
     }
 
@@ -238,7 +239,8 @@ impl Rules<'_> {
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
         let started = if txn.status == Status::Ongoing { txn.started } else { self.wall };
-        let (producer, retrying) = (txn.producer.bumped(), Some(txn.producer));
+        let producer = txn.producer.bumped();
+        let retrying = Some(txn.producer);
         let mut next = Transaction {
             producer,
             retrying,
@@ -266,8 +268,8 @@ pub(super) fn complete(txn: &Transaction, is_commit: bool) -> Transaction {
         ..*txn
     };
     if txn.next_id != ProducerId::NONE {
-        (next.producer, next.previous_id) =
-            (Producer { id: txn.next_id, epoch: ProducerEpoch(0) }, txn.producer.id);
+        next.producer = Producer { id: txn.next_id, epoch: ProducerEpoch(0) };
+        next.previous_id = txn.producer.id;
     }
     next
 }

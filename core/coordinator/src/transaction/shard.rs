@@ -79,7 +79,9 @@ impl Shard {
     }
 
     pub(super) fn set_timeout(&mut self, id: &str, timeout: Option<Instant>) {
-        self.entries.get_mut(id).into_iter().for_each(|entry| entry.timeout = timeout);
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.timeout = timeout;
+        }
     }
 
     pub(super) fn remove(&mut self, id: &str, mark: Mark) {

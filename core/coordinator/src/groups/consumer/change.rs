@@ -58,10 +58,8 @@ impl Group {
             return self.apply(change);
         };
         if let (Change::Target(_, new), Some(last)) = (change, &mut self.last_assignment) {
-            let (old, new) = (
-                self.targets.get(id).map_or(0, target_bytes),
-                new.as_ref().map_or(0, target_bytes),
-            );
+            let old = self.targets.get(id).map_or(0, target_bytes);
+            let new = new.as_ref().map_or(0, target_bytes);
             last.unassigned_bytes = (last.unassigned_bytes + old).saturating_sub(new);
         }
         let before = self.bytes_of(id);
@@ -75,7 +73,9 @@ impl Group {
             Change::Epoch(Some(self.epoch)),
             Change::AssignmentEpoch(Some(self.assignment_epoch)),
         ];
-        changes.extend(self.has_topics_record.then_some(Change::Topics(Some(()))));
+        if self.has_topics_record {
+            changes.push(Change::Topics(Some(())));
+        }
         changes.extend(
             self.targets.iter().map(|(id, parts)| Change::Target(id.clone(), Some(parts.clone()))),
         );
@@ -92,7 +92,9 @@ impl Group {
                 let before = std::mem::replace(&mut self.epoch, epoch.unwrap_or_default());
                 // After a removal, the hash may cover topics that the remaining members may not
                 // describe.
-                self.topics_seen.take_if(|_| before.metadata_hash != self.epoch.metadata_hash);
+                if before.metadata_hash != self.epoch.metadata_hash {
+                    self.topics_seen = None;
+                }
             }
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),
             Change::Member(id, Some(subscription)) => self.set_subscription(id, subscription),

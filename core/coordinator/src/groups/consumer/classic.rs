@@ -108,8 +108,9 @@ impl Group {
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let (assigned, progress, epoch) =
-            (parts(&member.current.assigned), member.current.progress, member.current.epoch);
+        let assigned = parts(&member.current.assigned);
+        let progress = member.current.progress;
+        let epoch = member.current.epoch;
         self.extend_session(&id, now, Duration::ZERO);
         if epoch < self.epoch.epoch && progress != Progress::Unrevoked {
             self.request_rejoin(&id, now);

@@ -345,7 +345,9 @@ impl Group {
             return self.epoch;
         }
         let epoch = Epoch { epoch: self.epoch.epoch.saturating_add(1), metadata_hash };
-        changes.extend(self.has_topics_record.then_some(Change::Topics(None)));
+        if self.has_topics_record {
+            changes.push(Change::Topics(None));
+        }
         changes.push(Change::Epoch(Some(epoch)));
         epoch
     }

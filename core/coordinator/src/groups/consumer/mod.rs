@@ -297,7 +297,9 @@ impl Group {
         let mut changes: Vec<Change> =
             self.targets.keys().map(|id| Change::Target(id.clone(), None)).collect();
         changes.push(Change::AssignmentEpoch(None));
-        changes.extend(self.has_topics_record.then_some(Change::Topics(None)));
+        if self.has_topics_record {
+            changes.push(Change::Topics(None));
+        }
         changes.push(Change::Epoch(None));
         changes
     }

@@ -38,7 +38,8 @@ impl Group {
         ctx: Context<'_>,
     ) -> Result<Vec<Change>, Refused> {
         self.validate_share_member(&heartbeat, members_max)?;
-        let (id, known) = (&heartbeat.member, self.members.get(&heartbeat.member));
+        let id = &heartbeat.member;
+        let known = self.members.get(&heartbeat.member);
         let subscription = Subscription {
             rack: heartbeat.rack.or_else(|| known?.subscription.rack.clone()),
             topics: heartbeat
@@ -52,8 +53,8 @@ impl Group {
         if known.is_none_or(|member| member.subscription != subscription) {
             changes.push(Change::Member(id.clone(), Some(subscription.clone())));
         }
-        let (subscriptions, mut epoch) =
-            (self.subscriptions(Some((id, &subscription)), None), self.epoch);
+        let subscriptions = self.subscriptions(Some((id, &subscription)), None);
+        let mut epoch = self.epoch;
         let has_changed =
             known.is_none_or(|member| member.subscription.topics != subscription.topics);
         if has_changed || self.topics_seen != Some(ctx.topics_version) {
@@ -136,7 +137,9 @@ impl Group {
 
     /// Starts the sessions of a loaded group.
     pub(in crate::groups) fn resume_sessions(&mut self, now: Instant, session: Duration) {
-        self.members.keys().for_each(|id| self.sessions.set(id.clone(), now.after(session)));
+        for id in self.members.keys() {
+            self.sessions.set(id.clone(), now.after(session));
+        }
     }
 }
 
@@ -155,11 +158,13 @@ fn assign<'a>(
     assignable: Assignable<'_>,
     ctx: Context<'_>,
 ) -> SortedMap<&'a MemberId, PartitionSet> {
-    let (mut targets, mut subscribers) =
-        (SortedMap::new(), SortedMap::<&str, Vec<&MemberId>>::new());
+    let mut targets = SortedMap::new();
+    let mut subscribers = SortedMap::<&str, Vec<&MemberId>>::new();
     for (id, subscription) in members {
         targets.insert(id, PartitionSet::new());
-        subscription.topics.iter().for_each(|name| subscribers.entry(name).or_default().push(id));
+        for name in &subscription.topics {
+            subscribers.entry(name).or_default().push(id);
+        }
     }
     let mut dealt = 0;
     for (topic, members) in subscribers

@@ -32,7 +32,8 @@ impl Group {
             member_bytes(id, subscription) + RECORDS * group.len()
         };
         // Bytes before and after, by member: the last change of each counts.
-        let (mut members, mut targets) = (SortedMap::new(), SortedMap::new());
+        let mut members = SortedMap::new();
+        let mut targets = SortedMap::new();
         for change in changes {
             if let Change::Member(id, new) = change {
                 let old = self.members.get(id).map_or(0, |old| member(id, &old.subscription));

@@ -185,7 +185,8 @@ impl Group {
         probe!("a static member took its place under a new id");
         let previous_leader = self.leader.clone().expect("a group with members has a leader");
         self.rename_member(old, &id, &join.client, ctx);
-        let (token, skips) = (join.token, join.knows_skip_assignment());
+        let token = join.token;
+        let skips = join.knows_skip_assignment();
         self.update(&id, join, ctx);
         match self.state {
             State::Stable(_) if self.protocol == Some(self.members.elect_protocol()) => {}

@@ -33,7 +33,8 @@ impl Coordinator {
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
     ) {
-        let (token, group) = (caller.token, body.group_id.clone());
+        let token = caller.token;
+        let group = body.group_id.clone();
         let outcome = validate(&body).and_then(|()| self.locate_share_group(&group)).and_then(
             |at| match body.member_epoch {
                 LEAVE => Ok((at, self.leave_share_group(now, at, body, topics)?)),
@@ -76,8 +77,9 @@ impl Coordinator {
             rack_id: rack,
             subscribed_topic_names,
         } = body;
-        let (id, new, is_full) =
-            (MemberId::new(&member_id), ShareGroup::default(), subscribed_topic_names.is_some());
+        let id = MemberId::new(&member_id);
+        let new = ShareGroup::default();
+        let is_full = subscribed_topic_names.is_some();
         let share = if epoch == JOIN {
             self.share_group(at, &group).unwrap_or(&new)
         } else {
@@ -94,21 +96,19 @@ impl Coordinator {
         };
         let assignable = |topic| share.initialized(topic).into_iter().flatten().copied().collect();
         let ctx = self.context_for(now, &group, topics);
-        let (changes, topics_version) = (
-            share.members.plan_share_heartbeat(
-                heartbeat,
-                self.share.members_max,
-                &assignable,
-                ctx,
-            )?,
-            ctx.topics_version,
-        );
+        let changes = share.members.plan_share_heartbeat(
+            heartbeat,
+            self.share.members_max,
+            &assignable,
+            ctx,
+        )?;
+        let topics_version = ctx.topics_version;
         let growth = share.members.growth(&group, &changes);
         self.admit(now, at, &group, growth)?;
         self.write_share(now, at, &group, changes.into_iter().map(ShareChange::Membership));
 
-        let (settings, members) =
-            (self.share.of(topics.set_for(&group)), self.share_members_mut(at, &group));
+        let settings = self.share.of(topics.set_for(&group));
+        let members = self.share_members_mut(at, &group);
         members.on_share_heartbeat(&id, now.at, settings.session, topics_version);
         let current = &members.members()[&id].current;
         let response = ShareGroupHeartbeatResponse {
@@ -133,7 +133,8 @@ impl Coordinator {
         (group, id): (&str, &MemberId),
         topics: &dyn Topics,
     ) -> Result<(), Refused> {
-        let (share, mut missing) = (self.existing_share_group(at, group)?, Vec::new());
+        let share = self.existing_share_group(at, group)?;
+        let mut missing = Vec::new();
         for (topic, count) in share.members.members()[id]
             .subscription
             .topics
@@ -171,10 +172,9 @@ impl Coordinator {
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
     ) -> Result<ShareGroupHeartbeatResponse, Refused> {
-        let (group, leave) = (
-            &body.group_id,
-            Leave { member: MemberId::new(&body.member_id), instance: None, is_temporary: false },
-        );
+        let group = &body.group_id;
+        let leave =
+            Leave { member: MemberId::new(&body.member_id), instance: None, is_temporary: false };
         let changes = self
             .existing_share_group(at, group)?
             .members
@@ -216,8 +216,9 @@ impl Coordinator {
         body: ShareGroupDescribeRequest,
         topics: &dyn Topics,
     ) {
-        let (mut needs, mut groups, mut allowance) =
-            (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
+        let mut needs = Vec::new();
+        let mut groups = Vec::new();
+        let mut allowance = self.allowance(body.group_ids.iter());
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in limit_repeats(body.group_ids) {

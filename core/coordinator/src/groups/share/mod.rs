@@ -218,13 +218,13 @@ impl Coordinator {
         if changes.is_empty() {
             return;
         }
-        let (shard, mut builder) =
-            (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
+        let shard = self.shard_mut(partition);
+        let mut builder = BatchBuilder::new(Compression::None, None);
         let mark = shard.appends.plan();
         shard.replay_share(group, &changes, mark);
-        changes
-            .into_iter()
-            .for_each(|change| builder.push(now.wall, &records::encode(group, change)));
+        for change in changes {
+            builder.push(now.wall, &records::encode(group, change));
+        }
         self.decisions.push_back(Decision::Append {
             partition,
             mark,

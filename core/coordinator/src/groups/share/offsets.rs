@@ -76,12 +76,14 @@ impl Coordinator {
         body: &AlterShareGroupOffsetsRequest,
         topics: &dyn Topics,
     ) -> Result<(), Refused> {
-        let (group, at) = (&body.group_id, self.locate_idle_share_group(&body.group_id)?);
-        let (mut response, mut starts, mut seen) =
-            (AlterShareGroupOffsetsResponse::default(), Vec::new(), SortedSet::new());
+        let group = &body.group_id;
+        let at = self.locate_idle_share_group(&body.group_id)?;
+        let mut response = AlterShareGroupOffsetsResponse::default();
+        let mut starts = Vec::new();
+        let mut seen = SortedSet::new();
         for topic in &body.topics {
-            let ((topic_id, count), mut partitions) =
-                (topics.by_name(&topic.topic_name).unwrap_or((Uuid::ZERO, 0)), Vec::new());
+            let (topic_id, count) = topics.by_name(&topic.topic_name).unwrap_or((Uuid::ZERO, 0));
+            let mut partitions = Vec::new();
             for it in &topic.partitions {
                 let id = PartitionId { topic: topic_id, index: it.partition_index };
                 let error_code = if !(0..count).contains(&id.index.0) {
@@ -142,8 +144,9 @@ impl Coordinator {
                 return self.reply(token, response.into());
             }
         };
-        let (mut partitions, mut deleted, mut responses) =
-            (self.share_partitions(at, group, topics), SortedSet::new(), Vec::new());
+        let mut partitions = self.share_partitions(at, group, topics);
+        let mut deleted = SortedSet::new();
+        let mut responses = Vec::new();
         for topic_name in body.topics.into_iter().map(|topic| topic.topic_name) {
             let found = topics
                 .by_name(&topic_name)

@@ -155,7 +155,8 @@ impl Coordinator {
         task: ShareTask,
         request: Request,
     ) {
-        let (group, deadline) = (Arc::<str>::from(group), now.at.after(self.config.commit_timeout));
+        let group = Arc::<str>::from(group);
+        let deadline = now.at.after(self.config.commit_timeout);
         self.timers.insert((deadline, Due::ShareOperation(group.clone())));
         self.share_operations.uncommitted.insert((
             at,
@@ -205,18 +206,18 @@ impl Coordinator {
             .iter()
             .filter_map(|(id, result)| Some((*id, *result.as_ref().err()?)))
             .collect();
-        let (mut partitions, mut changes) = (self.share_partitions(at, group, topics), Vec::new());
+        let mut partitions = self.share_partitions(at, group, topics);
+        let mut changes = Vec::new();
         if let ShareTask::Delete(deleted) = task {
             let errors: SortedMap<Uuid, ErrorCode> =
                 errors.iter().map(|(id, code)| (id.topic, *code)).collect();
-            deleted
-                .iter()
-                .filter(|topic| !errors.contains_key(topic))
-                .for_each(|topic| drop(partitions.deleting.remove(topic)));
+            for topic in deleted.iter().filter(|topic| !errors.contains_key(topic)) {
+                partitions.deleting.remove(topic);
+            }
             if let Request::DeleteOffsets(_, response) = &mut request {
-                response.responses.iter_mut().for_each(|it| {
-                    it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code)
-                });
+                for it in &mut response.responses {
+                    it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code);
+                }
             }
         } else {
             // A heartbeat initializes a topic as a whole. Its retry would otherwise mistake the
@@ -228,7 +229,9 @@ impl Coordinator {
                 .collect();
             let done =
                 results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
-            done.for_each(|(id, _)| partitions.finish_initializing(id.topic, id.index));
+            for (id, _) in done {
+                partitions.finish_initializing(id.topic, id.index);
+            }
             // The new epoch assigns the partitions. After a failure, it can get past the state that
             // a deleted group of this name has left.
             changes.extend(
@@ -276,9 +279,9 @@ impl Coordinator {
             .filter(|(_, it)| it.at == at)
             .map(|(group, _)| group.clone())
             .collect();
-        groups
-            .into_iter()
-            .for_each(|group| self.fail_share_operation(group, ErrorCode::NOT_COORDINATOR));
+        for group in groups {
+            self.fail_share_operation(group, ErrorCode::NOT_COORDINATOR);
+        }
     }
 
     pub(in crate::groups) fn fail_share_operation(

@@ -88,10 +88,8 @@ fn member_value(Subscription { rack, client, topics, .. }: Subscription) -> Memb
 }
 
 fn read_member(value: MemberValue) -> Subscription {
-    let (client, topics) = (
-        Client { id: value.client_id, host: value.client_host },
-        value.subscribed_topic_names.into_iter().collect(),
-    );
+    let client = Client { id: value.client_id, host: value.client_host };
+    let topics = value.subscribed_topic_names.into_iter().collect();
     Subscription { rack: value.rack_id, client, topics, ..Subscription::default() }
 }
 

@@ -31,7 +31,8 @@ pub(super) fn assign(
     if members.is_empty() {
         return Vec::new();
     }
-    let (mut tasks, mut loads) = (tasks_of(groups, members), Loads::new(members));
+    let mut tasks = tasks_of(groups, members);
+    let mut loads = Loads::new(members);
     assign_active(&mut tasks, &mut loads);
     tasks.retain(|task| task.is_stateful);
     let replicas = standby_replicas.min(loads.processes.len() - 1);
@@ -52,7 +53,8 @@ struct Task {
 /// In the order of their partitions, so that a member above its quota keeps some tasks of each
 /// subtopology.
 fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
-    let (mut tasks, mut ranges) = (Vec::new(), SortedMap::new());
+    let mut tasks = Vec::new();
+    let mut ranges = SortedMap::new();
     for &TaskGroup { key, count, is_stateful } in groups {
         let new = |index| Task {
             key,
@@ -80,7 +82,8 @@ fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
 }
 
 fn assign_active(tasks: &mut [Task], loads: &mut Loads) {
-    let (quota, mut extra) = (tasks.len() / loads.targets.len(), tasks.len() % loads.targets.len());
+    let quota = tasks.len() / loads.targets.len();
+    let mut extra = tasks.len() % loads.targets.len();
     for role in [Role::Active, Role::Standby] {
         for task in tasks.iter_mut().filter(|task| task.processes.is_empty()) {
             let least_loaded = task.previous[role as usize]
@@ -100,7 +103,9 @@ fn assign_active(tasks: &mut [Task], loads: &mut Loads) {
     let mut rest: Vec<&mut Task> =
         tasks.iter_mut().filter(|task| task.processes.is_empty()).collect();
     rest.shared_sort_by_key(|task| task.key);
-    rest.into_iter().for_each(|task| loads.add(loads.least_loaded(task), task, Role::Active));
+    for task in rest {
+        loads.add(loads.least_loaded(task), task, Role::Active);
+    }
 }
 
 fn assign_standby(tasks: &mut [Task], loads: &mut Loads, replicas: usize) {
@@ -152,8 +157,9 @@ impl Process {
 
 impl Loads {
     fn new(members: &[Candidate<'_>]) -> Self {
-        let (mut numbers, mut processes, mut process_of) =
-            (SortedMap::new(), Vec::<Process>::new(), Vec::new());
+        let mut numbers = SortedMap::new();
+        let mut processes = Vec::<Process>::new();
+        let mut process_of = Vec::new();
         for (member, (id, _)) in members.iter().enumerate() {
             let number = *numbers.entry(*id).or_insert(processes.len());
             processes.resize_with(numbers.len(), Process::default);
@@ -185,7 +191,8 @@ impl Loads {
         let process = &mut self.processes[number];
         self.ranking.remove(&(process.rank(), number));
         process.members.remove(&(self.counts[member], member));
-        (self.counts[member], process.tasks) = (self.counts[member] + 1, process.tasks + 1);
+        self.counts[member] = self.counts[member] + 1;
+        process.tasks = process.tasks + 1;
         process.members.insert((self.counts[member], member));
         self.ranking.insert((process.rank(), number));
         self.targets[member].entry(role.instead_of(task.key)).or_default().insert(task.index);

@@ -24,8 +24,9 @@ impl Coordinator {
         caller: &Caller,
         body: StreamsGroupDescribeRequest,
     ) {
-        let (mut needs, mut groups, mut allowance) =
-            (Vec::new(), Vec::new(), self.allowance(body.group_ids.iter()));
+        let mut needs = Vec::new();
+        let mut groups = Vec::new();
+        let mut allowance = self.allowance(body.group_ids.iter());
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in limit_repeats(body.group_ids) {

@@ -78,10 +78,9 @@ fn partitions(
             let count = topics.by_name(topic).map_or(0, |(_, count)| count);
             let partitions: Vec<_> =
                 indexes.iter().copied().take_while(|index| index.0 < count).collect();
-            all.extend(
-                (!partitions.is_empty())
-                    .then(|| TopicPartition { topic: topic.to_owned(), partitions }),
-            );
+            if !partitions.is_empty() {
+                all.push(TopicPartition { topic: topic.to_owned(), partitions });
+            }
         }
     }
     all

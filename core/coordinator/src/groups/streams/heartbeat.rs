@@ -46,8 +46,10 @@ impl StreamsGroup {
         settings: &StreamsSettings,
         ctx: Context<'_>,
     ) -> Result<Plan, Refused> {
-        let (heartbeat, now) = (membership_part(&mut body, client), ctx.now.at);
-        let (id, member) = (&heartbeat.member, self.members.validate_dynamic_member(&heartbeat)?);
+        let heartbeat = membership_part(&mut body, client);
+        let now = ctx.now.at;
+        let id = &heartbeat.member;
+        let member = self.members.validate_dynamic_member(&heartbeat)?;
         let is_new = !self.members.members().contains_key(id);
         if is_new && self.members.members().len() >= settings.members_max {
             let message = format!(
@@ -56,21 +58,22 @@ impl StreamsGroup {
             );
             return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
-        let (subscription, details) =
-            (heartbeat.update(&member.subscription), self.updated_details(id, &mut body));
+        let subscription = heartbeat.update(&member.subscription);
+        let details = self.updated_details(id, &mut body);
         let topology = self.agree_on_topology(body.topology.take().map(Topology::new))?;
         let layout = self.layout(&topology, ctx)?;
         validate_owned(heartbeat.owned.as_ref(), &member.current, &topology, &layout)?;
 
         let has_changed =
             is_new || subscription != member.subscription || self.details.get(id) != Some(&details);
-        let mut changes =
-            Vec::from_iter(has_changed.then(|| Change::Member(id.clone(), Some(subscription))));
+        let mut changes = Vec::new();
+        if has_changed {
+            changes.push(Change::Member(id.clone(), Some(subscription)));
+        }
         let validated_topology = layout.is_ready().then_some(topology.epoch());
-        let (inputs, mut epoch) = (
-            Inputs { validated_topology, standby_replicas: Some(settings.standby_replicas) },
-            self.members.group_epoch(),
-        );
+        let inputs =
+            Inputs { validated_topology, standby_replicas: Some(settings.standby_replicas) };
+        let mut epoch = self.members.group_epoch();
         if has_changed || inputs != self.inputs || layout.metadata_hash != epoch.metadata_hash {
             epoch =
                 Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash: layout.metadata_hash };
@@ -82,10 +85,8 @@ impl StreamsGroup {
         } else {
             self.unstored.delayed_until
         };
-        let (mut assignment_epoch, mut target) = (
-            self.members.assignment_epoch(),
-            self.members.target(&id.0).cloned().unwrap_or_default(),
-        );
+        let mut assignment_epoch = self.members.assignment_epoch();
+        let mut target = self.members.target(&id.0).cloned().unwrap_or_default();
         let is_delayed = epoch.epoch > assignment_epoch
             && (delayed_until.is_some_and(|until| now < until)
                 || self.members.delays_assignment(
@@ -95,8 +96,8 @@ impl StreamsGroup {
                 ));
         if epoch.epoch > assignment_epoch && !is_delayed {
             let groups = task_groups(&topology, &layout);
-            (assignment_epoch, target) =
-                (epoch.epoch, self.plan_targets((id, &details), &groups, settings, &mut changes));
+            assignment_epoch = epoch.epoch;
+            target = self.plan_targets((id, &details), &groups, settings, &mut changes);
             changes.push(Change::AssignmentEpoch(Some(epoch.epoch)));
         }
         let is_free = |key, index| self.is_free((id, &details.process), key, index);
@@ -141,9 +142,10 @@ impl StreamsGroup {
 
     /// The group's topology. That of the first member stays until the group is deleted.
     fn agree_on_topology(&self, sent: Option<Topology>) -> Result<Arc<Topology>, Refused> {
-        sent.iter()
-            .try_for_each(Topology::validate)
-            .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
+        if let Some(sent) = &sent {
+            sent.validate()
+                .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
+        }
         match (&self.topology, sent) {
             (Some(stored), Some(sent))
                 if sent.epoch() >= stored.epoch() && !sent.is_same(stored) =>
@@ -295,7 +297,8 @@ fn task_groups(topology: &Topology, layout: &Layout) -> Vec<TaskGroup> {
 }
 
 fn statuses(details: &Details, topology: &Topology, is_delayed: bool) -> Vec<Status> {
-    let (own, latest) = (details.topology_epoch, topology.epoch());
+    let own = details.topology_epoch;
+    let latest = topology.epoch();
     let stale = || {
         (
             STALE_TOPOLOGY,

@@ -109,10 +109,8 @@ impl Layout {
             configs: topic.topic_configs.iter().map(config).collect(),
             ..Default::default()
         };
-        let (internal, mut seen) = (
-            topology.subtopologies().iter().flat_map(Subtopology::internal_topics),
-            SortedSet::new(),
-        );
+        let internal = topology.subtopologies().iter().flat_map(Subtopology::internal_topics);
+        let mut seen = SortedSet::new();
         let missing = internal.filter(|topic| {
             topics.by_name(&topic.name).is_none() && seen.insert(topic.name.as_str())
         });

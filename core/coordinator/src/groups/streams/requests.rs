@@ -39,7 +39,8 @@ impl Coordinator {
         obstacle: Obstacle<'_>,
         topics: &dyn Topics,
     ) -> Vec<CreatableTopic> {
-        let (token, group) = (caller.token, body.group_id.clone());
+        let token = caller.token;
+        let group = body.group_id.clone();
         let located = validate(&body).and_then(|()| {
             self.ready(&group).map_err(|error| Refused::new(error, error.message()))
         });
@@ -76,10 +77,11 @@ impl Coordinator {
         obstacle: Obstacle<'_>,
         topics: &dyn Topics,
     ) -> Result<(Response, Vec<CreatableTopic>), Refused> {
-        let (id, new, is_join) =
-            (body.group_id.clone(), StreamsGroup::default(), body.member_epoch == JOIN);
-        let (known_endpoints, requests_shutdown) =
-            (body.endpoint_information_epoch, body.shutdown_application);
+        let id = body.group_id.clone();
+        let new = StreamsGroup::default();
+        let is_join = body.member_epoch == JOIN;
+        let known_endpoints = body.endpoint_information_epoch;
+        let requests_shutdown = body.shutdown_application;
         let replaces_classic = is_join
             && self
                 .group_entry(at, &id)
@@ -123,8 +125,8 @@ impl Coordinator {
         let (endpoint_information_epoch, partitions_by_user_endpoint) =
             self.on_streams_group((now, topics), at, &id, |group, ctx| {
                 group.members.on_heartbeat(&outcome, has_new_assignment, ctx);
-                (group.unstored.layout, group.unstored.delayed_until) =
-                    (Some((ctx.topics_version, layout)), delayed_until);
+                group.unstored.layout = Some((ctx.topics_version, layout));
+                group.unstored.delayed_until = delayed_until;
                 group.request_shutdown(requests_shutdown, &outcome.member);
                 statuses.extend(group.unstored.shutdown_requester.as_ref().map(shutdown_status));
                 group.endpoints(known_endpoints, &topology, topics)
@@ -152,7 +154,8 @@ impl Coordinator {
         body: Request,
         topics: &dyn Topics,
     ) -> Result<Response, Refused> {
-        let (id, member) = (&body.group_id, MemberId::new(&body.member_id));
+        let id = &body.group_id;
+        let member = MemberId::new(&body.member_id);
         let is_member = self.streams_group(at, id)?.members.members().contains_key(&member);
         // As in Kafka, a member that has been fenced can still stop its application.
         self.on_streams_group((now, topics), at, id, |group, _| {
@@ -225,10 +228,8 @@ impl Coordinator {
         else {
             unreachable!("the caller found the group")
         };
-        let (session, topics_version) = (
-            self.streams.of(topics.set_for(id)).session,
-            self.topics_version ^ topics.permissions_version(),
-        );
+        let session = self.streams.of(topics.set_for(id)).session;
+        let topics_version = self.topics_version ^ topics.permissions_version();
         let ctx = Context { now, config: &self.config, session, topics, topics_version };
         group.members.apply_session_timeout(&ctx);
         let result = call(group, ctx);
@@ -247,8 +248,8 @@ impl Coordinator {
         if changes.is_empty() {
             return;
         }
-        let (shard, mut builder) =
-            (self.shard_mut(partition), BatchBuilder::new(Compression::None, None));
+        let shard = self.shard_mut(partition);
+        let mut builder = BatchBuilder::new(Compression::None, None);
         let mark = shard.appends.plan();
         shard.replay_streams(id, &changes, mark);
         let topology = shard
@@ -257,9 +258,9 @@ impl Coordinator {
             .and_then(GroupEntry::streams)
             .and_then(|group| group.topology.clone())
             .unwrap_or_default();
-        changes
-            .into_iter()
-            .for_each(|change| builder.push(now.wall, &records::encode(id, change, &topology)));
+        for change in changes {
+            builder.push(now.wall, &records::encode(id, change, &topology));
+        }
         self.decisions.push_back(Decision::Append {
             partition,
             mark,
@@ -292,8 +293,8 @@ fn shutdown_status(member: &MemberId) -> Status {
 
 /// The rules of Kafka 4.3, including the parts of KIP-1071 that it does not support.
 fn validate(body: &Request) -> Result<(), Refused> {
-    let (is_join, tasks) =
-        (body.member_epoch == JOIN, [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks]);
+    let is_join = body.member_epoch == JOIN;
+    let tasks = [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks];
     let has_regex = body
         .topology
         .iter()
