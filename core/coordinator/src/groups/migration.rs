@@ -122,18 +122,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<Joined, JoinRefused> {
         let refuse = |error| JoinRefused { error, member: String::new() };
-        // Checked before the metadata is parsed, which multiplies its size.
-        if body.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>()
-            > SUBSCRIPTION_BYTES_MAX
-        {
-            return Err(refuse(ErrorCode::GROUP_MAX_SIZE_REACHED));
-        }
-        let sent = body.protocols.first().and_then(|protocol| {
-            ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
-        });
-        let (Some(sent), CONSUMER) = (sent, &*body.protocol_type) else {
-            return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
-        };
+        let sent = parse_subscription(&body).map_err(refuse)?;
         let lacks_member_id = body.member_id.is_empty();
         let id = if lacks_member_id { Uuid(self.rng.random()).to_string() } else { body.member_id };
         let protocols: Vec<Protocol> = body
@@ -174,7 +163,7 @@ impl Coordinator {
         };
         let ctx = self.context_for(now, &body.group_id, topics);
         let (changes, HeartbeatResult { member, epoch, .. }) =
-            consumers.plan_heartbeat(&heartbeat, ctx).map_err(|no| refuse(no.error))?;
+            consumers.plan_heartbeat(&heartbeat, ctx).map_err(|refused| refuse(refused.error))?;
         let growth = consumers.growth(&body.group_id, &changes);
         self.admit(now, at, &body.group_id, growth)
             .map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
@@ -182,13 +171,13 @@ impl Coordinator {
         self.on_consumer_group((now, topics), at, &body.group_id, |group, ctx| {
             group.classic_joined(&member, ctx.now.at)
         });
-        let leader = MemberId::new("");
+
         Ok(Joined {
             member,
             generation: epoch,
             protocol_type: Some(CONSUMER.to_owned()),
             protocol,
-            leader,
+            leader: MemberId::new(""),
             skip_assignment: false,
             members: Vec::new(),
         })
@@ -289,5 +278,22 @@ impl Coordinator {
         self.write(now, at, &consumer_events(group, changes));
         self.on_consumer_group((now, topics), at, group, |_, _| ());
         outcomes
+    }
+}
+
+/// Parses the subscription in the first protocol of a consumer's `JoinGroup`.
+fn parse_subscription(body: &JoinGroupRequest) -> Result<ConsumerProtocolSubscription, ErrorCode> {
+    // Checked before the metadata is parsed, which multiplies its size.
+    let bytes: usize = body.protocols.iter().map(|protocol| protocol.metadata.len()).sum();
+    if bytes > SUBSCRIPTION_BYTES_MAX {
+        return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+    }
+    let subscription = body
+        .protocols
+        .first()
+        .and_then(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
+    match subscription {
+        Some(subscription) if body.protocol_type == CONSUMER => Ok(subscription),
+        _ => Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
     }
 }

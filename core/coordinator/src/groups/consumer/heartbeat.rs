@@ -142,22 +142,7 @@ impl Group {
             );
             return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
-        let others =
-            self.subscriptions(None, Some(&heartbeat.member)).map(|(_, subscription)| subscription);
-        let differs = |regex: &&str| {
-            self.members
-                .get(&heartbeat.member)
-                .is_none_or(|member| member.subscription.regex.as_deref() != Some(regex))
-        };
-        let new_regex =
-            heartbeat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
-        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, ctx.topics).err()) {
-            let message = format!(
-                "SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.",
-                heartbeat.regex.as_deref().unwrap_or_default()
-            );
-            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message));
-        }
+        self.validate_regex(heartbeat, ctx)?;
         let subscription = heartbeat.update(&member.subscription);
         if is_new || subscription != member.subscription {
             changes.push(Change::Member(heartbeat.member.clone(), Some(subscription.clone())));
@@ -196,6 +181,27 @@ impl Group {
         }
         let outcome = self.finish_plan(heartbeat, &member.current, current, &mut changes);
         Ok((changes, outcome))
+    }
+
+    /// Validates the heartbeat's regular expression, if it differs from the member's current one.
+    fn validate_regex(&self, heartbeat: &Heartbeat, ctx: Context<'_>) -> Result<(), Refused> {
+        let others =
+            self.subscriptions(None, Some(&heartbeat.member)).map(|(_, subscription)| subscription);
+        let differs = |regex: &&str| {
+            self.members
+                .get(&heartbeat.member)
+                .is_none_or(|member| member.subscription.regex.as_deref() != Some(regex))
+        };
+        let new_regex =
+            heartbeat.regex.as_deref().filter(|regex| !regex.is_empty()).filter(differs);
+        if let Some(bad) = new_regex.and_then(|regex| validate(regex, others, ctx.topics).err()) {
+            let message = format!(
+                "SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.",
+                heartbeat.regex.as_deref().unwrap_or_default()
+            );
+            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message));
+        }
+        Ok(())
     }
 
     /// Adds the record of a member's next assignment, and decides whether the response carries that

@@ -1,7 +1,7 @@
 //! Changes of a share group that need its share coordinators. A group has one at a time.
 //!
 //! ```text
-//!   record the intent ──committed──► `ShareTask` ──results──► record the outcome ──committed──► respond
+//!   write intent ──committed──► `ShareTask` ──results──► write outcome ──committed──► respond
 //! ```
 //!
 //! If the group coordinator fails in between, the intent stays in the log, and the next heartbeat
@@ -209,47 +209,15 @@ impl Coordinator {
         let mut partitions = self.share_partitions(at, group, topics);
         let mut changes = Vec::new();
         if let ShareTask::Delete(deleted) = task {
-            let errors: SortedMap<Uuid, ErrorCode> =
-                errors.iter().map(|(id, code)| (id.topic, *code)).collect();
-            for topic in deleted.iter().filter(|topic| !errors.contains_key(topic)) {
-                partitions.deleting.remove(topic);
-            }
-            if let Request::DeleteOffsets(_, response) = &mut request {
-                for it in &mut response.responses {
-                    it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code);
-                }
-            }
+            finish_deleting(&deleted, &errors, &mut partitions, &mut request);
         } else {
-            // A heartbeat initializes a topic as a whole. Its retry would otherwise mistake the
-            // failed partitions for new ones.
-            let failed: SortedSet<Uuid> = errors
-                .keys()
-                .map(|id| id.topic)
-                .filter(|_| matches!(request, Request::None))
-                .collect();
-            let done =
-                results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
-            for (id, _) in done {
-                partitions.finish_initializing(id.topic, id.index);
-            }
+            finish_initializing(results, &errors, &mut partitions, &mut request);
             // The new epoch assigns the partitions. After a failure, it can get past the state that
             // a deleted group of this name has left.
             changes.extend(
                 self.share_group(at, group)
                     .map(|share| ShareChange::Membership(share.members.next_epoch())),
             );
-            if let Request::Alter(_, response) = &mut request {
-                for (topic, it) in response
-                    .responses
-                    .iter_mut()
-                    .flat_map(|topic| topic.partitions.iter_mut().map(|it| (topic.topic_id, it)))
-                {
-                    it.error_code = errors
-                        .get(&PartitionId { topic, index: it.partition_index })
-                        .copied()
-                        .unwrap_or(it.error_code);
-                }
-            }
         }
         self.write_share(
             now,
@@ -308,6 +276,54 @@ impl Coordinator {
                 DeleteShareGroupOffsetsResponse { error_code, ..Default::default() }.into(),
             ),
             Request::DeleteGroups(token) => self.fail_group_deletion(token, error_code),
+        }
+    }
+}
+
+/// Applies the results of a `ShareTask::Delete` to the group's partitions and the response.
+fn finish_deleting(
+    deleted: &[Uuid],
+    errors: &SortedMap<PartitionId, ErrorCode>,
+    partitions: &mut Partitions,
+    request: &mut Request,
+) {
+    let errors: SortedMap<Uuid, ErrorCode> =
+        errors.iter().map(|(id, code)| (id.topic, *code)).collect();
+    for topic in deleted.iter().filter(|topic| !errors.contains_key(topic)) {
+        partitions.deleting.remove(topic);
+    }
+    if let Request::DeleteOffsets(_, response) = request {
+        for it in &mut response.responses {
+            it.error_code = errors.get(&it.topic_id).copied().unwrap_or(it.error_code);
+        }
+    }
+}
+
+/// Applies the results of a `ShareTask::Initialize` to the group's partitions and the response.
+fn finish_initializing(
+    results: &[(PartitionId, Result<(), ErrorCode>)],
+    errors: &SortedMap<PartitionId, ErrorCode>,
+    partitions: &mut Partitions,
+    request: &mut Request,
+) {
+    // A heartbeat initializes a topic as a whole. Its retry would otherwise mistake the
+    // failed partitions for new ones.
+    let failed: SortedSet<Uuid> =
+        errors.keys().map(|id| id.topic).filter(|_| matches!(request, Request::None)).collect();
+    let done = results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
+    for (id, _) in done {
+        partitions.finish_initializing(id.topic, id.index);
+    }
+    if let Request::Alter(_, response) = request {
+        for (topic, it) in response
+            .responses
+            .iter_mut()
+            .flat_map(|topic| topic.partitions.iter_mut().map(|it| (topic.topic_id, it)))
+        {
+            it.error_code = errors
+                .get(&PartitionId { topic, index: it.partition_index })
+                .copied()
+                .unwrap_or(it.error_code);
         }
     }
 }

@@ -51,13 +51,7 @@ impl StreamsGroup {
         let id = &heartbeat.member;
         let member = self.members.validate_dynamic_member(&heartbeat)?;
         let is_new = !self.members.members().contains_key(id);
-        if is_new && self.members.members().len() >= settings.members_max {
-            let message = format!(
-                "The streams group has reached its maximum capacity of {} members.",
-                settings.members_max
-            );
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
-        }
+        self.check_room_for_member(is_new, settings)?;
         let subscription = heartbeat.update(&member.subscription);
         let details = self.updated_details(id, &mut body);
         let topology = self.agree_on_topology(body.topology.take().map(Topology::new))?;
@@ -87,13 +81,7 @@ impl StreamsGroup {
         };
         let mut assignment_epoch = self.members.assignment_epoch();
         let mut target = self.members.target(&id.0).cloned().unwrap_or_default();
-        let is_delayed = epoch.epoch > assignment_epoch
-            && (delayed_until.is_some_and(|until| now < until)
-                || self.members.delays_assignment(
-                    epoch.metadata_hash,
-                    now,
-                    settings.assignment_interval,
-                ));
+        let is_delayed = self.delays_assignment(epoch, delayed_until, settings, now);
         if epoch.epoch > assignment_epoch && !is_delayed {
             let groups = task_groups(&topology, &layout);
             assignment_epoch = epoch.epoch;
@@ -110,17 +98,56 @@ impl StreamsGroup {
         )?;
         let outcome = self.members.finish_plan(&heartbeat, &member.current, current, &mut changes);
 
-        let is_first = self.topology.is_none();
-        let more = details.bytes().saturating_sub(self.details.get(id).map_or(0, Details::bytes))
-            + usize::from(is_first) * topology.bytes();
+        let more = self.metadata_growth(id, &details, &topology);
         let growth = self.members.growth(&body.group_id, &changes).with_members(more);
-        let first = is_first.then(|| StreamsChange::Topology(Some(topology.clone())));
+        let first =
+            self.topology.is_none().then(|| StreamsChange::Topology(Some(topology.clone())));
         let changes = first
             .into_iter()
             .chain(changes.into_iter().map(|change| complete(change, &|_| details.clone(), inputs)))
             .collect();
         let statuses = statuses(&details, &topology, is_delayed);
         Ok(Plan { changes, growth, outcome, statuses, topology, layout, delayed_until })
+    }
+
+    fn check_room_for_member(
+        &self,
+        is_new: bool,
+        settings: &StreamsSettings,
+    ) -> Result<(), Refused> {
+        if is_new && self.members.members().len() >= settings.members_max {
+            let message = format!(
+                "The streams group has reached its maximum capacity of {} members.",
+                settings.members_max
+            );
+            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+        }
+        Ok(())
+    }
+
+    /// Whether `epoch` needs an assignment that must wait for the initial rebalance delay or the
+    /// assignment interval.
+    fn delays_assignment(
+        &self,
+        epoch: Epoch,
+        delayed_until: Option<Instant>,
+        settings: &StreamsSettings,
+        now: Instant,
+    ) -> bool {
+        epoch.epoch > self.members.assignment_epoch()
+            && (delayed_until.is_some_and(|until| now < until)
+                || self.members.delays_assignment(
+                    epoch.metadata_hash,
+                    now,
+                    settings.assignment_interval,
+                ))
+    }
+
+    /// By how many bytes a member's details, and the topology if it is the first, grow the group.
+    fn metadata_growth(&self, id: &MemberId, details: &Details, topology: &Topology) -> usize {
+        let stored = self.details.get(id).map_or(0, Details::bytes);
+        let topology_bytes = if self.topology.is_none() { topology.bytes() } else { 0 };
+        details.bytes().saturating_sub(stored) + topology_bytes
     }
 
     fn updated_details(&self, id: &MemberId, body: &mut StreamsGroupHeartbeatRequest) -> Details {

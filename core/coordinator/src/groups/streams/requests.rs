@@ -2,6 +2,7 @@
 //! the timers and the deletion of a group.
 
 use super::heartbeat::Plan;
+use super::layout::Layout;
 use super::{StreamsChange, StreamsGroup, records, tasks};
 use crate::groups::consumer::{Change, Context, Refused};
 use crate::groups::decision::Decision;
@@ -111,17 +112,7 @@ impl Coordinator {
         self.write_streams(now, at, &id, changes);
 
         let missing = layout.topics_to_create(&topology, topics);
-        let suffix = (!missing.is_empty())
-            .then(|| obstacle(&missing))
-            .flatten()
-            .map(|why| format!("; {why}."))
-            .unwrap_or_default();
-        statuses.extend(
-            layout
-                .problem
-                .clone()
-                .map(|status| Status { status_detail: status.status_detail + &suffix, ..status }),
-        );
+        statuses.extend(layout_status(&layout, &missing, obstacle));
         let (endpoint_information_epoch, partitions_by_user_endpoint) =
             self.on_streams_group((now, topics), at, &id, |group, ctx| {
                 group.members.on_heartbeat(&outcome, has_new_assignment, ctx);
@@ -281,6 +272,21 @@ impl StreamsGroup {
             });
         }
     }
+}
+
+/// The status for a layout that is not ready, including what prevents the creation of the
+/// `missing` topics.
+fn layout_status(
+    layout: &Layout,
+    missing: &[CreatableTopic],
+    obstacle: Obstacle<'_>,
+) -> Option<Status> {
+    let why = if missing.is_empty() { None } else { obstacle(missing) };
+    let mut status = layout.problem.clone()?;
+    if let Some(why) = why {
+        status.status_detail += &format!("; {why}.");
+    }
+    Some(status)
 }
 
 fn shutdown_status(member: &MemberId) -> Status {
