@@ -17,11 +17,11 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::{Request, Response};
 
-/// A peer does not speak a request in any version that we speak.
+/// The peer supports no version of a request that this client supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Unspoken;
 
-/// A call's note: ours, or the parent's.
+/// The context of a call: a metadata refresh, or a request of the parent.
 #[derive(Clone, Debug)]
 enum Note<P> {
     Metadata,
@@ -35,7 +35,7 @@ pub(super) struct Cluster<P> {
     links: Links<Note<P>>,
     metadata: Metadata,
     asking: bool,
-    /// Rotates over whom to ask.
+    /// Index of the next peer to try when none is connected.
     turn: usize,
 }
 
@@ -69,16 +69,16 @@ impl<P> Cluster<P> {
         self.metadata.invalidate();
     }
 
-    /// A broker that does not lead a partition names who does, and where to find that one
-    /// (KIP-951). Whether that is news: then it can be asked at once.
+    /// Applies the current leader and its address from an error response (KIP-951). Returns whether
+    /// that updated the metadata, in which case the request can be retried without backoff.
     pub(super) fn told(
         &mut self,
         part: &TopicPartition,
         leader: (BrokerId, LeaderEpoch),
         address: Option<Address>,
     ) -> bool {
-        // Whom metadata left out may still be known by an address at which calls are open: the next
-        // answer about metadata tells which holds.
+        // A broker that is missing from the metadata may still have calls in flight at a known
+        // address. The next metadata response decides which address is right.
         let is_new = !self.metadata.brokers().contains_key(&leader.0)
             && !self.links.is_known(Peer::Broker(leader.0));
         if let Some(address) = address.filter(|_| is_new && leader.0.0 >= 0) {
@@ -97,7 +97,7 @@ impl<P> Cluster<P> {
         self.asking = false;
     }
 
-    /// Takes in what is not the application's business; answers what became of the parent's calls.
+    /// Handles a network or timer input. Returns the outcomes of the parent's calls.
     pub(super) fn absorb<C>(&mut self, now: Instant, input: Input<C>) -> Vec<Outcome<P>> {
         let outcomes = match input {
             Input::Tick | Input::App(_) => self.links.tick(now),
@@ -106,7 +106,7 @@ impl<P> Cluster<P> {
                 Vec::new()
             }
             Input::Closed { conn } => {
-                // A leader may have died: its partitions may have a new one already.
+                // A leader may have failed, and its partitions may already have a new one.
                 self.metadata.invalidate();
                 self.links.closed(now, conn)
             }
@@ -139,7 +139,7 @@ impl<P> Cluster<P> {
         }
     }
 
-    /// Takes in an answer that nobody asked for.
+    /// Applies a metadata response without a request.
     #[cfg(test)]
     pub(super) fn learn_for_tests(
         &mut self,
@@ -171,9 +171,8 @@ impl<P> Cluster<P> {
         lost.into_iter().flat_map(|outcome| self.sort(now, outcome)).collect()
     }
 
-    /// A peer that requests can be sent to now, and the version to send this one in. Otherwise sees
-    /// to it that there is a connection as soon as may be. `Err`: the peer does not speak the
-    /// request at all.
+    /// Returns the version to use for `api` if the peer is connected, or `Err` if it supports none.
+    /// Otherwise starts connecting as soon as the backoff allows, and returns `None`.
     pub(super) fn ready(
         &mut self,
         now: Instant,
@@ -183,8 +182,7 @@ impl<P> Cluster<P> {
         self.links.ready(now, peer).map(|versions| versions.pick(api).ok_or(Unspoken))
     }
 
-    /// Where a peer is to be found from now on. Answers the calls that its old address will not
-    /// answer.
+    /// Sets a peer's address. Returns the calls that were lost at its old address.
     pub(super) fn set_address(
         &mut self,
         now: Instant,
@@ -200,7 +198,7 @@ impl<P> Cluster<P> {
         self.links.conn(peer)
     }
 
-    /// Sends a request whose answer must come within the request time-out and `extra`.
+    /// Sends a request that times out after the request timeout plus `extra`.
     pub(super) fn send(
         &mut self,
         now: Instant,
@@ -214,7 +212,7 @@ impl<P> Cluster<P> {
         self.links.send(peer, version, request, until, Note::Parent(of));
     }
 
-    /// Sends a request that has no answer, and must have left within the request time-out.
+    /// Sends a request that has no response. It must be written within the request timeout.
     pub(super) fn send_unanswered(
         &mut self,
         now: Instant,
@@ -227,12 +225,12 @@ impl<P> Cluster<P> {
         self.links.send_unanswered(peer, version, request, until, Note::Parent(of));
     }
 
-    /// Whether a peer has failed a moment ago, and is left alone for now.
+    /// Whether a peer is in reconnect backoff.
     pub(super) fn is_resting(&self, now: Instant, peer: Peer) -> bool {
         self.links.resting_until(now, peer).is_some()
     }
 
-    /// When something is to be done here. What was due by `now` waits for something else.
+    /// The next timer. A refresh that is already due is waiting for another input, and is excluded.
     pub(super) fn deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let metadata = Some(self.metadata.due())
             .filter(|due| !self.asking && *due > now)
@@ -240,8 +238,7 @@ impl<P> Cluster<P> {
         metadata.into_iter().chain(self.links.deadline()).min()
     }
 
-    /// To be called before the parent looks at what it has to send; keeps metadata fresh on the
-    /// way.
+    /// Refreshes the metadata if that is due. The parent calls this before each round of sending.
     pub(super) fn begin(&mut self, now: Instant) {
         self.links.begin();
         if self.asking || self.metadata.due() > now {
@@ -267,8 +264,8 @@ impl<P> Cluster<P> {
         self.links.send(peer, version, Request::Metadata(request), until, Note::Metadata);
     }
 
-    /// Whom to ask what any broker can answer: someone connected and not busy, else someone known,
-    /// else the bootstrap list.
+    /// Picks a peer for a request that any broker can serve: the least loaded connected one, else a
+    /// known broker, else a bootstrap server.
     pub(super) fn anyone(&mut self, now: Instant) -> Option<Peer> {
         let brokers = self.metadata.brokers().keys().map(|id| Peer::Broker(*id));
         let bootstrap = (0..self.common.bootstrap.len()).map(Peer::Bootstrap);
@@ -280,8 +277,8 @@ impl<P> Cluster<P> {
         {
             return Some(*up);
         }
-        // One attempt at a time: the same peer until it fails, then the next; with all resting, the
-        // first that may be tried again.
+        // Connect to one peer at a time, and move to the next when it fails. If all are in backoff,
+        // pick the one whose backoff ends first.
         let awake = (0..peers.len())
             .map(|i| (self.turn + i) % peers.len())
             .find(|i| self.links.resting_until(now, peers[*i]).is_none());

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 pub use klamm_protocol::address::Address;
 
-/// What producer and consumer have in common. Names and defaults are Kafka's.
+/// The settings shared by producers and consumers. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct Common {
-    /// `bootstrap.servers`: whom to ask first, and again when all known brokers are gone.
+    /// `bootstrap.servers`: the brokers to contact first, and again if all known brokers are
+    /// unreachable.
     pub bootstrap: Vec<Address>,
     /// `client.id`; drivers put it into the request header.
     pub client_id: String,
-    /// `request.timeout.ms`: after it the connection is given up.
+    /// `request.timeout.ms`. A timeout closes the connection.
     pub request_timeout: Duration,
     /// `socket.connection.setup.timeout.ms`
     pub connect_timeout: Duration,
@@ -19,14 +20,14 @@ pub struct Common {
     pub reconnect_backoff: Backoff,
     /// `retry.backoff.ms` and `retry.backoff.max.ms`
     pub retry_backoff: Backoff,
-    /// `metadata.max.age.ms`: how old metadata may grow unprovoked.
+    /// `metadata.max.age.ms`: the interval of periodic metadata refreshes.
     pub metadata_max_age: Duration,
-    /// `allow.auto.create.topics`: whether asking for a topic may create it.
+    /// `allow.auto.create.topics`: whether a metadata request may create a topic.
     pub auto_create_topics: bool,
 }
 
 impl Common {
-    /// Kafka's defaults, for a client of these brokers.
+    /// Kafka's defaults, with these bootstrap servers.
     #[must_use]
     pub fn new(bootstrap: Vec<Address>) -> Self {
         Self {
@@ -48,18 +49,17 @@ impl Common {
     }
 }
 
-/// Waits that double from `first` to `most`, each shortened or lengthened by up to a fifth by
-/// chance (KIP-580).
+/// Exponential backoff from `first` to `most`, with up to 20% of jitter either way (KIP-580).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
-    /// After the first failure.
+    /// The delay after the first failure.
     pub first: Duration,
-    /// However many failures.
+    /// The maximum delay, before jitter.
     pub most: Duration,
 }
 
 impl Backoff {
-    /// How long to wait after `failures` failures in a row (at least one).
+    /// The delay after `failures` consecutive failures (at least one).
     #[must_use]
     pub fn after(self, failures: u32, rng: &mut klamm_protocol::rng::Rng) -> Duration {
         use rand::RngExt as _;

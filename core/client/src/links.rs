@@ -16,19 +16,19 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::{Request, Response};
 use klamm_protocol::{mutant, probe};
 
-/// Whom a connection is for.
+/// The remote end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Peer {
     /// An entry of `bootstrap.servers`, by position.
     Bootstrap(usize),
     /// A broker, for metadata and records.
     Broker(BrokerId),
-    /// A broker as a coordinator: a connection of its own, since a broker answers in order, and a
-    /// fetch that waits for records must not hold up a heartbeat.
+    /// A broker as a coordinator. This is a separate connection, because a broker responds in order
+    /// and a long-polling fetch must not delay a heartbeat.
     Coordinator(BrokerId),
 }
 
-/// What a driver must do about connections.
+/// A connection operation for the driver to perform.
 #[derive(Clone, Debug)]
 pub(super) enum LinkEffect {
     Connect { conn: ConnId, to: Address },
@@ -48,19 +48,18 @@ impl LinkEffect {
     }
 }
 
-/// What became of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome<P> {
     Answered {
         of: P,
         response: Box<Response>,
     },
-    /// It has no answer, and has left.
+    /// The request has no response, and has been written.
     Written {
         of: P,
     },
-    /// The connection went away, or the answer took too long: whether it was carried out is
-    /// unknown.
+    /// The connection closed or the request timed out. The broker may or may not have handled it.
     Lost {
         of: P,
     },
@@ -77,7 +76,7 @@ enum Link {
         failures: u32,
         until: Instant,
     },
-    /// Waiting for the broker's versions.
+    /// Waiting for the ApiVersions response.
     Asking {
         conn: ConnId,
         failures: u32,
@@ -94,7 +93,7 @@ struct Call<P> {
     peer: Peer,
     conn: ConnId,
     until: Instant,
-    /// `None`: the negotiation of versions, which is ours.
+    /// `None` for this module's own ApiVersions request.
     of: Option<P>,
 }
 
@@ -136,7 +135,7 @@ impl<P> Links<P> {
         self.effects.pop_front()
     }
 
-    /// Where a peer is to be found from now on. A connection to its old address is closed.
+    /// Sets a peer's address, and closes any connection to its old address.
     pub(super) fn address(&mut self, peer: Peer, address: &Address) -> Vec<Outcome<P>> {
         if mutant!(AddressKept) && self.addresses.contains_key(&peer) {
             return Vec::new();
@@ -150,19 +149,19 @@ impl<P> Links<P> {
         }
     }
 
-    /// Whether it was ever told where a peer is to be found.
+    /// Whether a peer has an address.
     pub(super) fn is_known(&self, peer: Peer) -> bool {
         self.addresses.contains_key(&peer)
     }
 
-    /// The parent is about to look at everything it has to send: peers that it does not ask for are
-    /// no longer wanted.
+    /// Starts a round of sending. Only peers that the parent passes to `ready` in this round are
+    /// reconnected.
     pub(super) fn begin(&mut self) {
         self.wanted.clear();
     }
 
-    /// The versions of a peer that requests can be sent to now. Otherwise sees to it that there is
-    /// a connection as soon as may be.
+    /// Returns a peer's API versions if it is connected. Otherwise starts connecting as soon as the
+    /// backoff allows.
     pub(super) fn ready(&mut self, now: Instant, peer: Peer) -> Option<&Versions> {
         let address = self.addresses.get(&peer)?;
         self.wanted.insert(peer);
@@ -189,12 +188,12 @@ impl<P> Links<P> {
         }
     }
 
-    /// Whether a peer is connected, without asking for it.
+    /// Whether a peer is connected. Does not start a connection.
     pub(super) fn is_up(&self, peer: Peer) -> bool {
         matches!(self.links.get(&peer), Some(Link::Up { .. }))
     }
 
-    /// Until when a peer is left alone after a failure; `None` if it may be tried now.
+    /// The end of a peer's reconnect backoff, or `None` if it may be tried now.
     pub(super) fn resting_until(&self, now: Instant, peer: Peer) -> Option<Instant> {
         match self.links.get(&peer) {
             Some(Link::Down { retry_at, .. }) if *retry_at > now => Some(*retry_at),
@@ -205,7 +204,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// How many answers are due from a peer.
+    /// The number of calls in flight to a peer.
     pub(super) fn outstanding(&self, peer: Peer) -> usize {
         match self.links.get(&peer) {
             Some(Link::Up { calls, .. }) => *calls,
@@ -221,7 +220,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// Sends a request whose answer must come until `until`.
+    /// Sends a request that times out at `until`.
     ///
     /// # Panics
     /// If the peer is not ready.
@@ -241,7 +240,7 @@ impl<P> Links<P> {
         self.call(peer, conn, version, request, until, Some(of));
     }
 
-    /// Sends a request that has no answer, and must have left until `until`.
+    /// Sends a request that has no response. It must be written by `until`.
     ///
     /// # Panics
     /// If the peer is not ready.
@@ -281,7 +280,7 @@ impl<P> Links<P> {
         });
     }
 
-    /// A request that has no answer has left.
+    /// Completes a request without a response once it has been written.
     pub(super) fn written(&mut self, call: CallId) -> Option<Outcome<P>> {
         let Call { peer, of, .. } = self.calls.remove(&call)?;
         if let Some(Link::Up { calls, .. }) = self.links.get_mut(&peer) {
@@ -342,7 +341,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// Gives up on connections and answers that took too long.
+    /// Closes the connections whose setup or requests have timed out.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Outcome<P>> {
         let mut late: SortedSet<ConnId> =
             self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
@@ -373,7 +372,7 @@ impl<P> Links<P> {
         lost
     }
 
-    /// Closes everything.
+    /// Closes all connections.
     pub(super) fn close(&mut self) {
         let conns: Vec<ConnId> = std::mem::take(&mut self.conns).into_keys().collect();
         self.effects.extend(

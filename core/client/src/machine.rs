@@ -13,70 +13,70 @@ use klamm_protocol::address::Address;
 use klamm_protocol::id::{CallId, ConnId};
 use klamm_protocol::{Request, Response};
 
-/// Something that happened. Inputs about a connection that the machine has closed are ignored.
+/// An input to a state machine. Inputs for a connection that the machine has closed are ignored.
 #[derive(Clone, Debug)]
 pub enum Input<C> {
-    /// The instant that `deadline()` named has come, or the driver felt like it.
+    /// The time from `deadline()` has been reached. Extra ticks are harmless.
     Tick,
-    /// The application asks for something.
+    /// A command from the application.
     App(C),
-    /// A connection stands.
+    /// A connection was established.
     Connected {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// A connection is gone, or was never made: refused, reset, ended by the peer, or its bytes
-    /// were malformed.
+    /// A connection closed or could not be established: it was refused, reset, closed by the peer,
+    /// or sent malformed data.
     Closed {
-        /// Which.
+        /// The connection.
         conn: ConnId,
     },
-    /// A request that has no answer has left: the operating system has it.
+    /// A request without a response has been handed to the operating system.
     Written {
-        /// Which.
+        /// The request's id.
         call: CallId,
     },
     /// A response, decoded in the version its request was sent in.
     Answer {
-        /// To which call.
+        /// The request's id.
         call: CallId,
-        /// What it says.
+        /// The decoded response.
         response: Box<Response>,
     },
 }
 
-/// Something to be done, in order.
+/// An operation for the driver. Effects must be performed in order.
 #[derive(Clone, Debug)]
 pub enum Effect<E> {
-    /// Make a connection; the answer is `Connected` or `Closed`. The machine owns the time-out.
+    /// Open a connection, and report `Connected` or `Closed`. The machine handles the timeout.
     Connect {
-        /// Its name from now on; never used twice by one machine.
+        /// The connection's id, which this machine never reuses.
         conn: ConnId,
-        /// To where.
+        /// The address to connect to.
         to: Address,
     },
-    /// Write a request, behind those sent before on this connection.
+    /// Write a request, after the earlier ones on this connection.
     Send {
-        /// On which connection: one that was `Connected`.
+        /// A connection that was reported as `Connected`.
         conn: ConnId,
-        /// Its name from now on; never used twice by one machine. Its low 32 bits serve as the
-        /// correlation id.
+        /// The request's id, which this machine never reuses. Its low 32 bits are the correlation
+        /// id.
         call: CallId,
-        /// In which version to encode it, and to decode its response.
+        /// The API version for encoding the request and decoding its response.
         version: i16,
-        /// What to write.
+        /// The request to write.
         request: Box<Request>,
         /// Whether a response will come. `Produce` with acks=0 has none, and the driver reports
         /// `Written` instead.
         answered: bool,
     },
-    /// Close a connection; nothing about it is wanted any more.
+    /// Close a connection. The machine needs no more inputs for it.
     Close {
-        /// Which.
+        /// The connection.
         conn: ConnId,
-        /// Why, for traces.
+        /// The reason, for traces.
         why: &'static str,
     },
-    /// Tell the application.
+    /// Deliver an event to the application.
     Event(E),
 }

@@ -15,36 +15,35 @@ use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseTopic};
 
-/// One partition, as last heard.
+/// The last known state of a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartitionInfo {
-    /// Its leader, if it has one.
     pub(super) leader: Option<BrokerId>,
-    /// The leadership that this is; −1 from brokers too old to say.
+    /// The leader epoch, or −1 if the broker is too old to report it.
     pub(super) epoch: LeaderEpoch,
 }
 
-/// One topic, as last heard.
+/// The last known state of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TopicInfo {
-    /// Its id; zero from brokers too old to say.
+    /// Zero if the broker is too old to report it.
     pub(super) id: Uuid,
-    /// Its partitions, from 0.
+    /// Indexed by partition number.
     pub(super) partitions: Vec<PartitionInfo>,
-    /// Those with a leader, ascending.
+    /// The partitions that have a leader, ascending.
     pub(super) available: Vec<PartitionIndex>,
 }
 
-/// Everything a client has heard of the cluster, and when it wants to hear again.
+/// The cached cluster metadata, and its refresh schedule.
 #[derive(Clone, Debug)]
 pub(super) struct Metadata {
     brokers: SortedMap<BrokerId, Address>,
     topics: SortedMap<Topic, TopicInfo>,
-    /// The topics asked for, and why there is no news of them, if there is none.
+    /// The topics to request, each with its error from the last response, if any.
     wanted: SortedMap<Topic, Option<ErrorCode>>,
-    /// When to ask next.
+    /// When the next refresh is due.
     due: Instant,
-    /// Not to be asked before, whatever happens.
+    /// The end of the refresh backoff, which overrides `due`.
     not_before: Instant,
     failures: u32,
 }
@@ -69,7 +68,7 @@ impl Metadata {
         self.topics.get(topic)
     }
 
-    /// The topic of that id.
+    /// The name of the topic with this id.
     pub(super) fn named(&self, id: Uuid) -> Option<Topic> {
         self.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| Topic::clone(name))
     }
@@ -79,20 +78,19 @@ impl Metadata {
         self.topics.get(&part.topic)?.partitions.get(number).copied()
     }
 
-    /// Who leads a partition, if that is known and it has a leader whose address is known.
+    /// A partition's leader and leader epoch, if the leader and its address are known.
     pub(super) fn leader(&self, part: &TopicPartition) -> Option<(BrokerId, LeaderEpoch)> {
         let info = self.partition(part)?;
         let leader = info.leader.filter(|leader| self.brokers.contains_key(leader))?;
         Some((leader, info.epoch))
     }
 
-    /// A broker that was not known.
     pub(super) fn add_broker(&mut self, id: BrokerId, address: Address) {
         self.brokers.insert(id, address);
     }
 
-    /// Who leads a partition by the word of a broker that does not. Whether that is news of a
-    /// broker that is known.
+    /// Applies the current leader from an error response. Returns whether it was applied, which
+    /// requires a newer epoch and a known broker.
     pub(super) fn told(
         &mut self,
         part: &TopicPartition,
@@ -115,8 +113,7 @@ impl Metadata {
         true
     }
 
-    /// Why the last answer did not tell of a topic. `None` while there is an answer, or none was
-    /// given yet.
+    /// A topic's error in the last response. `None` if it had none, or before the first response.
     pub(super) fn trouble(&self, topic: &str) -> Option<ErrorCode> {
         self.wanted.get(topic).copied().flatten()
     }
@@ -125,7 +122,7 @@ impl Metadata {
         self.wanted.keys()
     }
 
-    /// Asks for a topic from now on.
+    /// Includes a topic in future requests.
     pub(super) fn want(&mut self, topic: &Topic) {
         if !self.wanted.contains_key(topic) {
             self.wanted.insert(Topic::clone(topic), None);
@@ -133,7 +130,7 @@ impl Metadata {
         }
     }
 
-    /// Asks for these topics and no others.
+    /// Includes exactly these topics in future requests.
     pub(super) fn want_only(&mut self, topics: &BTreeSet<Topic>) {
         self.wanted.retain(|topic, _| topics.contains(topic));
         self.topics.retain(|topic, _| topics.contains(topic));
@@ -142,24 +139,24 @@ impl Metadata {
         }
     }
 
-    /// Something turned out to be out of date: ask as soon as the back-off allows.
+    /// Marks the metadata as stale, so that it is refreshed as soon as the backoff allows.
     pub(super) fn invalidate(&mut self) {
         self.due = Instant::default();
     }
 
-    /// When to ask next.
+    /// When to send the next request.
     pub(super) fn due(&self) -> Instant {
         self.due.max(self.not_before)
     }
 
-    /// The request failed.
+    /// Backs off after a failed request.
     pub(super) fn failed(&mut self, now: Instant, backoff: Backoff, rng: &mut Rng) {
         self.failures += 1;
         self.due = Instant::default();
         self.not_before = now.after(backoff.after(self.failures, rng));
     }
 
-    /// Takes in an answer. Topics that were asked for and are not in it stay as they were.
+    /// Applies a response. Requested topics that it omits are unchanged.
     pub(super) fn apply(
         &mut self,
         now: Instant,
@@ -205,7 +202,8 @@ impl Metadata {
                 let known = self.topics.entry(topic).or_default();
                 known.hear(heard);
             }
-            // Deleted, or not created yet, or not for us: what was known no longer holds.
+            // The topic is deleted, not yet created or not authorized, so its cached state is
+            // stale.
             Some(_) => {
                 self.topics.remove(&topic);
             }
@@ -221,8 +219,8 @@ impl TopicInfo {
         }
         for partition in &heard.partitions {
             let Ok(number) = usize::try_from(partition.partition_index.0) else { continue };
-            // A broker's word does not make us allocate: partitions come in the response itself, so
-            // there are as many.
+            // Bound the allocation: a valid index is below the number of partitions that are cached
+            // or in the response.
             if number >= heard.partitions.len().max(self.partitions.len()) {
                 continue;
             }

@@ -32,8 +32,7 @@ pub fn murmur2(key: &[u8]) -> u32 {
     h ^ (h >> 15)
 }
 
-/// The partition of a keyed record, the same in every client of the Java family. The sign bit is
-/// masked away, as Kafka does.
+/// The partition of a keyed record, as in Kafka's Java client, which masks off the sign bit.
 ///
 /// # Panics
 /// If the topic has no partitions.
@@ -51,19 +50,17 @@ pub fn by_crc32(key: &[u8], partitions: u32) -> PartitionIndex {
     index(crc_fast::crc32_iso_hdlc(key) % partitions)
 }
 
-/// What a choice may look at: how many partitions the topic has, and which of them have a leader
-/// (ascending).
+/// The partitions of a topic that a partitioner chooses from.
 #[derive(Clone, Copy, Debug)]
 pub struct Partitions<'a> {
-    /// All partitions, from 0; not zero.
+    /// The partition count, which is not zero.
     pub count: u32,
-    /// Those with a known leader.
+    /// The partitions with a known leader, ascending.
     pub available: &'a [PartitionIndex],
 }
 
 impl Partitions<'_> {
-    /// The `n`-th available partition, counting round and round; of all partitions where none is
-    /// available.
+    /// The `n`-th available partition, wrapping around. Uses all partitions if none is available.
     fn nth(&self, n: u32) -> PartitionIndex {
         match u32::try_from(self.available.len()).expect("fewer than 2^32 partitions") {
             0 => index(n % self.count),
@@ -80,10 +77,10 @@ impl Partitions<'_> {
     }
 }
 
-/// Deals records to the available partitions in turn, whatever their keys.
+/// Distributes records over the available partitions in turn, ignoring keys.
 ///
-/// Java clients up to 3.x asked the partitioner again whenever a record opened a batch, and so
-/// skipped every second partition (KAFKA-9965). Here a record is asked about once, as in 4.x.
+/// Java clients up to 3.x called the partitioner again whenever a record opened a batch, and so
+/// skipped every second partition (KAFKA-9965). Here it is called once per record, as in 4.x.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundRobin {
     next: u32,
@@ -114,8 +111,8 @@ impl UniformSticky {
         }
     }
 
-    /// A new batch is about to be opened in `partition`: moves on, unless that has happened
-    /// already, and answers the partition to use instead. With one available partition it stays.
+    /// Called before a new batch is opened in `partition`. Switches partitions unless that has
+    /// already happened, and returns the one to use. Does not switch if only one is available.
     pub fn new_batch(
         &mut self,
         partition: PartitionIndex,
@@ -138,8 +135,8 @@ impl UniformSticky {
     }
 }
 
-/// The built-in rule of Kafka 3.3 and newer (KIP-794): stays with one partition for about a batch's
-/// worth of bytes, then draws the next one, shorter queues being likelier.
+/// The built-in partitioner of Kafka 3.3 and newer (KIP-794). It stays with one partition for about
+/// one batch of bytes, then draws the next at random, favoring shorter queues.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BuiltIn {
     batch_size: u32,
@@ -147,15 +144,15 @@ pub struct BuiltIn {
     load: Option<Load>,
 }
 
-/// Running sums of the weights: a draw below the last sum belongs to the first partition whose sum
-/// exceeds it.
+/// Cumulative weights. A draw below the last sum selects the first partition whose sum exceeds it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Load {
     sums: Vec<(u32, PartitionIndex)>,
 }
 
 impl BuiltIn {
-    /// A rule that moves on after `batch_size` bytes (Kafka's `batch.size`; zero counts as one).
+    /// Creates a partitioner that switches after `batch_size` bytes (Kafka's `batch.size`; zero
+    /// counts as one).
     #[must_use]
     pub fn new(batch_size: u32) -> Self {
         Self { batch_size: batch_size.max(1), current: None, load: None }
@@ -165,7 +162,7 @@ impl BuiltIn {
     pub fn current(&mut self, partitions: Partitions<'_>, rng: &mut Rng) -> PartitionIndex {
         match self.current {
             Some((current, _)) if partitions.has(current) => return current,
-            // The topic was made anew with fewer, of which nothing was observed yet.
+            // The topic was recreated with fewer partitions, so the load statistics are stale.
             Some(_) => self.load = None,
             None => {}
         }
@@ -174,9 +171,9 @@ impl BuiltIn {
         next
     }
 
-    /// A record of `bytes` went to the current partition. It moves on once a batch's worth went
-    /// there and the batch at hand is full (`ready`), lest a split leave two small batches; at
-    /// twice that it moves on in any case.
+    /// Records that `bytes` were appended to the current partition. Switches once `batch_size`
+    /// bytes were appended and the current batch is full (`ready`), to avoid leaving two small
+    /// batches. At twice that size it always switches.
     pub fn appended(&mut self, bytes: u32, ready: bool, partitions: Partitions<'_>, rng: &mut Rng) {
         let Some((_, sent)) = &mut self.current else { return };
         *sent = sent.saturating_add(bytes);
@@ -187,9 +184,9 @@ impl BuiltIn {
         }
     }
 
-    /// How many batches wait for each partition that may be chosen. Partitions without a leader are
-    /// never among `queues`, those of slow brokers are left out as well
-    /// (`partitioner.availability.timeout.ms`) and `excluded` says whether any was.
+    /// Records the number of queued batches for each eligible partition. `queues` omits partitions
+    /// without a leader and those of slow brokers (`partitioner.availability.timeout.ms`).
+    /// `excluded` is whether any of the latter was omitted.
     pub fn observe(&mut self, queues: &[(PartitionIndex, u32)], excluded: bool) {
         let longest = queues.iter().map(|(_, queue)| *queue).max();
         let all_equal = queues.iter().all(|(_, queue)| Some(*queue) == longest);

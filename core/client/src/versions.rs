@@ -7,7 +7,7 @@ use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
 use klamm_protocol::{ApiKey, Request, Response};
 
-/// A request as the client machines speak it.
+/// An API, and the versions of it that the clients support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Api {
     key: i16,
@@ -21,14 +21,14 @@ const fn api(key: i16, min: i16, max: i16) -> Api {
     Api { key, min, max, transaction_version: 0 }
 }
 
-/// What a broker speaks: the range of versions of each request.
+/// The range of versions that a broker supports for each API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Versions {
     ranges: SortedMap<i16, (i16, i16)>,
     transaction_version: i16,
 }
 
-/// The machines name topics by name, and so stop short of the versions that name them by id.
+/// The clients identify topics by name, so the ranges end before the versions that use topic ids.
 impl Versions {
     pub(super) const PRODUCE: Api = api(ApiKey::Produce as i16, 3, 11);
     pub(super) const FETCH: Api = api(ApiKey::Fetch as i16, 4, 12);
@@ -59,8 +59,7 @@ impl Versions {
     /// Succeeds if a new producer may use them.
     pub(super) const TRANSACTIONS_V2: Api = Api { transaction_version: 2, ..Self::END_TXN_V2 };
 
-    /// The question that opens every connection, in a version that every broker since 2.4 can
-    /// answer.
+    /// The ApiVersions request that opens every connection, in a version supported since Kafka 2.4.
     pub(super) fn question() -> (i16, Request) {
         let request = ApiVersionsRequest {
             client_software_name: "klamm".into(),
@@ -69,7 +68,7 @@ impl Versions {
         (3, Request::ApiVersions(request))
     }
 
-    /// What a broker answers to it; `None` if that is an error.
+    /// Parses the ApiVersions response. `None` if it is an error.
     pub(super) fn read(response: &Response) -> Option<Self> {
         let Response::ApiVersions(response) = response else { return None };
         if response.error_code != ErrorCode::NONE {
@@ -87,7 +86,7 @@ impl Versions {
         })
     }
 
-    /// The newest version of a request that both sides know; `None` if there is none.
+    /// The newest version of an API that both sides support, if any.
     pub(super) fn pick(&self, api: Api) -> Option<i16> {
         let (min, max) = self
             .ranges

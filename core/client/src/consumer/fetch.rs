@@ -20,16 +20,16 @@ use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Record;
 use klamm_protocol::{Request, Response};
 
-/// What to ask one replica for.
+/// The fetch offset and leader epoch of each partition to fetch from one replica.
 type Asked = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
 
 impl Consumer {
-    /// Sends a fetch to each leader, or preferred replica, that has something we want and is not
-    /// answering one already.
+    /// Sends a fetch to each leader or preferred replica that has fetchable partitions and no fetch
+    /// in flight.
     pub(super) fn fetch(&mut self, now: Instant) {
         let enough = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
         let mut by_replica: SortedMap<BrokerId, Asked> = SortedMap::new();
-        // Somebody leads nothing, or a preferred replica is not known any more: look again.
+        // Refresh the metadata if a partition has no leader or its preferred replica is unknown.
         let (mut leaderless, mut strayed) = (false, false);
         for (part, state) in &self.parts {
             let Some(next) = state.wants(now, enough.max(1)) else { continue };
@@ -65,8 +65,8 @@ impl Consumer {
         let peer = Peer::Broker(replica);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FETCH) else { return };
         let mut topics: Vec<FetchTopic> = Vec::new();
-        // A broker may send a large batch only of the first partition that has any: all are the
-        // first one in turn.
+        // A broker may return an oversized batch only for the first partition with data, so rotate
+        // the order.
         let is_behind = |part: &TopicPartition| self.turn.as_ref().is_none_or(|turn| part > turn);
         let turned = asked
             .iter()
@@ -146,15 +146,14 @@ impl Consumer {
             if state.place != (Place::At { next: from }) {
                 return;
             }
-            // A follower may lag, or have begun anew: what the log holds, its leader says.
+            // A follower may lag or be re-replicating. Only the leader knows the range of the log.
             if self.back_to_leader(part) {
                 probe!("consumer: a follower does not hold the position, its leader is asked");
                 return;
             }
             let Some(state) = self.parts.get_mut(part) else { return };
             if state.has_records() {
-                // What was fetched before can still be handed on; it will be asked for again after
-                // that.
+                // Deliver the buffered records first, then fetch again.
                 return self.rest(now, part);
             }
             probe!("consumer: the position is outside of the log");
@@ -173,8 +172,8 @@ impl Consumer {
             self.events.push_back(denied);
         }
         if data.error_code != ErrorCode::NONE {
-            // Another leader, or another epoch, or a broker in trouble: look again, after a pause,
-            // or at once at the leader that is named (KIP-951).
+            // The leader or its epoch changed, or the broker has a fault. Retry after a backoff, or
+            // immediately if the response names the new leader (KIP-951).
             self.cluster.invalidate();
             self.back_to_leader(part);
             let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
@@ -207,21 +206,21 @@ impl Consumer {
         let (mut batches, _) = Batch::readable(&bytes);
         batches.truncate(in_order(&batches));
         if batches.is_empty() && !bytes.is_empty() {
-            // What was fetched before is handed on first.
+            // Deliver the buffered records first.
             return if state.has_records() { self.rest(now, part) } else { self.corrupt(part) };
         }
         let had_some = !batches.is_empty();
         batches.retain(|batch| batch.header().next_offset() <= data.high_watermark);
         match (had_some && batches.is_empty(), state.failures) {
-            // Apache Kafka reads by a later high watermark than it names. One that stays behind is
-            // no such chance.
+            // Apache Kafka can read up to a later high watermark than the one it reports. That race
+            // does not explain a high watermark that stays behind.
             (true, ..BEHIND_MAX) => self.rest(now, part),
             (true, _) => self.corrupt(part),
             (false, _) => state.fetched(from, batches, aborted),
         }
     }
 
-    /// Reads from the leader again. Answers whether it read from another replica.
+    /// Clears the preferred read replica. Returns whether there was one.
     pub(super) fn back_to_leader(&mut self, part: &TopicPartition) -> bool {
         let was_away =
             self.parts.get_mut(part).is_some_and(|state| state.preferred.take().is_some());
@@ -231,7 +230,7 @@ impl Consumer {
         was_away
     }
 
-    /// Leaves a partition alone for a while.
+    /// Delays the next fetch of a partition by the retry backoff.
     fn rest(&mut self, now: Instant, part: &TopicPartition) {
         let Some(state) = self.parts.get_mut(part) else { return };
         state.failures += 1;
@@ -247,10 +246,10 @@ impl Consumer {
         self.events.push_back(Event::Corrupt { part: part.clone(), at });
     }
 
-    /// Answers a `Poll`, if it can be answered.
+    /// Completes a pending `Poll`, if there are records.
     pub(super) fn hand_out(&mut self, now: Instant) {
         let Some(max) = self.demand else { return };
-        // What is handed on now would not be committed any more before it is given up.
+        // Records delivered now would miss the last commit before revocation.
         if self.group.as_ref().is_some_and(Group::is_giving_up) {
             return;
         }
@@ -286,13 +285,12 @@ impl Consumer {
     }
 }
 
-/// So many answers in a row may hold nothing but what lies beyond the high watermark that they
-/// name.
+/// How many consecutive responses may hold only batches beyond their own high watermark.
 const BEHIND_MAX: u32 = 10;
 
-/// How many of the batches stand where they say, by those around them: each begins behind the one
-/// before. No checksum covers where a batch says to begin, and a position that was taken from one
-/// that rotted would be committed. Of two that are not in order either may be the bad one.
+/// How many leading batches have increasing, non-overlapping offsets. The checksum does not cover
+/// the base offset, and a position taken from a corrupt one would be committed. If two batches are
+/// out of order, either may be corrupt, so neither counts.
 fn in_order(batches: &[Batch]) -> usize {
     let is_backwards = |batch: &Batch| batch.header().base_offset >= batch.header().next_offset();
     let parted = batches

@@ -31,10 +31,10 @@ use klamm_protocol::wire::api::offset_fetch::{
 use klamm_protocol::{Request, Response};
 use klamm_protocol::{mutant, probe};
 
-/// So often offsets of a topic are committed again that the coordinator does not know.
+/// How many times a commit is retried for a topic that the coordinator does not know.
 const UNKNOWN_MAX: u32 = 5;
 
-/// What the coordinator was asked.
+/// The context of a request to the coordinator.
 #[derive(Clone, Debug)]
 pub(super) enum Ask {
     Coordinator,
@@ -54,23 +54,23 @@ enum Coordinator {
     Known(BrokerId),
 }
 
-/// Where a group is to go on, and by the word of which leader or a later one (KIP-320).
+/// An offset to commit, and the lowest leader epoch that may serve it (KIP-320).
 #[derive(Clone, Copy, Debug)]
 struct Committable {
     offset: Offset,
     epoch: LeaderEpoch,
 }
 
-/// Offsets to be committed. The first of the queue is under way.
+/// A queued offset commit. Only the first in the queue can be in flight.
 #[derive(Clone, Debug)]
 struct Commit {
-    /// `None`: an automatic one.
+    /// `None` for an auto-commit.
     token: Option<Token>,
-    /// Asked for while the partitions were chosen by hand. What a member asked for does not outlive
-    /// its membership.
+    /// Whether the partitions were assigned manually. Otherwise the commit ends with the
+    /// membership.
     by_hand: bool,
-    /// Of which membership: in the classic protocol each generation is one, so that no offset is
-    /// said again when others have gone on from there.
+    /// The membership that requested it. In the classic protocol each generation counts as one, so
+    /// that a retry cannot overwrite the offset of a later owner.
     life: u32,
     offsets: SortedMap<TopicPartition, Committable>,
     from: Instant,
@@ -85,7 +85,7 @@ pub(super) struct Group {
     commits: VecDeque<Commit>,
     committing: bool,
     auto_at: Instant,
-    /// The automatic commit before a rebalance is done, or under way.
+    /// Whether the auto-commit before a rebalance is complete or in progress.
     prepared: bool,
 }
 
@@ -110,20 +110,19 @@ impl Group {
         ))
     }
 
-    /// Whether it has committed for the last time before it gives partitions up.
+    /// Whether the member has made its last commit before it revokes partitions.
     pub(super) fn is_giving_up(&self) -> bool {
         self.prepared
             && matches!(self.member.phase, Phase::Unjoined { .. })
             && !self.member.to_give_up().is_empty()
     }
 
-    /// Whether the application chooses its partitions itself. Who subscribed and was turned away is
-    /// no member, and does not.
+    /// Whether partitions are assigned manually. False for a subscriber that the group rejected.
     pub(super) fn by_hand(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
     }
 
-    /// Whether nothing is left to be said to the coordinator.
+    /// Whether the member has left and no commit is pending.
     pub(super) fn is_gone(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.commits.is_empty()
     }
@@ -161,22 +160,22 @@ impl Group {
         phase.into_iter().chain(coordinator).chain(beat).chain(auto).chain(commit).chain(late)
     }
 
-    /// Whether nothing is being committed of what the member no longer has. Until then it must not
-    /// say that it has given that up.
+    /// Whether no commit is pending for a revoked partition. Until then the member must not report
+    /// the revocation.
     pub(super) fn is_settled(&self) -> bool {
         self.commits.iter().all(|commit| {
             commit.by_hand || commit.offsets.keys().all(|part| self.member.owned.contains(part))
         })
     }
 
-    /// Whether somebody waits for the coordinator.
+    /// Whether a membership, a commit or an offset fetch needs the coordinator.
     fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
         let placing = parts.values().any(|part| matches!(part.place, Place::Committed { .. }));
         placing || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
     }
 }
 
-/// A member without partitions has nothing to commit.
+/// A leaving member has no partitions, and so nothing to commit.
 fn waiting_for_nothing(member: &Member) -> bool {
     matches!(member.phase, Phase::Leaving { .. })
 }
@@ -192,15 +191,14 @@ impl Consumer {
         }
         group.member.topics.clone_from(&topics);
         if matches!(group.member.phase, Phase::Out | Phase::Leaving { .. }) {
-            // What was assigned by hand is not the group's, nor is it when the last membership is
-            // still coming to its end.
+            // Drop manually assigned partitions, even if the previous membership is still ending.
             self.parts.clear();
         }
         group.member.subscribed(now);
         self.cluster.want_only(&topics);
     }
 
-    /// Partitions are assigned by hand from now on.
+    /// Switches to manual assignment.
     pub(super) fn forget_subscription(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         if !matches!(group.member.phase, Phase::Out) {
@@ -208,7 +206,7 @@ impl Consumer {
         }
     }
 
-    /// Leaves for good.
+    /// Unsubscribes and leaves the group.
     pub(super) fn leave(&mut self, now: Instant) {
         if let Some(group) = &mut self.group {
             group.member.topics.clear();
@@ -216,7 +214,7 @@ impl Consumer {
         self.begin_leaving(now);
     }
 
-    /// Commits if that is automatic, gives everything up, and leaves.
+    /// Auto-commits, revokes all partitions, and starts leaving the group.
     fn begin_leaving(&mut self, now: Instant) {
         let until = now.after(self.config.common.request_timeout);
         self.commit_automatically(now);
@@ -279,13 +277,13 @@ impl Consumer {
     }
 
     fn committable(&self, part: TopicPartition, offset: Offset) -> (TopicPartition, Committable) {
-        // Of what lies further on than it has read it knows no leader.
+        // The leader epoch of an offset beyond the position is unknown.
         let state = self.parts.get(&part).filter(|state| Some(offset) <= state.delivered);
         let epoch = state.map_or(LeaderEpoch(-1), |state| state.epoch);
         (part, Committable { offset, epoch })
     }
 
-    /// Queues a commit of everything that the application is done with, if that is automatic.
+    /// Queues a commit of the processed offsets, if auto-commit is enabled.
     pub(super) fn commit_automatically(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         let Some(interval) = group.member.config.auto_commit else { return };
@@ -295,12 +293,12 @@ impl Consumer {
             .filter_map(|(part, state)| Some(self.committable(part.clone(), state.processed?)))
             .collect();
         let Some(group) = &mut self.group else { return };
-        // A newer one says more than an older one that has not been sent.
+        // A new auto-commit supersedes an older one that has not been sent.
         let sent = usize::from(group.committing);
         let mut at = 0;
         group.commits.retain(|commit| {
             at += 1;
-            // What is about to be given up is in none that comes later.
+            // Keep one that has a revoked partition, which no later commit includes.
             let is_last_word = || !commit.offsets.keys().all(|part| self.parts.contains_key(part));
             at <= sent || commit.token.is_some() || is_last_word()
         });
@@ -319,7 +317,7 @@ impl Consumer {
         }
     }
 
-    /// Everything there is to say to the coordinator now.
+    /// Runs the group's timers, and sends the coordinator requests that are due.
     pub(super) fn drive_group(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         if let (Some(since), Phase::Stable | Phase::Unjoined { .. } | Phase::Given { .. }) =
@@ -343,7 +341,7 @@ impl Consumer {
         if !group.needs_coordinator(&self.parts) {
             return;
         }
-        // Whoever died while nothing was asked of it has left no question without an answer.
+        // A coordinator that fails while idle fails no request, so check its connection.
         if let Coordinator::Known(broker) = group.coordinator
             && self.cluster.is_resting(now, Peer::Coordinator(broker))
         {
@@ -368,7 +366,7 @@ impl Consumer {
         self.drop_parts(parts, |parts| Event::Lost { parts });
     }
 
-    /// Ends what has waited too long for a coordinator.
+    /// Times out commits and a pending leave.
     fn give_up_late(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         while let Some(commit) =
@@ -392,11 +390,10 @@ impl Consumer {
         }
     }
 
-    /// Steps of the membership that need no coordinator: taking what was given, giving up what must
-    /// be.
+    /// Applies a new assignment and revokes partitions. Needs no coordinator.
     fn advance(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        // An application that is busy with records keeps their partitions until it asks for more.
+        // While the application processes records, it keeps their partitions until its next poll.
         if self.busy.is_some() {
             return;
         }
@@ -434,7 +431,7 @@ impl Consumer {
         );
     }
 
-    /// Sends what is due to the coordinator.
+    /// Sends the requests that are due to the coordinator.
     fn talk(&mut self, now: Instant, peer: Peer) {
         self.send_commit(now, peer);
         self.ask_committed(now, peer);
@@ -464,8 +461,8 @@ impl Consumer {
 
     fn send_commit(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
-        // Whoever is no member has nothing to say about the group's offsets. All of that ends at
-        // once: no input would come back to the rest.
+        // Commits of a membership that has ended are invalid. Fail them all now, because no later
+        // input would fail the rest.
         let is_void = |group: &Group| {
             let is_over =
                 |commit: &Commit| !group.member.is_in() || commit.life != group.member.life();
@@ -483,8 +480,8 @@ impl Consumer {
             }
             return self.send_commit(now, peer);
         }
-        // The coordinator decides what comes on a connection in order, and answers a join only when
-        // everybody is there: for so long it would hear nothing.
+        // The coordinator handles a connection's requests in order, and responds to a join only
+        // when all members have joined. A commit would be blocked until then.
         let is_joining = group.member.modern.is_none()
             && matches!(group.member.phase, Phase::Joining | Phase::Syncing);
         while is_joining
@@ -510,8 +507,8 @@ impl Consumer {
             if let Some(group) = &mut self.group {
                 group.committing = true;
             }
-            // Until it is answered nobody knows where the group is: whoever seeks back meanwhile
-            // has something to commit.
+            // The committed offset is unknown until the response arrives, so a position that is
+            // moved back in the meantime must be committed too.
             for part in parts {
                 self.parts.get_mut(&part).into_iter().for_each(|state| state.committed = None);
             }
@@ -542,13 +539,13 @@ impl Consumer {
                 } else if let Some(Committable { offset, .. }) = commit.offsets.remove(&part)
                     && let Some(state) = self.parts.get_mut(&part)
                 {
-                    // The others are committed again without it.
+                    // A retry includes only the other partitions.
                     state.committed = Some(offset);
                 }
             }
         }
-        // A coordinator may not know a topic yet; one that is still unknown after a while is gone,
-        // and must not hold up the rest.
+        // The coordinator may not know a new topic yet. One that stays unknown has been deleted,
+        // and must not block later commits.
         let is_unknown = matches!(
             error,
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
@@ -580,7 +577,7 @@ impl Consumer {
                 }
             }
             Some(error) => {
-                // The membership may be over: ask at once.
+                // The membership may have ended, so send a heartbeat now.
                 group.member.heartbeat_at = now;
                 self.commit_failed(error);
             }
@@ -595,7 +592,7 @@ impl Consumer {
             .filter(|(_, state)| ripe(state))
             .map(|(part, _)| part.clone())
             .collect();
-        // Offsets that are being committed must be seen by whoever asks for them.
+        // Wait for pending commits, so that the offset fetch sees them.
         if parts.is_empty() || self.group.as_ref().is_some_and(|group| !group.commits.is_empty()) {
             return;
         }
@@ -686,7 +683,7 @@ impl Consumer {
         }
     }
 
-    /// The steps of a rebalance that the coordinator must hear of.
+    /// Sends the join, sync or leave request that is due.
     fn keep_membership(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &mut self.group else { return };
         match &group.member.phase {
@@ -737,7 +734,7 @@ impl Consumer {
         }
     }
 
-    /// Commits, gives up what must be given up, and joins.
+    /// Auto-commits, revokes partitions as required, and joins.
     fn join(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &mut self.group else { return };
         if self.busy.is_some() {
@@ -765,7 +762,8 @@ impl Consumer {
         }
     }
 
-    /// The leader needs to know every topic that anyone wants; then it assigns. Others just ask.
+    /// Sends SyncGroup. The leader first waits for the metadata of all subscribed topics, and
+    /// computes the assignment.
     fn assign_and_sync(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
         let wanted = group.member.topics_to_assign();

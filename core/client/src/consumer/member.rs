@@ -40,44 +40,44 @@ const CONSUMER: &str = "consumer";
 
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
-    /// No member, and not to be one.
+    /// Not a member, and not joining.
     Out,
-    /// To join (again), not before this instant.
+    /// Joins or rejoins at `from` or later.
     Unjoined {
         from: Instant,
     },
     Joining,
-    /// It waits until it knows every topic that any of `members` wants. Only the leader is told who
-    /// is in the group.
+    /// Waiting for the metadata of every topic that `members` subscribe to. Only the leader
+    /// receives the member list.
     Leading {
         assignor: Assignor,
         members: BTreeMap<MemberId, Described>,
-        /// It takes a static leader's place: the group has its assignment already, and it is only
-        /// to watch the topics (KIP-814).
+        /// The member replaces a static leader. The group already has its assignment, and the
+        /// member only watches the topics (KIP-814).
         assigned: bool,
     },
     Syncing,
-    /// Assigned, and not told to the application yet.
+    /// The assignment has arrived, and has not been reported to the application yet.
     Given {
         parts: BTreeSet<TopicPartition>,
     },
     Stable,
-    /// To leave, at the latest at this instant.
+    /// Leaving the group, by `until` at the latest.
     Leaving {
         until: Instant,
         asked: bool,
     },
 }
 
-/// What an answer means for the parts that it had.
+/// The effect of a response on the membership and its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Fine,
-    /// The coordinator has moved, or is gone.
+    /// The coordinator has moved or failed, and must be rediscovered.
     Lookup,
-    /// It is no member any more: others may own its partitions already.
+    /// The membership has ended. Other members may already own the partitions.
     ThrownOut,
-    /// It will never be one.
+    /// The group rejected the member with a fatal error.
     Refused(ErrorCode),
 }
 
@@ -86,32 +86,33 @@ pub(super) struct Member {
     pub(super) config: GroupConfig,
     pub(super) phase: Phase,
     pub(super) topics: BTreeSet<Topic>,
-    /// Empty until its coordinator gave it one.
+    /// Empty until the coordinator assigns one.
     pub id: MemberId,
-    /// Its member epoch, in the newer protocol. −1 outside of any.
+    /// The generation, or the member epoch under KIP-848. −1 when not a member.
     pub(super) generation: i32,
-    /// What it owns by the last assignment that was applied.
+    /// The partitions of the last applied assignment.
     pub(super) owned: BTreeSet<TopicPartition>,
     protocol: Option<Assignor>,
-    /// What the eager sticky assignor remembers.
+    /// The user data of the eager sticky assignor.
     sticky: Option<Sticky>,
-    /// The partition counts that its assignment was computed from, if it is the leader; 0 of a
-    /// topic that did not exist.
+    /// On the leader, the partition counts that the assignment was computed from. 0 for a topic
+    /// that did not exist.
     counted: Option<BTreeMap<Topic, u32>>,
-    /// It is the leader, and has withheld partitions until those who had them give them up.
+    /// Whether this leader has withheld partitions until their previous owners revoke them.
     withholds: bool,
-    /// It takes a static leader's place, and any assignment of the topics as they are now would
-    /// give it so many partitions. With fewer, a topic was made or has grown while nobody watched.
-    /// What has grown for others alone it cannot see, nor can Kafka's client (KIP-814).
+    /// After replacing a static leader, the fewest partitions that any assignment of the current
+    /// topics would give this member. Having fewer means that a topic was created or grew while no
+    /// leader was watching. Growth that affects only other members goes undetected, as in Kafka's
+    /// client (KIP-814).
     due: usize,
-    /// When it joins again, should nobody else have done so for what is withheld.
+    /// When to rejoin, unless another member has triggered a rebalance for the withheld partitions.
     pub(super) ask_again: Option<Instant>,
     pub(super) heartbeat_at: Instant,
     pub(super) beating: bool,
     pub(super) failures: u32,
-    /// Set if it speaks the newer protocol.
+    /// Set if the member uses the consumer group protocol (KIP-848).
     pub(super) modern: Option<Modern>,
-    /// Its topics have changed while it was joining.
+    /// Whether the subscription changed during the join.
     again: bool,
 }
 
@@ -139,17 +140,17 @@ impl Member {
         }
     }
 
-    /// Whether it keeps what it owns while a rebalance runs.
+    /// Whether the member keeps its partitions during a rebalance.
     pub(super) fn is_cooperative(&self) -> bool {
         self.config.assignors.iter().all(|assignor| assignor.is_cooperative())
     }
 
-    /// Whether the coordinator counts it as a member.
+    /// Whether the coordinator has accepted the member.
     pub(super) fn is_in(&self) -> bool {
         self.generation >= 0
     }
 
-    /// What must be given up before it joins.
+    /// The partitions to revoke before joining.
     pub(super) fn to_give_up(&self) -> BTreeSet<TopicPartition> {
         if !self.is_cooperative() {
             return self.owned.clone();
@@ -157,7 +158,7 @@ impl Member {
         self.owned.iter().filter(|part| !self.topics.contains(&part.topic)).cloned().collect()
     }
 
-    /// Joins, with what it owns now.
+    /// Builds a JoinGroup request with the currently owned partitions.
     pub(super) fn join(&mut self) -> JoinGroupRequest {
         self.phase = Phase::Joining;
         self.again = false;
@@ -225,7 +226,7 @@ impl Member {
         Verdict::Fine
     }
 
-    /// The topics that someone in the group wants, if it is for this member to assign them.
+    /// The topics that any member subscribes to, if this member is the leader.
     pub(super) fn topics_to_assign(&self) -> BTreeSet<Topic> {
         match &self.phase {
             Phase::Leading { members, .. } => {
@@ -241,14 +242,14 @@ impl Member {
         }
     }
 
-    /// Asks for its assignment, and as the leader says everyone's. `counts`: the partitions of the
-    /// topics to assign, as far as they exist.
+    /// Builds a SyncGroup request, which on the leader carries every member's assignment. `counts`
+    /// has the partition counts of the subscribed topics that exist.
     pub(super) fn sync(&mut self, counts: BTreeMap<Topic, u32>) -> SyncGroupRequest {
         let mut assignments = Vec::new();
         if let Phase::Leading { assignor, members, assigned } = &self.phase
             && !members.is_empty()
         {
-            // What its predecessor withheld, who takes a static leader's place cannot know.
+            // The replacement of a static leader cannot know what its predecessor withheld.
             self.withholds = assignor.is_cooperative();
             if *assigned {
                 let most = self.topics.iter().filter_map(|topic| counts.get(topic)).max();
@@ -263,8 +264,8 @@ impl Member {
                 };
                 assignments = owners.iter().map(assignment).collect();
             }
-            // What does not exist yet is to be noticed when it does, also where only others want
-            // it.
+            // Also watch for the creation of missing topics, even if only other members subscribe
+            // to them.
             let wanted = members
                 .values()
                 .flat_map(|member| member.topics.iter().cloned().map(|topic| (topic, 0)));
@@ -301,8 +302,8 @@ impl Member {
         Verdict::Fine
     }
 
-    /// Takes what it was given. Answers what it must give up, and what is new to it. What another
-    /// waits for makes it join again.
+    /// Applies the received assignment. Returns the revoked and the added partitions. A cooperative
+    /// member rejoins after revoking, so that the new owners get the partitions.
     pub(super) fn apply(
         &mut self,
         now: Instant,
@@ -327,9 +328,9 @@ impl Member {
         (given_up, added)
     }
 
-    /// It wants other topics than before.
+    /// Handles a change of subscription.
     pub(super) fn subscribed(&mut self, now: Instant) {
-        // Its next heartbeat tells.
+        // The next heartbeat carries the change.
         if self.modern.is_some() && !matches!(self.phase, Phase::Out) {
             return;
         }
@@ -340,29 +341,27 @@ impl Member {
             Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } => {
                 self.again = true
             }
-            // It joins as soon as it has left.
+            // The member rejoins as soon as it has left.
             Phase::Leaving { .. } => {}
         }
     }
 
-    /// It is the leader, and what it withheld from its new owner still waits, for longer than any
-    /// member can be missing unnoticed. Whoever had it was to give it up and join again (KIP-429).
-    /// A static member that has been replaced meanwhile has nothing to give up, and the coordinator
-    /// hands it its assignment without a rebalance (KIP-345): nobody else would ever ask for
-    /// another one.
+    /// Whether this leader has withheld partitions for longer than a session timeout. Their
+    /// previous owner should revoke them and rejoin (KIP-429). But a static member that was
+    /// replaced in the meantime has nothing to revoke, and gets its assignment without a rebalance
+    /// (KIP-345), so no other member would trigger one.
     pub(super) fn has_waited_enough(&self, now: Instant) -> bool {
         matches!(self.phase, Phase::Stable) && self.ask_again.is_some_and(|at| at <= now)
     }
 
-    /// Joins again from `from` on.
+    /// Schedules a rejoin at `from` or later.
     pub(super) fn rejoin(&mut self, from: Instant) {
         if !matches!(self.phase, Phase::Out | Phase::Leaving { .. }) {
             self.phase = Phase::Unjoined { from };
         }
     }
 
-    /// As the leader: whether topics have changed since it assigned them. A new assignment is
-    /// needed then.
+    /// On the leader, whether topics have changed since the assignment, which requires a rebalance.
     pub(super) fn is_outdated(&self, count: impl Fn(&Topic) -> Option<u32>) -> bool {
         matches!(self.phase, Phase::Stable)
             && self.counted.as_ref().is_some_and(|counted| {
@@ -414,7 +413,7 @@ impl Member {
         self.refused(pause, error)
     }
 
-    /// A request of the join was refused, or lost.
+    /// Handles a failed or lost join, sync or heartbeat request.
     pub(super) fn refused(&mut self, pause: Instant, error: ErrorCode) -> Verdict {
         self.failures += 1;
         self.rejoin(pause);
@@ -447,8 +446,8 @@ impl Member {
         self.failures
     }
 
-    /// Asks to leave. A static member stays until its session ends, so that it keeps its partitions
-    /// over a restart (KIP-345).
+    /// Builds the request to leave, if one is needed. A static member stays until its session
+    /// expires, so that it keeps its partitions across a restart (KIP-345).
     pub(super) fn leave(&self) -> Option<(Api, Request)> {
         if self.modern.is_some() {
             return self.farewell().map(|request| {
@@ -468,7 +467,7 @@ impl Member {
         Some((Versions::LEAVE_GROUP, Request::LeaveGroup(request)))
     }
 
-    /// It is out of the group; it joins again if it wants topics.
+    /// Completes leaving the group. The member rejoins if it has a subscription.
     pub(super) fn left(&mut self, now: Instant) {
         match &mut self.modern {
             Some(modern) => {
@@ -486,7 +485,7 @@ impl Member {
 }
 
 fn read_assignment(bytes: &Bytes) -> Option<BTreeSet<TopicPartition>> {
-    // A leader that assigned nothing may send nothing.
+    // A leader may encode an empty assignment as zero bytes.
     if bytes.is_empty() {
         Some(BTreeSet::new())
     } else {

@@ -35,55 +35,54 @@ mod tests;
 use group::Group;
 use part::{Part, Place};
 
-/// Where to start, or to go on.
+/// A position to seek to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// At this offset.
     Offset(Offset),
     /// At the log start.
     Earliest,
-    /// At the end.
+    /// At the log end.
     Latest,
-    /// At the first record of this time or later; at the end if there is none.
+    /// At the first record with this timestamp or a later one, or at the log end if there is none.
     At(Timestamp),
 }
 
-/// `auto.offset.reset`: what to do where nothing is committed, or the position is outside of the
-/// log.
+/// `auto.offset.reset`: what to do if there is no committed offset, or the position is out of
+/// range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reset {
     /// Start at the log start.
     Earliest,
-    /// Start at the end.
+    /// Start at the log end.
     #[default]
     Latest,
-    /// Tell the application, and wait for it to seek.
+    /// Report [`Event::NoPosition`], and wait for the application to seek.
     None,
 }
 
 /// `isolation.level`
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// Everything below the high watermark.
+    /// Return all records below the high watermark.
     #[default]
     ReadUncommitted,
-    /// Nothing of open or aborted transactions.
+    /// Return no records of open or aborted transactions.
     ReadCommitted,
 }
 
-/// How a consumer behaves. Names and defaults are Kafka's.
+/// The consumer's configuration. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What producer and consumer have in common.
+    /// The connection settings.
     pub common: Common,
-    /// The group to commit offsets to, and to be a member of if topics are subscribed.
+    /// The group to commit offsets to, and to join when subscribed to topics.
     pub group: Option<GroupConfig>,
     /// `auto.offset.reset`
     pub reset: Reset,
     /// `isolation.level`
     pub isolation: Isolation,
-    /// `client.rack`: where this client stands, so that it may be sent to a replica nearby
-    /// (KIP-392).
+    /// `client.rack`: the client's rack, for fetching from the closest replica (KIP-392).
     pub rack: String,
     /// `fetch.min.bytes`
     pub fetch_min_bytes: i32,
@@ -91,44 +90,45 @@ pub struct Config {
     pub fetch_max_wait: Duration,
     /// `fetch.max.bytes`
     pub fetch_max_bytes: i32,
-    /// `max.partition.fetch.bytes`; as much again may be fetched ahead while it waits to be asked
-    /// for.
+    /// `max.partition.fetch.bytes`. As much again may be prefetched before the next poll.
     pub partition_max_bytes: i32,
-    /// The most that one batch may take after decompression, in bytes.
+    /// The maximum size of a decompressed batch, in bytes.
     pub decompressed_max_bytes: usize,
 }
 
-/// `group.protocol`: how the members of a group come to terms.
+/// `group.protocol`: the rebalance protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// The members' leader assigns, and all wait for all.
+    /// The group leader computes the assignment, and a rebalance waits for all members.
     #[default]
     Classic,
-    /// The coordinator assigns, and each member goes its way alone (KIP-848). It decides on session
-    /// and heartbeats, too.
+    /// The coordinator computes the assignment, and each member reconciles independently (KIP-848).
+    /// The coordinator also sets the session timeout and the heartbeat interval.
     Consumer {
-        /// `group.remote.assignor`: the server-side assignor that this member would like.
+        /// `group.remote.assignor`: the preferred server-side assignor.
         assignor: Option<String>,
     },
 }
 
-/// How a consumer takes part in its group. Names and defaults are Kafka's.
+/// The consumer's group configuration. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
     /// `group.id`
     pub id: String,
     /// `group.protocol`
     pub protocol: Protocol,
-    /// `group.instance.id`: makes it a static member, which keeps its partitions over a restart.
+    /// `group.instance.id`: makes this a static member, which keeps its partitions across a
+    /// restart.
     pub instance: Option<String>,
     /// `session.timeout.ms`
     pub session_timeout: Duration,
     /// `heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
-    /// `max.poll.interval.ms`: how long the application may keep records without asking for more,
+    /// `max.poll.interval.ms`: how long the application may process records before it polls again,
     /// and how long a rebalance waits for it.
     pub max_poll_interval: Duration,
-    /// `partition.assignment.strategy`, best first. Cooperative only if all are.
+    /// `partition.assignment.strategy`, in order of preference. Rebalances are cooperative only if
+    /// all assignors are.
     pub assignors: Vec<Assignor>,
     /// `auto.commit.interval.ms`, or `None` with `enable.auto.commit=false`.
     pub auto_commit: Option<Duration>,
@@ -170,108 +170,110 @@ impl Config {
     }
 }
 
-/// What an application asks of a consumer.
+/// A command from the application to the consumer.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Read these partitions and no others, and be no member of a group.
+    /// Assigns exactly these partitions manually, and leaves the group.
     Assign {
-        /// Which.
+        /// The partitions to read.
         parts: BTreeSet<TopicPartition>,
     },
-    /// Read what the group assigns of these topics. An empty set leaves the group. Needs a group.
+    /// Subscribes to topics, whose partitions the group assigns. An empty set leaves the group.
+    /// Requires a group.
     Subscribe {
-        /// Which.
+        /// The topics to read.
         topics: BTreeSet<Topic>,
     },
-    /// The application is done with all records it has, and takes up to `max_records` more: one
-    /// `Records` follows as soon as there are any.
+    /// Marks all delivered records as processed, and requests more. One [`Event::Records`] follows
+    /// as soon as any are available.
     Poll {
-        /// At least one.
+        /// The maximum number of records to return; at least one.
         max_records: usize,
     },
-    /// Go on elsewhere. Ignored for partitions that are not assigned.
+    /// Sets a partition's position. Ignored if the partition is not assigned.
     Seek {
-        /// Which partition.
+        /// The partition.
         part: TopicPartition,
-        /// Where.
+        /// The new position.
         to: Target,
     },
-    /// Do not read these partitions for now.
+    /// Suspends reading from partitions.
     Pause {
-        /// Which.
+        /// The partitions to pause.
         parts: BTreeSet<TopicPartition>,
     },
-    /// Read them again.
+    /// Resumes reading from paused partitions.
     Resume {
-        /// Which.
+        /// The partitions to resume.
         parts: BTreeSet<TopicPartition>,
     },
-    /// Commit these offsets, or, without any, everything that was handed on; `Committed` follows.
-    /// Needs a group.
+    /// Commits offsets. [`Event::Committed`] follows. Requires a group.
     Commit {
-        /// Its name.
+        /// Returned with the outcome.
         token: Token,
-        /// Where the group would go on, by partition.
+        /// The next offset to read in each partition. `None` commits all delivered records.
         offsets: Option<BTreeMap<TopicPartition, Offset>>,
     },
-    /// Commit if that is automatic, leave the group, close all connections; then `Closed` is told.
+    /// Auto-commits if enabled, leaves the group, and closes all connections. [`Event::Closed`]
+    /// follows.
     Close,
 }
 
-/// What a consumer tells its application.
+/// An event from the consumer to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// What a `Poll` asked for, at least one record. In order within each partition.
+    /// The result of a `Poll`: at least one record, in order within each partition.
     Records {
-        /// By partition.
+        /// The records, by partition.
         records: Vec<(TopicPartition, Vec<Record>)>,
     },
-    /// The group gave these partitions to this member, in addition to what it has.
+    /// The group assigned these partitions to the member, in addition to those it owns.
     Assigned {
-        /// Which.
+        /// The added partitions.
         parts: BTreeSet<TopicPartition>,
     },
-    /// The group took these partitions back, after a commit if that is automatic.
+    /// The group revoked these partitions, after an auto-commit if that is enabled.
     Revoked {
-        /// Which.
+        /// The revoked partitions.
         parts: BTreeSet<TopicPartition>,
     },
-    /// This member was thrown out of its group: others may read these partitions already.
+    /// The member was removed from its group. Other members may already be reading these
+    /// partitions.
     Lost {
-        /// Which.
+        /// The lost partitions.
         parts: BTreeSet<TopicPartition>,
     },
-    /// What became of a commit.
+    /// The outcome of a commit.
     Committed {
-        /// Which.
+        /// The token of the command.
         token: Token,
-        /// `Err`: its coordinator refused it, or could not be reached in time.
+        /// `Err` if the coordinator rejected the commit or could not be reached in time.
         outcome: Result<(), ErrorCode>,
     },
-    /// There is no position: nothing is committed, or it is outside of the log, and
-    /// `auto.offset.reset` is none. Seek to go on.
+    /// There is no committed offset or the position is out of range, and `auto.offset.reset` is
+    /// `none`. Seek to continue.
     NoPosition {
-        /// Where.
+        /// The partition.
         part: TopicPartition,
     },
-    /// What the log holds here cannot be read. Seek to go on.
+    /// The records at the position cannot be decoded. Seek to continue.
     Corrupt {
-        /// Where.
+        /// The partition.
         part: TopicPartition,
         /// The offset that would have been next.
         at: Offset,
     },
-    /// The group will not have this member. Subscribe to try again. With
-    /// `TOPIC_AUTHORIZATION_FAILED`, a fetch was denied, and is retried.
+    /// The group rejected the member. Subscribe to try again. With `TOPIC_AUTHORIZATION_FAILED`, a
+    /// fetch was denied, and is retried.
     Refused {
-        /// Why.
+        /// The broker's error.
         error: ErrorCode,
     },
     /// The consumer is closed.
     Closed,
 }
 
-/// The parent's note on a call.
+/// The context of a request in flight.
 #[derive(Clone, Debug)]
 enum Note {
     Fetch { broker: BrokerId, asked: BTreeMap<TopicPartition, Offset> },
@@ -285,13 +287,14 @@ pub struct Consumer {
     config: Config,
     cluster: Cluster<Note>,
     parts: SortedMap<TopicPartition, Part>,
-    /// Brokers with a fetch under way.
+    /// Brokers with a fetch in flight.
     fetching: BTreeSet<BrokerId>,
     /// How many records the application waits for.
     demand: Option<usize>,
-    /// Since when the application has records that it is not done with.
+    /// Since when the application has been processing records.
     busy: Option<Instant>,
-    /// The partition after which to go on handing out records, so that none starves.
+    /// The last partition whose records were delivered. The next poll starts after it, so that none
+    /// starves.
     turn: Option<TopicPartition>,
     group: Option<Group>,
     events: VecDeque<Event>,
@@ -301,7 +304,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// A consumer that has done nothing yet. The seed decides its random choices.
+    /// Creates a consumer. The seed determines its random choices.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let cluster = Cluster::new(config.common.clone(), stream(seed, "consumer"));
@@ -322,7 +325,7 @@ impl Consumer {
         }
     }
 
-    /// Takes in what happened.
+    /// Handles an input.
     pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         if self.closed {
             return;
@@ -343,7 +346,7 @@ impl Consumer {
         self.drive(now);
     }
 
-    /// The next thing to do; `None` until the next input.
+    /// The next effect, or `None` until the next input.
     pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
@@ -351,39 +354,39 @@ impl Consumer {
         self.cluster.poll().map(LinkEffect::into_effect)
     }
 
-    /// When to send `Tick`, and what for.
+    /// When to send [`Input::Tick`], and the reason.
     #[must_use]
     pub fn deadline(&self) -> Option<(Instant, &'static str)> {
         self.wake
     }
 
-    /// The next offset that will be handed on, by partition, as far as it is known.
+    /// The next offset to deliver in each partition, if known.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Option<Offset>)> {
         self.parts.iter().map(|(part, state)| (part, state.delivered))
     }
 
-    /// The end of a partition that this consumer sees, as last heard: with read-committed, where
-    /// the first open transaction begins.
+    /// A partition's high watermark as of the last fetch, or its last stable offset with
+    /// `read_committed`.
     #[must_use]
     pub fn high(&self, part: &TopicPartition) -> Option<Offset> {
         self.parts.get(part)?.high
     }
 
-    /// How many partitions a topic has that it reads, as last heard: they may have become more.
+    /// The partition count of a topic that is being read, as of the last metadata refresh. It may
+    /// have grown since.
     #[must_use]
     pub fn partitions(&self, topic: &Topic) -> Option<usize> {
         self.cluster.metadata().topic(topic).map(|topic| topic.partitions.len())
     }
 
-    /// The member's id, its generation or member epoch, and what the group gave it, while it is a
-    /// member.
+    /// The member id, the generation or member epoch, and the assignment, while in the group.
     #[must_use]
     pub fn membership(&self) -> Option<(&str, i32, &BTreeSet<TopicPartition>)> {
         self.group.as_ref()?.membership()
     }
 
-    /// The positions after the records that were handed on, for a transaction to commit. `None`
-    /// without a group, or if the member has lost its partitions.
+    /// The positions after the delivered records, for a transaction to commit. `None` without a
+    /// group, or if the member has lost its partitions.
     ///
     /// Take them as soon as `Event::Records` arrives. Later the member may be in a generation in
     /// which others have read the same records.
@@ -460,7 +463,7 @@ impl Consumer {
         self.parts.entry(part).or_insert_with(|| Part::new(start));
     }
 
-    /// Where `auto.offset.reset` says to go.
+    /// The position that `auto.offset.reset` selects.
     fn reset_place(&self) -> Place {
         match self.config.reset {
             Reset::Earliest => place(Target::Earliest),
@@ -469,7 +472,7 @@ impl Consumer {
         }
     }
 
-    /// Goes where `auto.offset.reset` says, or tells that there is nowhere to go.
+    /// Resets a position by `auto.offset.reset`, or reports that there is none.
     fn reset(&mut self, part: &TopicPartition) {
         let to = self.reset_place();
         let Some(state) = self.parts.get_mut(part) else { return };
@@ -508,7 +511,7 @@ impl Consumer {
         }
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is possible now.
     fn drive(&mut self, now: Instant) {
         self.cluster.begin(now);
         self.drive_group(now);
@@ -532,8 +535,7 @@ impl Consumer {
         self.events.push_back(Event::Closed);
     }
 
-    /// What was due by `now` and was not done waits for something else, which will be an input of
-    /// its own.
+    /// The next timer. Work that is already due is waiting for another input, and is excluded.
     fn next_deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let parts = self.parts.values().filter_map(|state| match state.place {
             Place::Search { from, .. } => Some((from, "look an offset up again")),

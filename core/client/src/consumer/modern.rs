@@ -33,34 +33,34 @@ use klamm_protocol::wire::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 
-/// Member epochs that are no epochs.
+/// Special values of the member epoch.
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 const LEAVE_FOR_A_WHILE: i32 = -2;
 
-/// Partitions by the id of their topic.
+/// Partitions by topic id.
 type Parts = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
-/// What its coordinator has heard of a member.
+/// The state that the member last sent to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Told {
     topics: BTreeSet<Topic>,
     owned: Parts,
 }
 
-/// What a member of this protocol has beside what all members have.
+/// The member state that is specific to this protocol.
 #[derive(Clone, Debug)]
 pub(super) struct Modern {
     rng: Rng,
     rack: Option<String>,
     assignor: Option<String>,
-    /// What its coordinator wants it to have, until it has all of that.
+    /// The target assignment, until it is fully reconciled.
     target: Option<Parts>,
-    /// The ids of the topics that it has partitions of.
+    /// The ids of the topics with owned partitions.
     ids: SortedMap<Topic, Uuid>,
-    /// `None`: it is to say everything.
+    /// `None` if the next heartbeat must be a full one.
     told: Option<Told>,
-    /// Grows whenever a membership ends: what was said and asked for in it ends with it.
+    /// Incremented when a membership ends, which invalidates its requests and commits.
     life: u32,
 }
 
@@ -80,12 +80,12 @@ impl Modern {
         })
     }
 
-    /// A new id, as Kafka's clients make them.
+    /// Generates a member id in the format of Kafka's clients.
     pub(super) fn new_id(&mut self) -> String {
         Uuid(self.rng.random()).to_string()
     }
 
-    /// The membership is over.
+    /// Clears the state of a membership that has ended.
     pub(super) fn end(&mut self) {
         (self.target, self.told) = (None, None);
         self.ids.clear();
@@ -101,33 +101,33 @@ impl Modern {
     }
 }
 
-/// What changes for an application at once.
+/// One step of reconciliation, as the application sees it.
 #[derive(Debug, Default)]
 struct Step {
     given_up: BTreeSet<TopicPartition>,
     added: BTreeSet<TopicPartition>,
-    /// Something is of a topic that metadata does not tell of.
+    /// Whether the target has a topic id that is missing from the metadata.
     is_partial: bool,
 }
 
 impl Member {
-    /// The number of its membership; in the classic protocol its generation.
+    /// The number of the current membership. In the classic protocol, the generation.
     pub(super) fn life(&self) -> u32 {
         self.modern
             .as_ref()
             .map_or(u32::try_from(self.generation).unwrap_or(0), |modern| modern.life)
     }
 
-    /// Whether its coordinator is to hear more than that it lives. `is_settled`: nothing is being
-    /// committed of what it gave up.
+    /// Whether there are changes to send to the coordinator. `is_settled` means that no commit is
+    /// pending for a revoked partition.
     fn has_news(&self, is_settled: bool) -> bool {
         let Some(modern) = &self.modern else { return false };
         let Some(told) = &modern.told else { return is_settled };
         told.topics != self.topics || (is_settled && told.owned != modern.by_id(&self.owned))
     }
 
-    /// A heartbeat: says what has changed since the last one, or everything if it joins, or if that
-    /// one was not answered.
+    /// Builds a heartbeat with the changes since the last one. It is a full heartbeat when joining,
+    /// or if the last one failed.
     pub(super) fn beat(&mut self, is_settled: bool) -> ConsumerGroupHeartbeatRequest {
         let (joins, topics) = (!self.is_in(), self.topics.clone());
         let modern = self.modern.as_mut().expect("only such a member speaks so");
@@ -135,7 +135,8 @@ impl Member {
         let before = modern.told.take().filter(|_| !joins);
         let is_full = before.is_none();
         let tells_topics = before.as_ref().is_none_or(|told| told.topics != topics);
-        // Who joins has nothing, and must say so, whatever is still being committed of what it had.
+        // A joining member must report an empty assignment, even if commits are pending for its
+        // previous partitions.
         let tells_owned =
             joins || (is_settled && before.as_ref().is_none_or(|told| told.owned != owned));
         modern.told = match before {
@@ -170,8 +171,8 @@ impl Member {
         request
     }
 
-    /// Says that it goes; a static member means to come back, and keeps its partitions until its
-    /// session ends.
+    /// Builds the heartbeat that leaves the group. A static member leaves temporarily, and keeps
+    /// its partitions until its session expires.
     pub(super) fn farewell(&self) -> Option<ConsumerGroupHeartbeatRequest> {
         self.is_in().then(|| ConsumerGroupHeartbeatRequest {
             group_id: self.config.id.clone(),
@@ -182,8 +183,8 @@ impl Member {
         })
     }
 
-    /// Whether its farewell arrived, nobody knows. Should it come late, it must not throw out who
-    /// joins meanwhile: that is somebody else.
+    /// Handles a leave request without a response. A dynamic member takes a new id, so that a
+    /// delayed request cannot remove it after it rejoins.
     pub(super) fn left_unheard(&mut self) {
         if let Some(modern) = self.modern.as_mut().filter(|_| self.config.instance.is_none()) {
             probe!("member: it left without an answer, and comes back under a new id");
@@ -191,7 +192,7 @@ impl Member {
         }
     }
 
-    /// The answer to a heartbeat of the membership `life`; `None` if it is lost.
+    /// Handles the response to a heartbeat sent in `membership`, or `None` if it was lost.
     pub(super) fn heard(
         &mut self,
         now: Instant,
@@ -216,8 +217,8 @@ impl Member {
         self.failures = 0;
         if matches!(self.phase, Phase::Joining) {
             self.phase = Phase::Stable;
-            // Its coordinator may have known it, and take what it said as it joined for old: it
-            // hears once more that it has nothing.
+            // If the coordinator already knew the member, it may have treated the join's empty
+            // assignment as stale. Report it again.
             modern.told = None;
         }
         self.generation = response.member_epoch;
@@ -248,7 +249,7 @@ impl Member {
         }
         match error {
             ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Verdict::Fine,
-            // Who joins is told so of a group of another kind.
+            // On a join, this error means that the group is of another type.
             ErrorCode::GROUP_ID_NOT_FOUND if !was_in => {
                 self.end_membership();
                 self.phase = Phase::Out;
@@ -271,7 +272,7 @@ impl Member {
         }
     }
 
-    /// It is not in its group any more, or does not count on it.
+    /// Ends the membership locally, whether or not the coordinator has ended it.
     pub(super) fn end_membership(&mut self) {
         self.generation = -1;
         if let Some(modern) = &mut self.modern {
@@ -279,7 +280,7 @@ impl Member {
         }
     }
 
-    /// The next step towards its target, as far as the names of its topics are known.
+    /// Moves toward the target assignment, for the topics whose names are known.
     fn step(&mut self, name: impl Fn(Uuid) -> Option<Topic>) -> Option<Step> {
         let modern = self.modern.as_mut()?;
         let target = modern.target.as_ref()?;
@@ -298,7 +299,7 @@ impl Member {
                 (TopicPartition { topic: Topic::clone(&topic), partition: *index }, *id)
             }));
         }
-        // A topic that was made anew is another one.
+        // A recreated topic is a different topic.
         let stays = |part: &TopicPartition| {
             wanted.get(part).is_some_and(|id| modern.ids.get(&part.topic) == Some(id))
         };
@@ -319,7 +320,7 @@ impl Member {
 }
 
 impl Consumer {
-    /// Gives up what it must, after a commit if that is automatic, and takes what is new.
+    /// Revokes partitions, after an auto-commit if enabled, and adds the newly assigned ones.
     pub(super) fn reconcile(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         if !matches!(group.member.phase, Phase::Stable) {
@@ -345,12 +346,12 @@ impl Consumer {
         }
     }
 
-    /// Joins, or says what is new, or that it lives.
+    /// Sends a heartbeat to join, to report changes, or when the interval has passed.
     pub(super) fn beat_modern(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
         let (member, is_settled) = (&group.member, group.is_settled());
         let is_due = match member.phase {
-            // What it was given it could not look after while its application is busy.
+            // The member cannot take on an assignment while the application is processing records.
             Phase::Unjoined { from } => from <= now && self.busy.is_none(),
             Phase::Stable => {
                 !member.beating

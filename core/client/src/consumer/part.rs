@@ -11,19 +11,19 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::{BadRecords, Record, Records};
 
-/// So often a leader is refused that does not know of a newer one.
+/// After this many failures, the consumer stops rejecting a leader with an older epoch.
 const DOUBTS_MAX: u32 = 30;
 
-/// Where to read next.
+/// A partition's fetch position, or how it is being resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// Where the group left off: its coordinator is asked.
+    /// The committed offset must be fetched from the coordinator.
     Committed { asked: bool, from: Instant },
-    /// At what the leader must look up.
+    /// The offset must be looked up at the leader.
     Search { target: Target, asked: bool, from: Instant, failures: u32 },
-    /// Behind what is fetched.
+    /// The offset after the last fetched batch.
     At { next: Offset },
-    /// Nobody knows, until the application seeks.
+    /// There is no position until the application seeks.
     Nowhere,
 }
 
@@ -31,32 +31,32 @@ pub(super) enum Place {
 pub(super) struct Part {
     pub(super) place: Place,
     pub(super) paused: bool,
-    /// Not to be fetched before, after an error.
+    /// The end of the backoff after a failed fetch.
     pub(super) resting: Instant,
     pub(super) failures: u32,
-    /// Everything before this was handed to the application.
+    /// All records before this offset were delivered to the application.
     pub(super) delivered: Option<Offset>,
-    /// Everything before this the application is done with.
+    /// The application has processed all records before this offset.
     pub(super) processed: Option<Offset>,
-    /// What was last committed.
+    /// The last committed offset.
     pub(super) committed: Option<Offset>,
-    /// The newest leadership that its records or its group tell of: whoever answers must know of
-    /// it, or has been deposed (KIP-320).
+    /// The highest leader epoch seen in records or in the committed offset. A broker with a lower
+    /// one is a stale leader (KIP-320).
     pub(super) epoch: LeaderEpoch,
-    /// The replica that the leader sent it to, and until when it reads there (KIP-392).
+    /// The preferred read replica, and when it expires (KIP-392).
     pub(super) preferred: Option<(BrokerId, Instant)>,
-    /// The end that consumers see, as last heard.
+    /// The high watermark or last stable offset of the last fetch.
     pub(super) high: Option<Offset>,
     buffer: VecDeque<Batch>,
     /// Bytes in `buffer`.
     bytes: usize,
     reading: Option<(Batch, Records)>,
-    /// What cannot be read, behind records that were handed on.
+    /// A decoding error to report after the preceding records were delivered.
     bad: Option<BadRecords>,
-    /// Aborted transactions that begin further on. Brokers tell of some more than once: of all up
-    /// to the end, whatever they send.
+    /// Aborted transactions that begin after the position. This is a set because brokers repeat
+    /// them: they list all up to the log end, regardless of the records they return.
     aborted: SortedSet<(Offset, ProducerId)>,
-    /// Producers whose open transaction will turn out aborted.
+    /// Producers whose current transaction is aborted later in the log.
     doomed: BTreeSet<ProducerId>,
 }
 
@@ -82,7 +82,7 @@ impl Part {
         }
     }
 
-    /// Reads from `place` on; what was fetched is dropped.
+    /// Sets the position, and discards the buffered records.
     pub(super) fn go(&mut self, place: Place) {
         self.buffer.clear();
         self.bytes = 0;
@@ -97,19 +97,19 @@ impl Part {
         }
     }
 
-    /// Whether it holds on to the newest leadership that it was told of. In the end it does not:
-    /// the topic may have been made anew.
+    /// Whether to insist on the highest known leader epoch. This stops after repeated failures,
+    /// because the topic may have been recreated.
     pub(super) fn doubts(&self) -> bool {
         self.failures < DOUBTS_MAX
     }
 
-    /// From where to fetch, if less than `enough` bytes wait.
+    /// The offset to fetch from, if fewer than `enough` bytes are buffered.
     pub(super) fn wants(&self, now: Instant, enough: usize) -> Option<Offset> {
         let Place::At { next } = self.place else { return None };
         (!self.paused && self.resting <= now && self.bytes < enough).then_some(next)
     }
 
-    /// Takes in what was fetched from `from` on. Ignored if that is not where it reads any more.
+    /// Buffers the batches fetched at `from`. Ignored if the position has changed since.
     pub(super) fn fetched(
         &mut self,
         from: Offset,
@@ -120,13 +120,14 @@ impl Part {
             return;
         }
         if !self.doubts() {
-            // The topic was made anew, and its epochs begin anew.
+            // The topic was recreated, which resets its epochs.
             self.epoch = LeaderEpoch(-1);
         }
         self.failures = 0;
         self.aborted.extend(aborted);
         for batch in batches {
-            // A leader may send the whole batch that holds the offset, but never one before it.
+            // A leader may return the whole batch that contains the offset, but never an earlier
+            // one.
             if batch.header().next_offset() <= from {
                 continue;
             }
@@ -140,8 +141,7 @@ impl Part {
         !self.paused && (self.reading.is_some() || !self.buffer.is_empty() || self.bad.is_some())
     }
 
-    /// Hands on up to `max` records. Markers, and with read-committed records of aborted
-    /// transactions, are passed over.
+    /// Returns up to `max` records. Skips markers and, with `read_committed`, aborted records.
     pub(super) fn read(
         &mut self,
         max: usize,
@@ -153,7 +153,7 @@ impl Part {
         }
         let mut out = Vec::new();
         match self.read_into(&mut out, max, limit, isolation) {
-            // The application gets what is good first: it is told to go on behind the rest.
+            // Deliver the valid records first, because the application will seek past the error.
             Err(bad) if !out.is_empty() => (self.reading, self.bad) = (None, Some(bad)),
             outcome => outcome?,
         }
@@ -187,7 +187,7 @@ impl Part {
                 out.push(record);
             }
         }
-        // The position moves over what holds no records for us, so that it can be committed.
+        // Advance the position to the end of an exhausted batch, so that it can be committed.
         if let Some((batch, records)) = &self.reading
             && records.is_done()
         {
@@ -197,8 +197,8 @@ impl Part {
         Ok(())
     }
 
-    /// Opens the next batch that holds records to be shown. Answers whether there was one, or one
-    /// was passed over.
+    /// Opens the next batch, or skips it if it has no visible records. Returns false if the buffer
+    /// is empty.
     fn open_next(&mut self, limit: usize, isolation: Isolation) -> Result<bool, BadRecords> {
         let Some(batch) = self.buffer.pop_front() else { return Ok(false) };
         let header = *batch.header();
@@ -213,8 +213,8 @@ impl Part {
         }
         let doomed = header.is_transactional() && self.doomed.contains(&header.producer_id);
         if header.is_control() {
-            // An abort marker ends the transaction; after a commit marker nothing of that producer
-            // was doomed.
+            // An abort marker ends the transaction. At a commit marker the producer is not in the
+            // set.
             self.doomed.remove(&header.producer_id);
         }
         if header.is_control() || doomed {
@@ -238,7 +238,7 @@ mod tests {
     const IN_TRANSACTION: i16 = 0x10;
     const MARKER: i16 = 0x30;
 
-    /// One record of a producer.
+    /// A batch with one record from `producer`.
     fn batch(base: i64, producer: i64, attributes: i16) -> Batch {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(

@@ -127,7 +127,7 @@ impl Consumer {
         answer: Option<Offset>,
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
-        // It may have been sent elsewhere in the meantime.
+        // The application may have issued another seek in the meantime.
         let Place::Search { target, failures, .. } = state.place else { return };
         if target != asked {
             return;

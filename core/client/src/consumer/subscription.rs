@@ -16,15 +16,15 @@ use klamm_protocol::wire::records::consumer::{
 /// The version that is written: the newest.
 const VERSION: i16 = 3;
 
-/// What the eager sticky assignor remembers of the last assignment, since its member gives
-/// everything up before it joins.
+/// The previous assignment, which the eager sticky assignor sends as user data because the member
+/// revokes all partitions before it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sticky {
     pub(super) parts: Vec<TopicPartition>,
     pub(super) generation: i32,
 }
 
-/// The metadata of one protocol in a JoinGroup.
+/// Encodes the metadata of one protocol in a JoinGroup request.
 pub(super) fn encode(
     assignor: Assignor,
     topics: &BTreeSet<Topic>,
@@ -47,7 +47,7 @@ pub(super) fn encode(
     subscription.encode(VERSION)
 }
 
-/// What an assignor is told of a member. A member whose metadata cannot be read wants nothing.
+/// Decodes a member's metadata for the assignor. Malformed metadata counts as no subscription.
 pub(super) fn decode(assignor: Assignor, metadata: Bytes, instance: Option<String>) -> Member {
     let Ok(subscription) = ConsumerProtocolSubscription::decode(metadata) else {
         return Member { instance, generation: -1, ..Member::default() };
@@ -131,7 +131,7 @@ fn length(n: usize) -> i32 {
     i32::try_from(n).expect("an assignment fits a frame")
 }
 
-/// Versions 0 and 1; `None` for anything else, as Kafka forgets what it cannot read.
+/// Decodes versions 0 and 1. Returns `None` for anything else, which Kafka also ignores.
 fn decode_sticky(mut bytes: Bytes) -> Option<Sticky> {
     let mut parts = Vec::new();
     for _ in 0..read_i32(&mut bytes)? {
@@ -151,7 +151,7 @@ fn read_i32(bytes: &mut Bytes) -> Option<i32> {
     (bytes.len() >= 4).then(|| bytes.get_i32())
 }
 
-/// A count of things of `each` bytes, which must be there.
+/// Reads a count of items of `each` bytes, and checks that enough bytes remain.
 fn read_count(
     bytes: &mut Bytes,
     read: impl Fn(&mut Bytes) -> Option<i32>,

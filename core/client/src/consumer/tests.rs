@@ -51,7 +51,7 @@ fn subscribe(topics: &[&str]) -> Command {
 
 const POLL: Command = Command::Poll { max_records: 500 };
 
-/// The values handed to one consumer so far, with their offsets, by partition.
+/// The values and offsets delivered to one consumer so far, by partition.
 fn read(world: &World<Consumer>, who: usize) -> BTreeMap<TopicPartition, Vec<(i64, String)>> {
     let mut read: BTreeMap<TopicPartition, Vec<(i64, String)>> = BTreeMap::new();
     for (_, event) in world.events.iter().filter(|(machine, _)| *machine == who) {
@@ -77,7 +77,7 @@ fn values(world: &World<Consumer>, topic: &str, partition: i32) -> Vec<String> {
         .collect()
 }
 
-/// Polls one after the other until nothing comes for a second.
+/// Polls repeatedly until no record arrives for a second.
 fn drain(world: &mut World<Consumer>, who: usize) {
     loop {
         let before = world.events.len();
@@ -91,7 +91,7 @@ fn drain(world: &mut World<Consumer>, who: usize) {
     }
 }
 
-/// What a consumer owns by what it was told.
+/// The partitions that a consumer owns, according to its events.
 fn owned(world: &World<Consumer>, who: usize) -> BTreeSet<TopicPartition> {
     let mut owned = BTreeSet::new();
     for (_, event) in world.events.iter().filter(|(machine, _)| *machine == who) {
@@ -115,7 +115,7 @@ fn owned(world: &World<Consumer>, who: usize) -> BTreeSet<TopicPartition> {
     owned
 }
 
-/// Every consumer polls every 100 ms for so long.
+/// Polls every consumer every 100 ms for `ms` milliseconds.
 fn live(world: &mut World<Consumer>, ms: u64) {
     for _ in 0..ms / 100 {
         for who in 0..world.machines.len() {
@@ -313,8 +313,7 @@ fn a_single_member_is_given_everything_and_goes_on_where_it_left_off() {
     assert_eq!(read(&one, 1)[&part("t", 0)], [(2, "c".to_owned())]);
 }
 
-/// Metadata may still name a leader that was deposed, and whose log ends before what the group has
-/// committed (KIP-320).
+/// Metadata may still name a stale leader whose log ends before the committed offset (KIP-320).
 #[test]
 fn a_deposed_leader_does_not_send_a_group_back_to_the_beginning() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
@@ -479,7 +478,7 @@ fn a_moved_coordinator_is_found_again() {
     assert_eq!(world.cluster.group.generation, 1);
 }
 
-/// It is asked nothing most of the time, and so leaves no question without an answer.
+/// The coordinator is idle most of the time, so its failure fails no request.
 #[test]
 fn a_coordinator_that_dies_between_two_heartbeats_is_looked_for() {
     let mut world = world(vec![in_group(&[Assignor::Range])], Fake::new(2, &[("t", 1)]));
@@ -564,8 +563,8 @@ fn partitions_stay_while_the_application_is_busy_with_their_records() {
     );
 }
 
-/// A member that has read a record, and that nobody hears from now on; and how many milliseconds it
-/// waits for an answer.
+/// Returns a member that has read a record and gets no more responses, and its timeout in
+/// milliseconds.
 fn unheard(config: Config) -> (World<Consumer>, u64) {
     let patience = u64::try_from(config.common.request_timeout.as_millis()).unwrap();
     let mut cluster = Fake::new(1, &[("t", 1)]);
@@ -598,8 +597,8 @@ fn what_a_member_asked_to_commit_does_not_outlive_it() {
     );
 }
 
-/// Seed 2349: one commit ended with each step, and the last one had no deadline left that would
-/// have brought it another.
+/// Seed 2349: each step failed only one commit, and no deadline was left to trigger a step for the
+/// last one.
 #[test]
 fn closing_ends_whatever_is_left_to_commit() {
     let (mut world, patience) = unheard(in_group(&[Assignor::Range]));
@@ -658,7 +657,7 @@ fn who_subscribes_reads_nothing_else_even_while_it_still_leaves() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// Whatever is lost: each partition's records come in order, none left out.
+    /// Despite lost messages, each partition's records arrive in order and without gaps.
     #[test]
     fn reading_skips_nothing(seed in any::<u64>(), lost_request in 0..150u32, lost_answer in 0..150u32, slow in 0..200u32, size in 1..40usize) {
         let mut config = config();
@@ -685,8 +684,8 @@ proptest! {
         }
     }
 
-    /// Whatever is lost and whoever leaves: in the end each partition has one owner, and everything
-    /// has been read by somebody.
+    /// Despite lost messages and a leaving member, each partition ends with one owner and every
+    /// record is read.
     #[test]
     fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, cooperative in any::<bool>(), leaver in 0..3usize) {
         let assignor = if cooperative { Assignor::CooperativeSticky } else { Assignor::Sticky };
@@ -763,8 +762,8 @@ fn a_position_that_a_follower_does_not_hold_is_taken_to_the_leader_not_reset() {
     let mut world = world(vec![in_rack()], cluster);
     world.app(assign(&[("t", 0)]));
     drain(&mut world, 0);
-    // The follower begins anew, and lacks what was read; its leader does not send anybody there any
-    // more when it hears of it.
+    // The follower re-replicates and lacks the position. The leader then stops redirecting
+    // consumers to it.
     world.cluster.logs.get_mut(&part("t", 0)).unwrap().near = Some((2, 0));
     world.run(2_000);
     world.cluster.logs.get_mut(&part("t", 0)).unwrap().near = None;
@@ -793,7 +792,7 @@ fn a_replica_that_answers_no_longer_is_left_for_the_leader() {
 }
 
 mod leader {
-    //! The group's leader, without a network.
+    //! Tests of the group leader, without a network.
 
     use bytes::Bytes;
 
@@ -811,8 +810,8 @@ mod leader {
         [Topic::from("t")].into()
     }
 
-    /// The leader `a` of a group with `b`, from the join on: each with the parts that it says it
-    /// owns. It is given what it had.
+    /// Runs a rebalance as the leader `a` of a group with `b`, each with its claimed partitions.
+    /// `a` is assigned the partitions that it had.
     fn lead(
         member: &mut Member,
         a: &[i32],
@@ -903,8 +902,8 @@ mod leader {
         assert!(member.has_waited_enough(at(45)), "it cannot know what its predecessor withheld");
     }
 
-    /// Seed 37962: its predecessor had assigned a topic that was not there yet, and died before it
-    /// was.
+    /// Seed 37962: the previous leader assigned a topic that did not exist yet, and failed before
+    /// it was created.
     #[test]
     fn in_the_place_of_another_process_asks_again_if_it_has_less_than_its_share() {
         for (given, asks) in [(&[][..], true), (&[0], true), (&[0, 1], false)] {
@@ -941,8 +940,8 @@ mod modern {
         cluster
     }
 
-    /// Seed 676 of three nodes: its coordinator refuses a join that does not say that it has
-    /// nothing.
+    /// Seed 676 with three nodes: the coordinator rejects a join without an empty list of owned
+    /// partitions.
     #[test]
     fn who_joins_says_that_it_has_nothing_though_a_commit_is_under_way() {
         let modern = Modern::of(&Protocol::Consumer { assignor: None }, "", 1);
@@ -1048,8 +1047,8 @@ mod modern {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 32, failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Whatever is lost and whoever leaves: in the end each partition has one owner, and
-        /// everything has been read by somebody.
+        /// Despite lost messages and a leaving member, each partition ends with one owner and every
+        /// record is read.
         #[test]
         fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, leaver in 0..3usize) {
             let machines = (0..3).map(|i| Consumer::new(modern(), seed ^ i)).collect();

@@ -36,11 +36,11 @@ use klamm_protocol::{ApiKey, Request, Response};
 #[allow(clippy::large_enum_variant, reason = "most of them carry a message")]
 pub(crate) enum Served {
     Nothing,
-    /// Answers, after so many milliseconds.
+    /// Responds after this many milliseconds.
     Answer(Response, u64),
 }
 
-/// A batch's first sequence, records, and base offset.
+/// A batch's first sequence, record count and base offset.
 type Remembered = (Sequence, i32, Offset);
 
 #[derive(Default)]
@@ -49,11 +49,11 @@ pub(crate) struct Log {
     pub(crate) epoch: i32,
     pub(crate) start: i64,
     pub(crate) batches: Vec<Batch>,
-    /// A follower that clients with a rack are sent to, and how many batches it has.
+    /// The preferred read replica for clients with a rack, and how many batches it has.
     pub(crate) near: Option<(i32, usize)>,
-    /// Fetches that were answered with records, by broker.
+    /// The number of fetches that returned records, by broker.
     pub(crate) read_from: SortedMap<i32, u32>,
-    /// By producer: its epoch, and its last five batches.
+    /// Each producer's epoch and last five batches.
     producers: SortedMap<ProducerId, (ProducerEpoch, VecDeque<Remembered>)>,
 }
 
@@ -104,27 +104,28 @@ impl Log {
 pub(crate) struct Fake {
     up: SortedSet<i32>,
     pub(crate) logs: SortedMap<TopicPartition, Log>,
-    /// What to answer to the next produced batches instead of appending them;
-    /// `NOT_ENOUGH_REPLICAS_AFTER_APPEND`: after they are appended.
+    /// Errors to return for the next produced batches instead of appending them.
+    /// `NOT_ENOUGH_REPLICAS_AFTER_APPEND` is returned after appending.
     pub(crate) refuse: VecDeque<ErrorCode>,
-    /// APIs left out of what the brokers say they speak, or cut to a highest version.
+    /// The highest version that brokers advertise for an API. -1 omits the API.
     pub(crate) highest: SortedMap<ApiKey, i16>,
     pub(crate) group: Group,
-    /// Coordinates instead of `group`, if it is there.
+    /// Replaces `group` as the coordinator, if set.
     pub(crate) consumers: Option<Consumers>,
     next_producer: i64,
-    /// How many producer ids were handed out.
+    /// How many producer ids were allocated.
     pub(crate) ids_given: i64,
-    /// Requests are neither acted on nor answered.
+    /// Whether requests are dropped without a response.
     pub(crate) silent: bool,
-    /// Who does not lead a partition names who does (KIP-951), and where to find it.
+    /// Whether errors from a non-leader include the current leader and its address (KIP-951).
     pub(crate) names_leaders: bool,
-    /// Where metadata say that the brokers are.
+    /// The brokers' host in metadata responses.
     pub(crate) host: &'static str,
 }
 
 impl Fake {
-    /// Brokers 1 to `brokers`, and topics with so many partitions, led in turn.
+    /// Creates brokers 1 to `brokers`, and topics with the given partition counts. Leaders are
+    /// assigned round-robin.
     pub(crate) fn new(brokers: i32, topics: &[(&str, i32)]) -> Self {
         let mut logs = SortedMap::new();
         for (topic, partitions) in topics {
@@ -302,7 +303,7 @@ impl Fake {
         }
     }
 
-    /// Who leads, where that is told beside an error.
+    /// The current leader to return with an error, if any.
     fn named(&self, part: &TopicPartition, error: ErrorCode) -> Option<(BrokerId, LeaderEpoch)> {
         let is_told = self.names_leaders
             && matches!(error, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH);

@@ -16,12 +16,12 @@ use klamm_protocol::{Request, Response};
 /// The only partition of `__consumer_offsets`.
 const HERE: PartitionIndex = PartitionIndex(0);
 
-/// The id that a pretended cluster gives to a topic.
+/// The id of a topic in the fake cluster.
 pub(super) fn id_of(name: &str) -> Uuid {
     Uuid([u8::try_from(name.len()).expect("names are short"); 16])
 }
 
-/// The topics of a pretended cluster.
+/// The topics of the fake cluster.
 struct Catalog(BTreeMap<String, i32>);
 
 impl Catalog {
@@ -103,7 +103,7 @@ impl Consumers {
         self.carry_out().expect("an answer")
     }
 
-    /// Topics have changed.
+    /// Notifies the coordinator that topics have changed.
     pub(crate) fn look(&mut self) {
         self.coordinator.topics_changed();
     }

@@ -46,14 +46,14 @@ struct Member {
 
 pub(crate) struct Group {
     pub(crate) coordinator: i32,
-    /// How long a member may be silent, in ms.
+    /// The session timeout in milliseconds.
     pub(crate) session_ms: u64,
     pub(crate) generation: i32,
     pub(crate) offsets: BTreeMap<TopicPartition, Offset>,
     epochs: SortedMap<TopicPartition, LeaderEpoch>,
-    /// A topic of which no offsets are taken, since it was deleted.
+    /// A deleted topic, whose offset commits are rejected.
     pub(crate) gone: Option<&'static str>,
-    /// Parked requests that are answered now.
+    /// Responses to parked requests that are ready to send.
     pub(crate) ready: Vec<(Ticket, Response)>,
     state: State,
     leader: String,
@@ -84,7 +84,7 @@ impl Group {
         self.members.len()
     }
 
-    /// Throws all members out, as after a coordinator lost its state.
+    /// Removes all members, as when a coordinator loses its state.
     pub(crate) fn forget(&mut self) {
         self.members.clear();
         self.state = State::Empty;
@@ -207,7 +207,7 @@ impl Group {
         None
     }
 
-    /// Begins a rebalance, if none has begun; completes it if all are there.
+    /// Starts a rebalance if none is in progress, and completes it once all members have joined.
     fn prepare(&mut self, now: u64) {
         if self.members.is_empty() {
             self.state = State::Empty;

@@ -17,7 +17,7 @@ use klamm_protocol::{
     RequestHeader, Response, decode_request, decode_response, encode_request, encode_response,
 };
 
-// A pretended broker answers what the client machines ask, and panics at anything else.
+// The fake broker serves the requests that the clients send, and panics on any other.
 #[allow(clippy::wildcard_enum_match_arm)]
 mod broker;
 #[allow(clippy::wildcard_enum_match_arm)]
@@ -30,7 +30,7 @@ pub(crate) use consumers::Consumers;
 
 pub(crate) const MS: u64 = 1_000_000;
 
-/// What every client machine can do.
+/// The interface shared by the client state machines.
 pub(crate) trait Machine {
     type Command;
     type Event;
@@ -39,21 +39,21 @@ pub(crate) trait Machine {
     fn deadline(&self) -> Option<(Instant, &'static str)>;
 }
 
-/// How often a request meets with misfortune, in thousandths.
+/// The probability of each fault per request, in thousandths.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// The connection breaks before the broker sees it.
+    /// The connection breaks before the broker receives the request.
     pub(crate) lost_request: u32,
-    /// The connection breaks after the broker has acted on it.
+    /// The connection breaks after the broker has handled the request.
     pub(crate) lost_answer: u32,
-    /// It takes up to a second.
+    /// The request is delayed by up to a second.
     pub(crate) slow: u32,
 }
 
 /// One connection of one machine.
 pub(crate) type Wire = (usize, ConnId);
 
-/// A request that waits for its answer.
+/// A request that is waiting for its response.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Ticket {
     pub(crate) wire: Wire,
@@ -69,12 +69,12 @@ enum Arrival {
         call: CallId,
         response: Response,
     },
-    /// A request that has no answer has left.
+    /// A request without a response has been written.
     Left {
         wire: Wire,
         call: CallId,
     },
-    /// The broker sees the request only now.
+    /// A request reaches the broker.
     Request {
         ticket: Ticket,
         frame: bytes::Bytes,
@@ -86,14 +86,14 @@ pub(crate) struct World<M: Machine> {
     pub(crate) cluster: Fake,
     pub(crate) faults: Faults,
     pub(crate) at: u64,
-    /// What each machine told its application.
+    /// The events that each machine emitted.
     pub(crate) events: Vec<(usize, M::Event)>,
-    /// Requests that the brokers have seen, by API name.
+    /// The API name and version of each request that the brokers received.
     pub(crate) seen: Vec<(&'static str, i16)>,
-    /// Where connections were made to.
+    /// The addresses of all connection attempts.
     pub(crate) dialled: Vec<Address>,
     rng: Rng,
-    /// Open connections: to which broker, and when the last thing on it arrives, since TCP keeps
+    /// Each open connection's broker, and the arrival time of its last request, since TCP preserves
     /// order.
     conns: SortedMap<Wire, (i32, u64)>,
     arrivals: SortedMap<(u64, u64), Arrival>,
@@ -140,7 +140,7 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Runs until `done`, for at most `ms` of virtual time. Says whether it was done.
+    /// Runs until `done`, for at most `ms` of virtual time. Returns whether `done` became true.
     pub(crate) fn run_until(&mut self, ms: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end = self.at + ms * MS;
         let mut stuck = 0;
@@ -285,7 +285,7 @@ impl<M: Machine> World<M> {
         self.answer_parked();
     }
 
-    /// Answers that waited for other requests.
+    /// Sends the responses that were waiting for other requests.
     fn answer_parked(&mut self) {
         for (ticket, response) in std::mem::take(&mut self.cluster.group.ready) {
             self.answer(&ticket, &response, 0);

@@ -14,29 +14,29 @@ use klamm_protocol::topic::{Topic, TopicPartition};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A group that so many looks have missed is gone.
+/// A group that is missing from this many consecutive polls is removed.
 const MISSED_MAX: u32 = 3;
 
-/// How long the curve of a group is kept that is gone.
+/// How long the lag history of a removed group is kept.
 const GONE_KEPT_MS: i64 = 86_400_000;
 
-/// How consumers are judged, in Burrow's words.
+/// The evaluation settings, with Burrow's names.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// `intervals`: how many commits a window holds, and how many ends are remembered.
+    /// `intervals`: how many commits a window holds, and how many end offsets are kept.
     pub intervals: usize,
     /// `min-distance`: commits closer than this count as one.
     pub min_distance: Duration,
-    /// `expire-group`: older commits, and groups without a younger one, are forgotten.
+    /// `expire-group`: older commits, and groups without a newer one, are removed.
     pub expire: Duration,
-    /// `allowed-lag`: so many messages behind is not behind.
+    /// `allowed-lag`: lag of up to this many messages counts as none.
     pub allowed_lag: u64,
-    /// `minimum-complete`: below this share of a full window a partition is not judged.
+    /// `minimum-complete`: a partition is not evaluated while its window is less full than this.
     pub minimum_complete: f32,
 }
 
 impl Default for Settings {
-    /// Burrow's own.
+    /// Burrow's defaults.
     fn default() -> Self {
         Self {
             intervals: 10,
@@ -48,67 +48,67 @@ impl Default for Settings {
     }
 }
 
-/// Which member of a group has a partition.
+/// The group member that owns a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
-    /// Its host.
+    /// The member's host.
     pub host: String,
-    /// What its client calls itself.
+    /// The member's `client.id`.
     pub client_id: String,
 }
 
-/// What was seen of one cluster.
+/// The observed state of one cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     settings: Settings,
     pub(super) topics: SortedMap<Topic, Watched>,
     groups: SortedMap<String, Group>,
-    /// Of groups that were forgotten though they exist, what they had committed: told again, it is
-    /// no new commit.
+    /// The last offsets of groups that the monitor removed but that still exist. Polling the same
+    /// offset again does not count as a commit.
     pub(super) forgotten: SortedMap<String, BTreeMap<TopicPartition, Offset>>,
     pub(super) history: History,
-    /// Gives commits an order, since those that were read and those that were asked for have none
-    /// in common.
+    /// A counter that orders commits, since those read from the log and those polled have no common
+    /// order.
     pub(super) order: i64,
 }
 
-/// A topic.
+/// The observed state of a topic.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watched {
     pub(super) partitions: usize,
     pub(super) ends: SortedMap<PartitionIndex, Ends>,
 }
 
-/// Where a partition's log ended.
+/// The end offsets of a partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ends {
-    /// The last ones, the newest last; Burrow's ring.
+    /// The most recent end offsets, newest last, like Burrow's ring buffer.
     recent: Vec<Offset>,
     pub(super) curve: Curve,
     /// The log start offset, once it is known.
     start: Option<Offset>,
-    /// The log end offset, if it was reported apart from the newest end.
+    /// The log end offset, if it was reported separately from the newest end offset.
     log_end: Option<Offset>,
 }
 
-/// A group.
+/// The observed state of a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
     pub(super) parts: SortedMap<Topic, SortedMap<PartitionIndex, Consumed>>,
-    /// When the newest commit was made; `None` before the first.
+    /// The time of the newest commit, or `None` before the first.
     pub(super) last_commit: Option<Timestamp>,
-    /// How often in a row it was not told of.
+    /// How many consecutive polls did not list the group.
     missed: u32,
 }
 
-/// A partition as one group consumes it.
+/// One group's state for one partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Consumed {
     pub(super) window: Option<Window>,
     pub(super) owner: Option<Owner>,
-    /// Its commits were read. Else they are known by asking only.
+    /// Whether commits are read from `__consumer_offsets`. Otherwise they are only polled.
     pub(super) is_read: bool,
-    /// How often in a row an offset was told that was not read.
+    /// How many consecutive polls returned an offset that was not read from the log.
     pub(super) unread: u32,
     /// Set once a member owns it without a commit in the window: since when it has had lag, or else
     /// the time of the last poll.
@@ -116,14 +116,13 @@ pub(super) struct Consumed {
 }
 
 impl Consumed {
-    /// The commits in its window.
     pub(super) fn commits(&self) -> &[Commit] {
         self.window.as_ref().map_or(&[], Window::commits)
     }
 }
 
 impl Cluster {
-    /// A cluster of which nothing has been seen.
+    /// Creates a cluster with no observations.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         Self {
@@ -136,15 +135,15 @@ impl Cluster {
         }
     }
 
-    /// These are all topics there are, and how many partitions each has (`None` where that is not
-    /// told now). What is known of others is forgotten, their commits too.
+    /// Records the complete list of topics with their partition counts (`None` if currently
+    /// unknown). All other topics and their commits are removed.
     pub fn saw_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
         self.topics.retain(|topic, _| topics.contains_key(topic));
         for (topic, partitions) in
             topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?)))
         {
             let watched = self.topics.entry(topic.clone()).or_default();
-            // A topic that was deleted and made anew may have fewer.
+            // A recreated topic may have fewer partitions.
             watched.partitions = partitions;
             watched.ends.retain(|partition, _| is_within(*partition, partitions));
         }
@@ -158,7 +157,7 @@ impl Cluster {
         }
     }
 
-    /// A partition's log ends at `end`.
+    /// Records a partition's end offset.
     pub fn saw_end(&mut self, now: Timestamp, part: &TopicPartition, end: Offset) {
         let Some(watched) = self.topics.get_mut(&part.topic) else { return };
         if end < Offset::ZERO || !is_within(part.partition, watched.partitions) {
@@ -222,13 +221,13 @@ impl Cluster {
         Some(self.first_readable(part, offset))
     }
 
-    /// The records from `position` to the end of the partition.
+    /// The number of records from `position` to the end of the partition.
     pub(super) fn lag_from(&self, part: &TopicPartition, position: Option<Offset>) -> u64 {
         position.zip(self.recent_ends(part).last()).map_or(0, |(position, end)| lag(*end, position))
     }
 
-    /// A group committed. Nothing is made of it when it is too old, or the partition's end is not
-    /// known yet.
+    /// Records a commit. Ignored if it has expired, or if the partition's end offset is not known
+    /// yet.
     pub fn saw_commit(
         &mut self,
         now: Timestamp,
@@ -248,7 +247,8 @@ impl Cluster {
         let group = self.groups.entry(group.to_owned()).or_default();
         let parts = group.parts.entry(part.topic.clone()).or_default();
         if !parts.contains_key(&part.partition) {
-            // As in Burrow, who commits one partition of a topic is expected to commit all.
+            // As in Burrow, a group that commits one partition of a topic is expected to commit
+            // all.
             for n in (0_i32..).take(watched.partitions) {
                 parts.entry(PartitionIndex(n)).or_default();
             }
@@ -261,8 +261,8 @@ impl Cluster {
         }
     }
 
-    /// Which members a group has now, and what they own. Partitions of topics that are not known
-    /// yet are left out.
+    /// Records the current owners of a group's partitions. Partitions of unknown topics are
+    /// ignored.
     pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
         group
@@ -294,9 +294,8 @@ impl Cluster {
         }
     }
 
-    /// These are all groups there are, as far as anybody tells. What is not told of several times
-    /// in a row is forgotten: once is not enough, for a group whose coordinator is moving is told
-    /// of by none.
+    /// Records the complete list of groups. A group is removed only after several consecutive
+    /// misses, because no broker lists it while its coordinator moves.
     pub(super) fn saw_groups<T>(&mut self, groups: &BTreeMap<String, T>) {
         for (name, group) in &mut self.groups {
             group.missed = if groups.contains_key(name) { 0 } else { group.missed + 1 };
@@ -305,7 +304,7 @@ impl Cluster {
         self.forgotten.retain(|name, _| groups.contains_key(name));
     }
 
-    /// Forgets a group, or what it does with one topic; with its last topic the group.
+    /// Removes a group, or its state for one topic. Removing its last topic removes the group.
     pub fn forget_group(&mut self, name: &str, topic: Option<&str>) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let goes = |part: &TopicPartition| topic.is_none_or(|topic| *part.topic == *topic);
@@ -317,7 +316,8 @@ impl Cluster {
         self.forgotten.entry(name.to_owned()).or_default().extend(offsets);
     }
 
-    /// Forgets groups that have not committed for long. Those that never did stay while they exist.
+    /// Removes groups whose last commit has expired. Groups that never committed stay while they
+    /// exist.
     pub fn expire(&mut self, now: Timestamp) {
         let settings = self.settings.clone();
         let forgotten = &mut self.forgotten;
@@ -330,8 +330,8 @@ impl Cluster {
         });
     }
 
-    /// Notes how far each group is behind now, for its curve. Of one that is gone the curve stays
-    /// for a day.
+    /// Adds each group's current lag to its history. The history of a removed group is kept for a
+    /// day.
     pub fn remember(&mut self, now: Timestamp) {
         let lags: Vec<_> = self
             .groups
@@ -348,7 +348,7 @@ impl Cluster {
         });
     }
 
-    /// How far a group was behind over time, in messages; the older, the coarser.
+    /// A group's lag in messages over time. Older points are further apart.
     #[must_use]
     pub fn curve(&self, group: &str) -> &[Point] {
         self.history.points(group)
@@ -361,13 +361,12 @@ impl Cluster {
         lags.fold(0, u64::saturating_add)
     }
 
-    /// The topics.
+    /// The known topics.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.topics.keys()
     }
 
-    /// The log end offsets of a topic's partitions, in order; of those that are known. `None` for a
-    /// topic that is not.
+    /// The known log end offsets of a topic's partitions, in order. `None` for an unknown topic.
     #[must_use]
     pub fn ends(&self, topic: &str) -> Option<Vec<(PartitionIndex, Offset)>> {
         let newest = |(partition, ends): (&PartitionIndex, &Ends)| {
@@ -430,12 +429,12 @@ impl Cluster {
             .filter(|group| group.last_commit.is_some_and(|at| !self.is_expired(at, now)))
     }
 
-    /// The last ends of a partition, the newest last.
+    /// The recent end offsets of a partition, newest last.
     pub(super) fn recent_ends(&self, part: &TopicPartition) -> &[Offset] {
         self.ends_of(part).map_or(&[], |ends| &ends.recent)
     }
 
-    /// How far behind in time who has committed `offset` is.
+    /// The time lag of a consumer that has committed `offset`.
     pub(super) fn time_lag(
         &self,
         part: &TopicPartition,
@@ -455,12 +454,12 @@ impl Cluster {
 }
 
 impl Group {
-    /// What it has committed last.
+    /// The last committed offset of each partition.
     fn committed(&self) -> impl Iterator<Item = (TopicPartition, Offset)> + '_ {
         self.parts().filter_map(|(part, consumed)| Some((part, consumed.commits().last()?.offset)))
     }
 
-    /// Its partitions, in order.
+    /// The group's partitions, in order.
     pub(super) fn parts(&self) -> impl Iterator<Item = (TopicPartition, &Consumed)> {
         let part = |topic: &Topic, partition: &PartitionIndex| TopicPartition {
             topic: topic.clone(),
@@ -476,7 +475,7 @@ fn is_within(partition: PartitionIndex, partitions: usize) -> bool {
     usize::try_from(partition.0).is_ok_and(|n| n < partitions)
 }
 
-/// Burrow counts the present in whole seconds.
+/// Like Burrow, rounds `now` down to whole seconds.
 fn is_older(at: Timestamp, now: Timestamp, expire: Duration) -> bool {
     let expire = i64::try_from(expire.as_millis()).unwrap_or(i64::MAX);
     at.0 < now.0.div_euclid(1000).saturating_mul(1000).saturating_sub(expire)

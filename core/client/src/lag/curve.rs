@@ -8,20 +8,20 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use std::time::Duration;
 
-/// Points remembered of one partition: some 2 KiB.
+/// The maximum number of points per partition, about 2 KiB.
 const POINTS_MAX: usize = 128;
 
-/// How long ago the record was written that a consumer reads next.
+/// The age of the next record that a consumer will read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimeLag {
-    /// As long ago as this, as exactly as ends were asked for.
+    /// An estimate, accurate to the polling interval of end offsets.
     About(Duration),
-    /// Longer ago than the ends have been watched.
+    /// A lower bound: the record is older than the first observed end offset.
     AtLeast(Duration),
 }
 
 impl TimeLag {
-    /// How long, whether exact or at least.
+    /// The estimate or the lower bound.
     #[must_use]
     pub fn duration(self) -> Duration {
         match self {
@@ -36,15 +36,15 @@ struct Point {
     end: Offset,
 }
 
-/// The ends of one partition over time.
+/// The end offsets of one partition over time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Curve {
     points: Vec<Point>,
 }
 
 impl Curve {
-    /// The log's end was `end` at `now`. A clock that went back stands still; a log that was cut or
-    /// made anew is remembered up to the cut.
+    /// Records that the end offset was `end` at `now`. Time never decreases, even if the clock
+    /// does. If the log was truncated or recreated, points beyond `end` are dropped.
     pub(super) fn add(&mut self, now: Timestamp, end: Offset) {
         self.points.retain(|point| point.end <= end);
         let at = self.points.last().map_or(now, |newest| newest.at.max(now));
@@ -60,7 +60,7 @@ impl Curve {
         }
     }
 
-    /// How old the record at `committed` is; `None` before the first end.
+    /// The age of the record at `committed`, or `None` if there are no points.
     pub(super) fn time_lag(&self, committed: Offset, now: Timestamp) -> Option<TimeLag> {
         let newest = self.points.last()?;
         if newest.end <= committed {
@@ -80,7 +80,7 @@ impl Curve {
         Some(TimeLag::About(since(now, Timestamp(written))))
     }
 
-    /// The points, no more than `most` of them.
+    /// The points, thinned to at most `most`.
     pub(super) fn points(&self, most: usize) -> Vec<(Timestamp, Offset)> {
         let mut thinned = self.clone();
         while thinned.points.len() > most.max(2) {
@@ -89,7 +89,7 @@ impl Curve {
         thinned.points.iter().map(|point| (point.at, point.end)).collect()
     }
 
-    /// Leaves out the inner point without which the curve changes least.
+    /// Removes the inner point whose removal changes the curve least.
     fn leave_one_out(&mut self) {
         let least = (1..self.points.len() - 1)
             .min_by_key(|n| bend(self.points[n - 1], self.points[*n], self.points[n + 1]));
@@ -97,7 +97,7 @@ impl Curve {
     }
 }
 
-/// Twice the area of the triangle that three points span: by so much the curve changes without the
+/// Twice the area of the triangle of three points, which measures the change from removing the
 /// middle one (Visvalingam).
 fn bend(a: Point, b: Point, c: Point) -> u128 {
     let across = i128::from(b.at.0 - a.at.0) * i128::from(c.end.since(a.end));
@@ -115,7 +115,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
-    /// Pairs of seconds and ends.
+    /// A curve from pairs of seconds and end offsets.
     fn curve(points: &[(i64, i64)]) -> Curve {
         let mut curve = Curve::default();
         points.iter().for_each(|(second, end)| curve.add(Timestamp(second * 1000), Offset(*end)));

@@ -7,13 +7,13 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
 
-/// Points remembered of one group: some 4 KiB.
+/// The maximum number of points per group, about 4 KiB.
 const POINTS_MAX: usize = 240;
 
-/// So many messages a group was behind at that time.
+/// A time, and a group's lag in messages at that time.
 pub type Point = (Timestamp, u64);
 
-/// All groups over time.
+/// The lag history of all groups.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History(BTreeMap<String, Vec<Point>>);
 
@@ -23,7 +23,7 @@ impl History {
             self.0.insert(group.to_owned(), Vec::new());
         }
         let points = self.0.get_mut(group).expect("put there if it was not");
-        // A clock that went back: what it said before was wrong.
+        // If the clock went back, the later timestamps were wrong.
         points.retain(|(at, _)| *at < now);
         points.push((now, lag));
         if points.len() > POINTS_MAX {
@@ -31,7 +31,7 @@ impl History {
         }
     }
 
-    /// Forgets what ended before `before`, unless it `is_there`.
+    /// Removes the histories that ended before `before`, unless the group still `exists`.
     pub(super) fn forget(&mut self, before: Timestamp, is_there: impl Fn(&str) -> bool) {
         self.0.retain(|group, points| {
             is_there(group) || points.last().is_some_and(|(at, _)| *at >= before)
@@ -46,7 +46,7 @@ impl History {
         self.0.iter()
     }
 
-    /// Takes up what was remembered before a restart.
+    /// Restores a history that was saved before a restart.
     pub(super) fn recall(&mut self, group: String, mut points: Vec<Point>) {
         points.shared_sort();
         points.dedup_by_key(|(at, _)| *at);
@@ -56,7 +56,7 @@ impl History {
     }
 }
 
-/// Leaves out the inner point whose neighbours are closest together, for its age.
+/// Removes the inner point whose neighbours are closest together, relative to its age.
 fn leave_one_out(points: &mut Vec<Point>) {
     let newest = points[points.len() - 1].0.0;
     let gap = |at: &usize| {

@@ -5,8 +5,8 @@ use super::{Status, lag};
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 
-/// Judges a partition by its commits, which are not empty, and the ends its log had of late, the
-/// newest last. As in Burrow, `now` counts in whole seconds.
+/// Evaluates a partition from its commits, which must not be empty, and its recent end offsets,
+/// newest last. As in Burrow, `now` is rounded down to whole seconds.
 pub(super) fn judge(
     commits: &[Commit],
     ends: &[Offset],
@@ -18,13 +18,13 @@ pub(super) fn judge(
     if current_lag <= allowed_lag {
         return Status::Ok;
     }
-    // Before all else: the window of a consumer that is gone may tell of better times. But who had
-    // all there was a moment ago is not gone yet.
+    // This comes first, because the window of a stopped consumer may still look healthy. A consumer
+    // that recently had no lag does not count as stopped.
     if has_stopped(commits, now) && !ends.iter().any(|end| *end <= newest.offset) {
         return Status::Stop;
     }
-    // Before the rule of no lag: who had none, and then fell back to the beginning, would pass for
-    // well.
+    // This precedes the zero-lag rule, which would report OK for a consumer that had no lag and
+    // then rewound.
     if is_rewound(commits) {
         return Status::Rewind;
     }
@@ -37,14 +37,14 @@ pub(super) fn judge(
     if lag_never_falls(commits) { Status::Warn } else { Status::Ok }
 }
 
-/// The last commit is longer ago than the window is wide.
+/// Whether the time since the last commit exceeds the time span of the window.
 fn has_stopped(commits: &[Commit], now: Timestamp) -> bool {
     let (first, last) = (commits[0].at.0, commits[commits.len() - 1].at.0);
     let now = now.0.div_euclid(1000).saturating_mul(1000);
     now.saturating_sub(last) > last.saturating_sub(first)
 }
 
-/// The offset fell, and no later commit reached what was there before the first fall.
+/// Whether the offset decreased, and no later commit reached the offset before the first decrease.
 fn is_rewound(commits: &[Commit]) -> bool {
     let fall = commits.windows(2).position(|pair| pair[1].offset < pair[0].offset);
     fall.is_some_and(|before| {
@@ -52,7 +52,7 @@ fn is_rewound(commits: &[Commit]) -> bool {
     })
 }
 
-/// Of the lags that are known, none is less than the one before.
+/// Whether the known lags are non-decreasing.
 fn lag_never_falls(commits: &[Commit]) -> bool {
     commits.iter().filter_map(|commit| commit.lag).is_sorted()
 }
@@ -72,7 +72,7 @@ mod tests {
         (1..).zip(offsets_and_lags).map(commit).collect()
     }
 
-    /// Judges `now` s on the clock, with the ends given.
+    /// Evaluates at `now` seconds, with the given end offsets.
     fn judged(
         offsets_and_lags: &[(i64, Option<u64>)],
         ends: &[i64],
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_first_fall_counts() {
         let lag = Some(50);
-        // It came back from the first fall; the second is not looked at.
+        // The consumer recovered from the first rewind, and the second is ignored.
         assert_eq!(
             judged(&[(30, lag), (10, lag), (40, lag), (20, lag)], &[99], 450, 0),
             Status::Warn

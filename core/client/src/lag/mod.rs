@@ -29,35 +29,35 @@ pub use window::{Commit, NewCommit};
 
 use klamm_protocol::id::Offset;
 
-/// How a partition or a group does, as Burrow numbers it: the greater, the worse.
+/// The status of a partition or a group, with Burrow's numbers. Greater is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
-    /// Of a group: nobody knows it.
+    /// The group is unknown.
     NotFound = 0,
-    /// All is well.
+    /// The consumer is healthy.
     Ok = 1,
-    /// Commits go forward, but the lag never falls; records were deleted before they were consumed;
-    /// or there is lag and no commit yet.
+    /// Commits advance, but the lag never decreases; records were deleted before they were
+    /// consumed; or there is lag and no commit yet.
     Warn = 2,
-    /// Of a group: at least one partition is stopped, stalled or rewound.
+    /// At least one partition of the group is stopped, stalled or rewound.
     Err = 3,
-    /// Of a partition: nothing has been committed for longer than the window is wide.
+    /// The partition has had no commit for longer than the time span of its window.
     Stop = 4,
-    /// Of a partition: the same offset is committed again and again, or its owner has never
+    /// The partition's offset is committed repeatedly without advancing, or its owner has never
     /// committed.
     Stall = 5,
-    /// Of a partition: the committed offset went back and has not come back since.
+    /// The partition's committed offset decreased and has not recovered.
     Rewind = 6,
 }
 
 impl Status {
-    /// The number that Burrow's metrics show.
+    /// The status number in Burrow's metrics.
     #[must_use]
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// The word that Burrow's answers show.
+    /// The status name in Burrow's API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -72,8 +72,8 @@ impl Status {
     }
 }
 
-/// How many records lie between. Ends are asked for now and then only, so a commit may be ahead of
-/// the newest one known: that is no lag.
+/// The number of records from `committed` to `end`. End offsets are polled, so a commit may be
+/// ahead of the newest known one. That counts as no lag.
 fn lag(end: Offset, committed: Offset) -> u64 {
     u64::try_from(end.0.saturating_sub(committed.0)).unwrap_or(0)
 }

@@ -9,21 +9,21 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::time::Timestamp;
 use std::time::Duration;
 
-/// When one receiver wants to be told, in Burrow's words.
+/// When one receiver is notified, with Burrow's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// `threshold`: of a group that does as badly, or worse.
+    /// `threshold`: notify about groups with this status or a worse one.
     pub threshold: Status,
-    /// `send-interval`: so often, while it goes on.
+    /// `send-interval`: the interval of reminders during an incident.
     pub send_interval: Duration,
-    /// `send-close`: also when it is over.
+    /// `send-close`: also notify when an incident ends.
     pub send_close: bool,
-    /// `send-once`: once, and not again while it goes on.
+    /// `send-once`: notify once per incident, without reminders.
     pub send_once: bool,
 }
 
 impl Default for Rules {
-    /// Burrow's own.
+    /// Burrow's defaults.
     fn default() -> Self {
         Self {
             threshold: Status::Warn,
@@ -34,34 +34,34 @@ impl Default for Rules {
     }
 }
 
-/// Something to tell.
+/// A notification that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// The incident; each has another one. 0 for a group that is OK and has no incident, which only
-    /// a threshold of OK reports.
+    /// The incident's unique id. 0 for a group that is OK and has no incident, which only a
+    /// threshold of OK reports.
     pub id: u64,
-    /// When it began.
+    /// When the incident began.
     pub start: Timestamp,
-    /// It is over.
+    /// Whether the incident has ended.
     pub is_close: bool,
 }
 
-/// A group that is not well.
+/// A period in which a group's status is worse than OK.
 #[derive(Clone, Copy, Debug)]
 struct Incident {
     id: u64,
     start: Timestamp,
-    /// Its notices so far, without those that were not delivered.
+    /// The number of notifications so far, excluding undelivered ones.
     notices: u64,
 }
 
-/// What one receiver knows of one group.
+/// One receiver's notification state for one group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Known {
     incident: Option<Incident>,
     told: Option<Timestamp>,
-    /// When it was last reported as OK, since its last incident. Separate from `told`, so that such
-    /// a report never delays an alert.
+    /// When the group was last reported as OK since its last incident. Separate from `notified_at`,
+    /// so that such a report never delays an alert.
     reported_ok: Option<Timestamp>,
 }
 
@@ -73,7 +73,7 @@ impl Rules {
     }
 }
 
-/// What one receiver was told.
+/// The notification state of one receiver.
 #[derive(Clone, Debug)]
 pub struct Notifier {
     rules: Rules,
@@ -82,14 +82,14 @@ pub struct Notifier {
 }
 
 impl Notifier {
-    /// Nothing yet. Incidents are numbered from `first`, so that those of another run are told
-    /// apart.
+    /// Creates a notifier. Incidents are numbered from `first`, to distinguish them from those of
+    /// other runs.
     #[must_use]
     pub fn new(rules: Rules, first: u64) -> Self {
         Self { rules, groups: SortedMap::new(), next: first }
     }
 
-    /// A group was judged: what is to be told of it.
+    /// Records a group's status. Returns the notification that is due, if any.
     pub fn judged(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notice> {
         let known = self.groups.entry(group.to_owned()).or_default();
         if status > Status::Ok && known.incident.is_none() {
@@ -109,7 +109,7 @@ impl Notifier {
                 known.reported_ok = Some(now);
                 return Some(Notice { id: 0, start: now, is_close: false });
             };
-            // Whoever was not told of the beginning is not told of the end.
+            // Send a close notification only if the incident was notified.
             let is_due = self.rules.send_close && over.notices > 0;
             if is_due {
                 known.told = None;
@@ -126,8 +126,8 @@ impl Notifier {
         Some(Notice { id: incident.id, start: incident.start, is_close: false })
     }
 
-    /// A notice was not delivered: it is due again the next time the group is judged. An incident
-    /// stays open until its close is delivered.
+    /// Records that a notification was not delivered, so it is due again at the group's next
+    /// evaluation. An incident stays open until its close is delivered.
     pub fn untold(&mut self, group: &str, notice: &Notice) {
         let Some(known) = self.groups.get_mut(group) else { return };
         (known.told, known.reported_ok) = (None, None);
@@ -142,7 +142,7 @@ impl Notifier {
         }
     }
 
-    /// Forgets the groups that are gone.
+    /// Removes the groups that no longer exist.
     pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
         self.groups.retain(|group, _| is_there(group));
     }
@@ -152,8 +152,8 @@ impl Notifier {
 mod tests {
     use super::*;
 
-    /// What is told of a group that is judged every 30 s: `!` a beginning or a reminder, `.`
-    /// nothing, `x` an end.
+    /// The notifications for a group that is evaluated every 30 s: `!` an alert or a reminder, `.`
+    /// none, `x` a close.
     fn told(rules: Rules, statuses: &[Status]) -> String {
         let mut notifier = Notifier::new(rules, 1);
         let word = |notice: Option<Notice>| {

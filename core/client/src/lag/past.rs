@@ -8,20 +8,20 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use std::collections::BTreeMap;
 
-/// Points of an end's curve that are kept: enough to date a record by.
+/// How many points of each end offset curve are saved: enough to estimate a record's age.
 const ENDS_MAX: usize = 32;
 
-/// The past of one cluster.
+/// The saved history of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Past {
-    /// How far each group was behind.
+    /// The lag history of each group.
     pub lags: BTreeMap<String, Vec<Point>>,
-    /// Where each partition's log ended.
+    /// The end offset history of each partition.
     pub ends: BTreeMap<TopicPartition, Vec<(Timestamp, Offset)>>,
 }
 
 impl Cluster {
-    /// What should be kept for the next monitor.
+    /// The history to save for a restart.
     #[must_use]
     pub fn past(&self) -> Past {
         let ends = self.topics.iter().flat_map(|(topic, watched)| {
@@ -41,8 +41,8 @@ impl Cluster {
         }
     }
 
-    /// Takes up what an earlier monitor kept, before anything was seen. Topics that are gone since
-    /// are forgotten with the first look.
+    /// Restores a saved history. Call this before any observation. The first poll removes topics
+    /// that were deleted in the meantime.
     pub fn recall(&mut self, past: Past) {
         past.lags.into_iter().for_each(|(group, points)| self.history.recall(group, points));
         for (part, points) in past.ends {

@@ -14,33 +14,35 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use std::collections::BTreeMap;
 
-/// After so many looks that tell of what was not read, the log of commits is taken as not read.
+/// After this many polls return an offset that was not read from the log, the monitor falls back to
+/// polling.
 const UNREAD_MAX: u32 = 2;
 
-/// What was seen in one look at a cluster. What could not be seen is absent, and stays as it was.
+/// The result of one poll of a cluster. Data that could not be fetched is absent, and keeps its
+/// previous value.
 #[derive(Clone, Debug, Default)]
 pub struct Look {
-    /// All topics, and how many partitions each has where that is told.
+    /// All topics, with their partition counts if known.
     pub topics: Option<BTreeMap<Topic, Option<usize>>>,
-    /// Where logs end.
+    /// The end offset of each partition.
     pub ends: BTreeMap<TopicPartition, Offset>,
-    /// The groups.
+    /// The groups, by id.
     pub groups: BTreeMap<String, GroupLook>,
-    /// Whether those are all groups.
+    /// Whether `groups` is complete.
     pub has_all_groups: bool,
 }
 
-/// What was seen of one group.
+/// The result of polling one group.
 #[derive(Clone, Debug, Default)]
 pub struct GroupLook {
-    /// Which members own what.
+    /// The owner of each partition.
     pub owners: Option<BTreeMap<TopicPartition, Owner>>,
-    /// All that it has committed.
+    /// All of the group's committed offsets.
     pub offsets: Option<BTreeMap<TopicPartition, Offset>>,
 }
 
 impl Cluster {
-    /// Takes in a look.
+    /// Applies the result of a poll.
     pub fn saw(&mut self, now: Timestamp, look: &Look) {
         if let Some(topics) = &look.topics {
             self.saw_topics(topics);
@@ -49,7 +51,7 @@ impl Cluster {
             self.saw_end(now, part, *end);
         }
         for (name, group) in &look.groups {
-            // Owners first: they tell what an unchanged offset means.
+            // Owners come first, because they determine what an unchanged offset means.
             if let Some(owners) = &group.owners {
                 self.saw_owners(name, owners);
             }
@@ -63,8 +65,8 @@ impl Cluster {
         self.expire(now);
     }
 
-    /// A group committed `offset` at `at`, as the log of commits says; the commits of a group must
-    /// come in its order.
+    /// Records a commit of `offset` at `at` that was read from `__consumer_offsets`. A group's
+    /// commits must arrive in log order.
     pub fn read_commit(
         &mut self,
         now: Timestamp,
@@ -76,12 +78,11 @@ impl Cluster {
         self.order += 1;
         let order = self.order;
         if self.is_expired(at, now) {
-            // It is as if the monitor had forgotten it: whoever asks its coordinator is told of an
-            // offset that nobody commits.
+            // Treat it as removed, so that polling this offset does not count as a new commit.
             self.forgotten.entry(group.to_owned()).or_default().insert(part.clone(), offset);
             return;
         }
-        // Its coordinator may have told of it before it was read.
+        // Polling may have returned this commit before it was read.
         let told = self
             .group_mut(group)
             .and_then(|group| group.consumed_mut(part))
@@ -107,9 +108,9 @@ impl Cluster {
         }
     }
 
-    /// These are all offsets that a group has committed, as its coordinator tells at `now`. What it
-    /// does not tell of is forgotten: offsets were deleted, or have expired. Nothing is made of
-    /// what stands where it stood when the monitor forgot the group.
+    /// Records all committed offsets of a group, as polled from its coordinator at `now`. Missing
+    /// offsets were deleted or have expired, and are removed. Offsets that are unchanged since the
+    /// monitor removed the group are ignored.
     pub fn saw_offsets(
         &mut self,
         now: Timestamp,
@@ -161,7 +162,7 @@ impl Group {
         self.parts.get_mut(&part.topic)?.get_mut(&part.partition)
     }
 
-    /// Whether an offset that is told counts as a commit.
+    /// Whether a polled offset counts as a commit.
     fn has_committed(&mut self, part: &TopicPartition, offset: Offset) -> bool {
         let Some(consumed) = self.consumed_mut(part) else { return true };
         let is_new = consumed.commits().last().is_none_or(|newest| newest.offset != offset);

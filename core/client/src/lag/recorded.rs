@@ -15,7 +15,7 @@ fn number<T: FromStr>(text: &str) -> T {
     text.parse().unwrap_or_else(|_| panic!("`{text}` is no number"))
 }
 
-/// The cluster after the events, and the time at which it is judged.
+/// Returns the cluster after the events, and the time of evaluation.
 fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
     let settings = settings.split(' ').collect::<Vec<_>>();
     let [intervals, distance, allowed, complete, now] = settings[..] else {
@@ -59,7 +59,7 @@ fn shown(report: &PartitionReport) -> String {
     format!("{} {} {:.3} {commits}", report.status.name(), report.current_lag, report.complete)
 }
 
-/// Replays a series; says what became of it.
+/// Replays and checks one series, and returns its status.
 fn judged(line: &str) -> &'static str {
     let [settings, events, expected] = line.split(" | ").collect::<Vec<_>>()[..] else {
         panic!("{line}")

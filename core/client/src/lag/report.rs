@@ -13,21 +13,21 @@ use std::cmp::Reverse;
 /// stopped.
 const FIRST_COMMIT_MS: i64 = 60_000;
 
-/// How one partition of a group does.
+/// The status of one partition of a group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitionReport {
-    /// Which.
+    /// The partition.
     pub part: TopicPartition,
-    /// The member that has it.
+    /// The member that owns it.
     pub owner: Option<Owner>,
-    /// Its status; never that of a group.
+    /// The partition's status, never one that applies only to groups.
     pub status: Status,
-    /// The commits in its window, in order; none where nothing was committed.
+    /// The commits in its window, in order. Empty if there is no commit.
     pub commits: Vec<Commit>,
-    /// How many messages it is behind now; 0 if it has neither a commit nor had an owner. Deleted
-    /// messages do not count.
+    /// The current lag in messages, excluding deleted ones. 0 if the partition has no commit and
+    /// has had no owner.
     pub current_lag: u64,
-    /// How far it is behind in time.
+    /// The current lag in time.
     pub time_lag: Option<TimeLag>,
     /// How much of the window is filled, from 0 to 1.
     pub complete: f32,
@@ -47,12 +47,12 @@ impl PartitionReport {
     }
 }
 
-/// How a group does.
+/// The status of a group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupReport {
-    /// The worst of its partitions' status, but `Err` for all that are worse than `Warn`.
+    /// The worst status of its partitions, with any status worse than `Warn` reported as `Err`.
     pub status: Status,
-    /// The share of partitions whose window is full.
+    /// The fraction of partitions whose window is full.
     pub complete: f32,
     /// All partitions, the worst first: by status, then by lag.
     pub partitions: Vec<PartitionReport>,
@@ -61,7 +61,7 @@ pub struct GroupReport {
 }
 
 impl GroupReport {
-    /// Sums up these partitions.
+    /// Summarizes these partitions.
     #[must_use]
     pub fn of(mut partitions: Vec<PartitionReport>) -> Self {
         // A stable sort: ties stay in the order of topics and partitions.
@@ -82,7 +82,7 @@ impl GroupReport {
         }
     }
 
-    /// The status of the worst partition, which says more than the group's.
+    /// The status of the worst partition, which is more specific than the group's.
     #[must_use]
     pub fn worst(&self) -> Status {
         self.partitions.first().map_or(Status::Ok, |worst| worst.status)
@@ -105,13 +105,13 @@ impl GroupReport {
 }
 
 impl Cluster {
-    /// Judges a group that has committed; `None` for any other.
+    /// Evaluates a group that has committed. `None` for any other.
     #[must_use]
     pub fn report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.live_group(name, now).map(|group| self.judge_group(name, group, now))
     }
 
-    /// Judges a group that has never committed, by the partitions that its members own.
+    /// Evaluates a group that has never committed, from the partitions that its members own.
     #[must_use]
     pub fn silent_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.group(name)
@@ -119,8 +119,8 @@ impl Cluster {
             .map(|group| self.judge_group(name, group, now))
     }
 
-    /// Judges a group that has committed, or whose first commit is overdue. Burrow's API and the
-    /// notifiers know only those.
+    /// Evaluates a group that has committed, or whose first commit is overdue. Burrow's API and the
+    /// notifiers cover only these groups.
     #[must_use]
     pub fn established_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.report(name, now)

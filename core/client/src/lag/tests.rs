@@ -38,7 +38,7 @@ fn cluster(ends: &[i64]) -> Cluster {
     cluster_with(Settings { intervals: 3, ..Settings::default() }, ends)
 }
 
-/// A member has partition 0.
+/// Gives partition 0 an owner.
 fn own(cluster: &mut Cluster) {
     let owner = Owner { host: "/10.0.0.1".into(), client_id: "bill".into() };
     cluster.saw_owners(GROUP, &[(words(0), owner)].into());
@@ -48,7 +48,7 @@ fn disown(cluster: &mut Cluster) {
     cluster.saw_owners(GROUP, &[].into());
 }
 
-/// One look at a partition: its log's end, and what is committed.
+/// One poll of a partition's end offset and committed offset.
 fn look(cluster: &mut Cluster, second: i64, end: i64, committed: i64) {
     cluster.saw_end(at(second), &words(0), Offset(end));
     cluster.saw_offsets(at(second), GROUP, &[(words(0), Offset(committed))].into());
@@ -357,7 +357,7 @@ fn polled_who_keeps_up_is_well() {
     for n in 1..=5 {
         look(&mut cluster, n * 10, n * 100, n * 100);
     }
-    // More has come since.
+    // More records have been written since.
     cluster.saw_end(at(55), &words(0), Offset(550));
     let seen = only(&cluster, 55);
     assert_eq!(
@@ -374,7 +374,7 @@ fn polled_who_is_slow_is_warned_of() {
         look(&mut cluster, n * 10, n * 100, n * 50);
     }
     let seen = only(&cluster, 55);
-    // What is read next was written half-way.
+    // The next record was written halfway through.
     assert_eq!(
         (seen.status, seen.current_lag, seen.time_lag),
         (Status::Warn, 250, Some(TimeLag::About(Duration::from_secs(30))))
@@ -435,7 +435,7 @@ fn commits_that_were_read_have_their_own_times() {
         "asking added none"
     );
     assert_eq!(seen.status, Status::Ok);
-    // Whoever has a member and commits nothing has stopped, and not committed the same again.
+    // An owned partition without new commits counts as stopped, not as a repeated commit.
     look(&mut cluster, 40, 100, 50);
     assert_eq!(only(&cluster, 40).status, Status::Stop);
 }
@@ -528,8 +528,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// Whatever happens in whatever order: sums are sums, the worst is first, and nothing is told
-    /// of partitions that do not exist.
+    /// For any order of events, totals add up, the worst partition is first, and only existing
+    /// partitions are reported.
     #[test]
     fn reports_are_consistent(events in vec(event(), 1..60)) {
         let settings = Settings { intervals: 3, expire: Duration::from_secs(30), ..Settings::default() };

@@ -8,14 +8,14 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use std::time::Duration;
 
-/// A commit as it was read somewhere.
+/// An observed commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewCommit {
     /// The next offset that the consumer reads.
     pub offset: Offset,
-    /// Its place among all commits of the group: a later one is greater.
+    /// The commit's position among the group's commits. Later ones are greater.
     pub order: i64,
-    /// When it was made.
+    /// The commit's timestamp.
     pub at: Timestamp,
 }
 
@@ -24,29 +24,29 @@ pub struct NewCommit {
 pub struct Commit {
     /// The next offset that the consumer reads.
     pub offset: Offset,
-    /// Its place among all commits of the group.
+    /// The commit's position among the group's commits.
     pub order: i64,
-    /// When it was made, or the first of those that it took the place of.
+    /// The commit's timestamp, or that of the first commit that it replaced.
     pub at: Timestamp,
-    /// When the monitor saw it.
+    /// When the monitor observed it.
     pub seen: Timestamp,
-    /// How far the consumer was behind; `None` for what was filled in later, when the end had moved
-    /// on.
+    /// The lag at the time of the commit. `None` if it was backfilled after the end offset had
+    /// advanced.
     pub lag: Option<u64>,
 }
 
-/// Where a commit went.
+/// Where a commit was placed in the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It is the newest.
+    /// It is the newest commit.
     Newest,
-    /// It was filled in among older ones.
+    /// It was backfilled among older commits.
     Earlier,
-    /// It was known, or is older than all of a full window.
+    /// It is a duplicate, or older than every commit in a full window.
     Nowhere,
 }
 
-/// The last commits of one partition.
+/// The latest commits of one partition.
 #[derive(Clone, Debug)]
 pub(super) struct Window {
     size: usize,
@@ -63,7 +63,7 @@ impl Window {
         &self.commits
     }
 
-    /// Drops the newest commit if it is of that offset, and dated `since` then.
+    /// Removes the newest commit if it has this offset and a timestamp of `since` or later.
     pub(super) fn take_back(&mut self, offset: Offset, since: Timestamp) {
         self.commits.pop_if(|newest| newest.offset == offset && newest.at >= since);
     }
@@ -73,9 +73,9 @@ impl Window {
         self.commits.len() as f32 / self.size as f32
     }
 
-    /// Takes in a commit seen `now`, when the newest end known was `end`. Commits closer than
-    /// `distance` to the one before take its place and keep its time: otherwise who commits often
-    /// would never get a second commit into the window.
+    /// Adds a commit observed at `now`, when the newest known end offset was `end`. A commit within
+    /// `distance` of the previous one replaces it and keeps its timestamp. Otherwise a consumer
+    /// that commits often would never get a second commit into the window.
     pub(super) fn add(
         &mut self,
         new: NewCommit,
@@ -94,8 +94,8 @@ impl Window {
             Commit { offset: new.offset, order: new.order, at: new.at, seen: now, lag };
         let before = at.checked_sub(1).map(|before| self.commits[before]);
         match before.filter(|before| is_close(before.at, new.at, distance)) {
-            // Burrow looks no further back than the oldest of a full ring: what comes right after
-            // it takes its place, time and all.
+            // Burrow does not merge with the oldest commit of a full ring: a commit right after it
+            // evicts it, and keeps its own timestamp.
             Some(before) if is_newest || !(is_full && at == 1) => {
                 commit.at = before.at;
                 self.commits[at - 1] = commit;

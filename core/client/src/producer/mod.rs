@@ -34,15 +34,15 @@ use place::Chooser;
 pub use queue::Token;
 use queue::{BatchNo, Linger, Pending, Queue, Shape};
 
-/// Requests in flight to one broker (`max.in.flight.requests.per.connection`), and batches from the
-/// oldest unsettled one of a partition to the newest that was sent: as many as a broker remembers
-/// of one producer.
+/// The limit of requests in flight to one broker (`max.in.flight.requests.per.connection`). It also
+/// limits a partition's batches from the oldest incomplete one to the newest sent one, to as many
+/// as a broker retains per producer.
 const IN_FLIGHT_MAX: usize = 5;
 
-/// Who must have a record before it counts as written.
+/// Which replicas must have a record before it counts as written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Acks {
-    /// Nobody: it is sent once, and never heard of again.
+    /// None. The record is sent once, and there is no response.
     None,
     /// The leader.
     Leader,
@@ -51,52 +51,52 @@ pub enum Acks {
     All,
 }
 
-/// How the partition of a record is chosen that does not name one.
+/// How to choose the partition of a record that does not specify one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Partitioner {
-    /// By key; without one as KIP-794 has it. Kafka's default.
+    /// By key hash, or as in KIP-794 without a key. Kafka's default.
     #[default]
     BuiltIn,
-    /// By key; without one in turn. Kafka's default up to 2.3.
+    /// By key hash, or round-robin without a key. Kafka's default up to 2.3.
     KeyHash,
-    /// One partition until its batch is full, then another, whatever the key (KIP-480).
+    /// One partition until its batch is full, then another, ignoring keys (KIP-480).
     UniformSticky,
-    /// In turn, whatever the key.
+    /// Round-robin, ignoring keys.
     RoundRobin,
-    /// By the CRC-32 of the key, as in librdkafka; in turn if it is absent or empty.
+    /// By the CRC-32 of the key, as in librdkafka. Round-robin if the key is absent or empty.
     Crc32,
 }
 
-/// How a producer behaves. Names and defaults are Kafka's.
+/// The producer's configuration. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// What producer and consumer have in common.
+    /// The connection settings.
     pub common: Common,
     /// `acks`
     pub acks: Acks,
-    /// `enable.idempotence`; only with acks=all. Without it one request at a time carries a
-    /// partition's records, so that order is kept.
+    /// `enable.idempotence`, which requires acks=all. Without it, each partition has at most one
+    /// request in flight, to preserve order.
     pub idempotent: bool,
     /// `linger.ms`: how long a batch waits for more records.
     pub linger: Duration,
-    /// `batch.size` in bytes before compression. A larger record travels alone.
+    /// `batch.size` in bytes before compression. A larger record gets its own batch.
     pub batch_size: usize,
     /// `compression.type`
     pub compression: Compression,
     /// `compression.*.level`; `None` for the codec's default.
     pub compression_level: Option<i32>,
-    /// `buffer.memory` in bytes: what waits and is in flight, before compression.
+    /// `buffer.memory`: the limit of queued and in-flight bytes, before compression.
     pub buffer_memory: usize,
     /// `max.request.size` in bytes.
     pub max_request_size: usize,
-    /// `delivery.timeout.ms`: so long after its batch was begun a record is given up (at its next
-    /// failure, if it is in flight then). Unlike in Kafka's client it joins no batch that has less
-    /// than half as much time left as itself.
+    /// `delivery.timeout.ms`: a record fails this long after its batch was created, or at its next
+    /// failed attempt if it is in flight then. Unlike in Kafka's client, a record is not added to a
+    /// batch that has less than half of this time left.
     pub delivery_timeout: Duration,
     /// `partitioner.class`
     pub partitioner: Partitioner,
-    /// `partitioner.availability.timeout.ms`: brokers that take nothing for so long are not chosen.
-    /// Zero: they are.
+    /// `partitioner.availability.timeout.ms`: the partitioner avoids brokers that accept no request
+    /// for this long. Zero disables that.
     pub availability_timeout: Duration,
 }
 
@@ -121,97 +121,97 @@ impl Config {
     }
 }
 
-/// What an application asks of a producer.
+/// A command from the application to the producer.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Write a record. Its outcome is told under its token.
+    /// Writes a record. Its outcome is reported with its token.
     Send(NewRecord),
-    /// Let nothing linger until all records sent so far are settled; then `Flushed` is told.
+    /// Disables lingering until all earlier records have an outcome. [`Event::Flushed`] follows.
     Flush {
-        /// Its name.
+        /// Returned in [`Event::Flushed`].
         token: Token,
     },
-    /// Give up what is not settled, and close all connections.
+    /// Fails all pending records, and closes all connections.
     Close,
 }
 
 /// A record to be written.
 #[derive(Clone, Debug)]
 pub struct NewRecord {
-    /// Its name, told with its outcome. Not looked at.
+    /// An opaque id, returned with the record's outcome.
     pub token: Token,
-    /// Where to.
+    /// The destination topic.
     pub topic: Topic,
-    /// Its partition; `None` to have one chosen.
+    /// The destination partition, or `None` to use the partitioner.
     pub partition: Option<PartitionIndex>,
-    /// Its time; `None` for now.
+    /// The record's timestamp, or `None` for the current time.
     pub timestamp: Option<Timestamp>,
-    /// What it carries.
+    /// The key, value and headers.
     pub payload: Payload,
 }
 
-/// What a producer tells its application. Each record is told of once.
+/// An event from the producer to the application. Each record is reported once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// What became of one batch's records. The batches of one partition are told of in the order in
-    /// which they were written.
+    /// The outcome of one batch. A partition's batches are reported in the order in which they were
+    /// written.
     Settled {
-        /// Their partition.
+        /// The batch's partition.
         part: TopicPartition,
-        /// The records, in order.
+        /// The tokens of its records, in order.
         records: Vec<Token>,
-        /// What became of all of them.
+        /// The outcome of all these records.
         outcome: Result<Written, Failure>,
     },
-    /// A record that never got as far as a batch.
+    /// A record failed before it was added to a batch.
     Rejected {
-        /// Which.
+        /// The record's token.
         record: Token,
-        /// Why. It was certainly not written.
+        /// The cause. The record was definitely not written.
         why: Why,
     },
-    /// Everything that was sent before this flush is settled.
+    /// All records sent before the flush have an outcome.
     Flushed {
-        /// Which.
+        /// The token of the command.
         token: Token,
     },
 }
 
-/// Where a batch's records stand.
+/// The position of a written batch in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The first record's offset; the others follow it. `None` with acks=0, and for a duplicate too
-    /// old for its broker to remember.
+    /// The first record's offset; the others are consecutive. `None` with acks=0, and for a
+    /// duplicate whose offset the broker no longer retains.
     pub base: Option<Offset>,
-    /// When they were appended, if their topic counts time so.
+    /// The log append time, if the topic uses `LogAppendTime`.
     pub append_time: Option<Timestamp>,
 }
 
 /// Records that were not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Why.
+    /// The cause.
     pub why: Why,
-    /// Whether an attempt ended without a clear no: they may stand in the log all the same.
+    /// Whether an attempt had an indeterminate outcome, so the records may be in the log.
     pub maybe_written: bool,
 }
 
-/// Why a record was given up.
+/// The cause of a record's failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// Its time was up before its broker took it.
+    /// The delivery timeout expired before a broker acknowledged the record.
     TimedOut,
-    /// The buffer is full. Send it again after the next `Settled`.
+    /// The buffer is full. Send the record again after the next `Settled`.
     BufferFull,
-    /// It is larger than a request may be.
+    /// The record exceeds `max.request.size`.
     TooLarge,
-    /// A broker said so.
+    /// A broker returned this error.
     Refused(ErrorCode),
     /// The producer was closed.
     Closed,
 }
 
-/// Where an idempotent producer's identity stands.
+/// The state of an idempotent producer's id and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     NotNeeded,
@@ -220,7 +220,7 @@ enum Identity {
     Held { id: ProducerId, epoch: ProducerEpoch },
 }
 
-/// The parent's note on a call.
+/// The context of a request in flight.
 #[derive(Clone, Debug)]
 enum Note {
     Produce {
@@ -232,7 +232,7 @@ enum Note {
     Transaction(transactional::Call),
 }
 
-/// What a transactional producer lets the producer send.
+/// The limits that a transactional producer places on the wrapped producer.
 #[derive(Clone, Debug)]
 struct Scope {
     transactional_id: String,
@@ -245,7 +245,7 @@ struct Scope {
 #[derive(Clone, Debug)]
 struct Flush {
     token: Token,
-    /// Everything admitted before this serial number must be settled.
+    /// The flush waits for all records with a lower serial number.
     before: u64,
 }
 
@@ -261,9 +261,10 @@ pub struct Producer {
     /// Bytes that count against the buffer.
     buffered: usize,
     in_flight: SortedMap<BrokerId, usize>,
-    /// Since when a broker with something to send to it has taken nothing.
+    /// Since when each broker with pending batches has accepted no request.
     stalled: SortedMap<BrokerId, Instant>,
-    /// The partition after which to go on filling requests, so that none starves.
+    /// The last partition added to a request. The next request starts after it, so that none
+    /// starves.
     turn: Option<TopicPartition>,
     flushes: VecDeque<Flush>,
     events: VecDeque<Event>,
@@ -273,7 +274,7 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// A producer that has done nothing yet. The seed decides its random choices.
+    /// Creates a producer. The seed determines its random choices.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         assert!(
@@ -305,7 +306,7 @@ impl Producer {
         }
     }
 
-    /// Takes in what happened.
+    /// Handles an input.
     pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         if self.closed {
             return;
@@ -342,7 +343,7 @@ impl Producer {
         }
     }
 
-    /// The next thing to do; `None` until the next input.
+    /// The next effect, or `None` until the next input.
     pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
@@ -350,20 +351,19 @@ impl Producer {
         self.cluster.poll().map(LinkEffect::into_effect)
     }
 
-    /// When to send `Tick`, and what for.
+    /// When to send [`Input::Tick`], and the reason.
     #[must_use]
     pub fn deadline(&self) -> Option<(Instant, &'static str)> {
         self.wake
     }
 
-    /// How many more bytes of records fit the buffer: what an application that waits for room
-    /// should look at.
+    /// The free buffer space in bytes. Check this to apply backpressure.
     #[must_use]
     pub fn room(&self) -> usize {
         self.config.buffer_memory.saturating_sub(self.buffered)
     }
 
-    /// How many bytes of records are not settled.
+    /// The size in bytes of the records that have no outcome yet.
     #[must_use]
     pub fn outstanding(&self) -> usize {
         self.buffered
@@ -378,12 +378,12 @@ impl Producer {
     }
 
     fn linger(&self) -> Linger {
-        // A full buffer waits for nobody: what lingers is what keeps it full.
+        // Do not linger when the buffer is full, because lingering batches keep it full.
         let hurry = !self.flushes.is_empty() || self.room() < self.config.batch_size;
         Linger(if hurry { Duration::ZERO } else { self.config.linger })
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is possible now.
     fn drive(&mut self, now: Now) {
         self.cluster.begin(now.at);
         self.place_waiting(now);
@@ -427,8 +427,7 @@ impl Producer {
         }
     }
 
-    /// What was due by `now` and was not done waits for something else, which will be an input of
-    /// its own.
+    /// The next timer. Work that is already due is waiting for another input, and is excluded.
     fn next_deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let linger = self.linger();
         let queues = self

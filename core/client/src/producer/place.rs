@@ -13,7 +13,7 @@ use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::record::{BatchBuilder, Payload};
 use klamm_protocol::{mutant, probe};
 
-/// One topic's rule, and the records that wait for news of the topic.
+/// One topic's partitioner, and the records that are waiting for its metadata.
 #[derive(Clone, Debug)]
 pub(super) struct Chooser {
     rule: Rule,
@@ -59,7 +59,7 @@ impl Chooser {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        // Records come in the order of their deadlines.
+        // Records are queued in deadline order.
         self.waiting.front().map(|record| record.deadline)
     }
 
@@ -89,7 +89,7 @@ impl Chooser {
 }
 
 impl Producer {
-    /// Takes a record into the buffer. Answers whether there may be something to do now.
+    /// Adds a record to the buffer. Returns whether there may be work to do now.
     pub(super) fn admit(&mut self, now: Now, record: NewRecord) -> bool {
         let bytes = BatchBuilder::new(self.config.compression, None).bytes_with(&record.payload);
         if bytes > self.config.max_request_size {
@@ -140,7 +140,8 @@ impl Producer {
         self.chooser(topic).waiting.push_back(record);
     }
 
-    /// Metadata may have come, or time may have passed: looks at everything that waits for a topic.
+    /// Partitions the waiting records whose metadata has arrived, and fails those that timed out or
+    /// whose topic has a fatal error.
     pub(super) fn place_waiting(&mut self, now: Now) {
         let waiting: Vec<Topic> = self
             .topics
@@ -172,8 +173,8 @@ impl Producer {
         }
     }
 
-    /// Puts a record into its partition's queue. Answers whether that may be sent now; hands the
-    /// record back if its partition is not known.
+    /// Appends a record to its partition's queue. Returns whether a batch may be sent now, or the
+    /// record if its partition is unknown.
     fn place(
         &mut self,
         now: Instant,
@@ -212,7 +213,7 @@ impl Producer {
         Ok(opens && (ready || self.linger().0.is_zero()))
     }
 
-    /// The record's partition, if its topic is known and has it.
+    /// The record's partition, if the topic is known and the partition exists.
     fn choose(&mut self, topic: &Topic, record: &Waiting, shape: Shape) -> Option<PartitionIndex> {
         let chooser = self
             .topics
@@ -229,7 +230,7 @@ impl Producer {
         }
         let chosen = chooser.choose(record.payload.key.as_deref(), partitions, rng);
         let Rule::UniformSticky(rule) = &mut chooser.rule else { return Some(chosen) };
-        // KIP-480: where this record would open a batch behind another, it goes elsewhere instead.
+        // KIP-480: switch partitions if this record would open a batch behind another.
         let part = TopicPartition { topic: Topic::clone(topic), partition: chosen };
         let moves_on = self
             .queues
@@ -238,7 +239,7 @@ impl Producer {
         Some(if moves_on { rule.new_batch(chosen, partitions, rng) } else { chosen })
     }
 
-    /// Tells a sticky rule how much went to its partition.
+    /// Reports appended bytes to the built-in partitioner.
     fn note_append(
         &mut self,
         topic: &Topic,
@@ -261,7 +262,7 @@ impl Producer {
         rule.appended(u32::try_from(bytes).unwrap_or(u32::MAX), at_a_boundary, partitions, rng);
     }
 
-    /// Tells the built-in rule how long the topic's queues are, and which brokers take nothing.
+    /// Reports the topic's queue lengths and unavailable brokers to the built-in partitioner.
     fn observe(&mut self, now: Instant, topic: &Topic) {
         let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else {
             return;

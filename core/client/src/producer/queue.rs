@@ -23,15 +23,15 @@ use klamm_protocol::wire::batch::BATCHES_REMEMBERED;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, reidentify};
 
-/// The application's name for one record.
+/// The application's id for a record or a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// One batch's name within its producer: the serial number of its first record.
+/// A batch's id within its producer: the serial number of its first record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct BatchNo(pub(super) u64);
 
-/// The id and epoch under which sequences are given. `None`: not idempotent.
+/// The producer id and epoch that sequences belong to. `None` without idempotence.
 pub(super) type Line = Option<(ProducerId, ProducerEpoch)>;
 
 #[derive(Clone, Debug)]
@@ -45,33 +45,33 @@ enum State {
     /// Not sent yet.
     Fresh,
     InFlight(ConnId),
-    /// Sent before; may be sent again from then on.
+    /// Sent before, and may be retried at this instant or later.
     Retry(Instant),
 }
 
-/// A batch on its way.
+/// A batch that is queued or in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) no: BatchNo,
-    /// Its records' names, in order.
+    /// The tokens of its records, in order.
     pub(super) tokens: Vec<Token>,
-    /// What it counts against the buffer.
+    /// The bytes that it counts against the buffer.
     pub(super) bytes: usize,
     /// How many attempts have failed.
     pub(super) failures: u32,
-    /// Whether an attempt ended without a clear no, so that it may have been written.
+    /// Whether an attempt had an indeterminate outcome, so the batch may have been written.
     pub(super) unsure: bool,
-    /// When its records are given up.
+    /// When the delivery timeout expires.
     pub(super) deadline: Instant,
     opened: Instant,
     body: Body,
     state: State,
-    /// How many batches were given a sequence under this identity before it; `None`: it was given
-    /// none.
+    /// How many earlier batches got a sequence under this producer id and epoch. `None` until this
+    /// one gets a sequence.
     numbered: Option<usize>,
 }
 
-/// When a batch is full, and how the batch is made.
+/// The compression and size limit of batches.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub(super) codec: Compression,
@@ -84,21 +84,21 @@ pub(super) struct Shape {
 #[derive(Clone, Debug)]
 pub(super) struct Queue {
     batches: VecDeque<Pending>,
-    /// Under which identity `next` counts.
+    /// The producer id and epoch that `next` belongs to.
     line: Line,
     /// The next batch's first sequence.
     next: Sequence,
-    /// How many batches were given a sequence under this identity.
+    /// How many batches got a sequence under this producer id and epoch.
     count: usize,
-    /// Whether a broker has acknowledged a batch of this identity. Until then it takes any sequence
-    /// for the first one, so that a second batch could be taken where the first was refused:
-    /// nothing may overlap.
+    /// Whether a broker has acknowledged a batch under this producer id and epoch. Until then the
+    /// broker accepts any first sequence, and could accept the second batch after rejecting the
+    /// first. So only one batch may be in flight.
     known: bool,
-    /// A batch with a sequence was given up, which may have left a gap. No more are given under
-    /// this identity: a batch would learn of the gap only when it may be in doubt itself, and be
-    /// given up for it.
+    /// A batch with a sequence failed, which may have left a gap. No more sequences are assigned in
+    /// this epoch: a later batch might detect the gap only after an indeterminate attempt, and
+    /// would then have to fail too.
     torn: bool,
-    /// Sequences must start anew under another epoch, since a gap in them cannot be closed.
+    /// Whether the sequences have a gap that cannot be filled, and must restart in a new epoch.
     broken: bool,
 }
 
@@ -115,7 +115,7 @@ impl Queue {
         }
     }
 
-    /// Whether a record fits the batch that is open.
+    /// Whether a record fits in the open batch.
     pub(super) fn has_room(&self, shape: Shape, payload: &Payload) -> bool {
         let Some(Pending { body: Body::Open(builder), .. }) = self.batches.back() else {
             return false;
@@ -123,8 +123,8 @@ impl Queue {
         builder.bytes_with(payload) <= shape.batch_size
     }
 
-    /// Closes the open batch if it has less than half as much time left as a record that is due by
-    /// `deadline`: who joins a batch is given up with it.
+    /// Closes the open batch if it has less than half as much time left as a record that expires at
+    /// `deadline`, because a record expires with its batch.
     pub(super) fn close_if_stale(&mut self, now: Instant, deadline: Instant) {
         let Some(batch @ Pending { body: Body::Open(_), .. }) = self.batches.back_mut() else {
             return;
@@ -135,8 +135,8 @@ impl Queue {
         }
     }
 
-    /// Adds a record to the open batch, or to a new one named `no` if it does not fit. Answers what
-    /// it counts against the buffer.
+    /// Adds a record to the open batch, or to a new batch `no` if it does not fit. Returns the
+    /// bytes that it adds to the buffer.
     pub(super) fn append(
         &mut self,
         now: Instant,
@@ -185,13 +185,13 @@ impl Queue {
         self.batches.is_empty()
     }
 
-    /// How many batches wait or are in flight.
+    /// How many batches are queued or in flight.
     pub(super) fn len(&self) -> usize {
         self.batches.len()
     }
 
-    /// Whether the newest batch takes no more records, so that a sticky partitioner may move on
-    /// without leaving a small one behind.
+    /// Whether the newest batch is full or closed, so that a sticky partitioner can switch without
+    /// leaving a small batch.
     pub(super) fn is_at_a_boundary(&self, shape: Shape) -> bool {
         match self.batches.back() {
             Some(Pending { body: Body::Open(builder), .. }) => builder.bytes() >= shape.batch_size,
@@ -199,8 +199,8 @@ impl Queue {
         }
     }
 
-    /// The position of the batch to send next, if its time has come. `overlap`: whether others may
-    /// be in flight before it.
+    /// The index of the next batch to send, if it is due. `overlap` is whether earlier batches may
+    /// be in flight.
     pub(super) fn candidate(&self, now: Instant, linger: Linger, overlap: bool) -> Option<usize> {
         let at =
             self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
@@ -210,8 +210,8 @@ impl Queue {
         (may && self.due(at, linger) <= now).then_some(at)
     }
 
-    /// Whether a broker that takes the batch at a position still knows the oldest one that is not
-    /// settled. Its answer may be lost, and whoever repeats it later than that gets it refused, or
+    /// Whether a broker that accepts the batch at `at` still retains the oldest incomplete batch
+    /// for deduplication. That batch's response may be lost, and a later retry would be rejected or
     /// written twice.
     fn is_remembered_beside(&self, at: usize) -> bool {
         let oldest = self.batches[0].numbered.unwrap_or(self.count);
@@ -224,23 +224,23 @@ impl Queue {
         mutant!(SpanUnbounded) || span < super::IN_FLIGHT_MAX
     }
 
-    /// Whether everything in flight is on `conn`. Elsewhere it might yet fail, while what follows
-    /// would be taken here.
+    /// Whether all in-flight batches are on `conn`. One on another connection could still fail
+    /// after a later batch is accepted here.
     pub(super) fn is_bound_to(&self, conn: ConnId) -> bool {
         !self.sent().any(|batch| matches!(batch.state, State::InFlight(other) if other != conn))
     }
 
-    /// Bytes of the batch at a position, before compression.
+    /// The size of the batch at `at`, before compression.
     pub(super) fn bytes_at(&self, at: usize) -> usize {
         self.batches[at].bytes
     }
 
-    /// The serial number of the oldest record that is not settled.
+    /// The serial number of the oldest record without an outcome.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.batches.front().map(|batch| batch.no.0)
     }
 
-    /// When the batch at a position may be sent, as far as its own age is concerned.
+    /// When the batch at `at` may be sent, considering only linger and backoff.
     fn due(&self, at: usize, linger: Linger) -> Instant {
         let batch = &self.batches[at];
         match (batch.state, &batch.body) {
@@ -253,28 +253,28 @@ impl Queue {
         }
     }
 
-    /// When to look again: something may be sent, or must be given up. What was due by `now` and
-    /// was not sent waits for something else.
+    /// When the next batch may be sent or expires. Work that is already due is waiting for another
+    /// input, and is excluded.
     pub(super) fn deadline(&self, now: Instant, linger: Linger) -> Option<Instant> {
         let at =
             self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
         [self.batches[at].deadline, self.due(at, linger)].into_iter().filter(|at| *at > now).min()
     }
 
-    /// The batches that were sent at least once: the first ones, and few.
+    /// The batches that were sent at least once, which are a short prefix of the queue.
     fn sent(&self) -> impl Iterator<Item = &Pending> {
         self.batches.iter().take_while(|batch| batch.state != State::Fresh)
     }
 
-    /// Whether the next batch may be given a sequence under `line`: not while others are under way
-    /// that were numbered under another.
+    /// Whether the batch at `at` has a sequence or may get one under `id_and_epoch`. It may not
+    /// while others have sequences of a different producer id or epoch.
     pub(super) fn may_number(&self, at: usize, line: Line) -> bool {
         self.batches[at].numbered.is_some()
             || self.line == line
             || !self.batches.iter().any(|batch| batch.numbered.is_some())
     }
 
-    /// Takes the batch at a position for sending on `conn`.
+    /// Marks the batch at `at` as in flight on `conn`, and returns it.
     pub(super) fn send(&mut self, at: usize, conn: ConnId, line: Line) -> (BatchNo, Batch) {
         if self.batches[at].numbered.is_none() {
             self.number(at, line);
@@ -306,7 +306,7 @@ impl Queue {
         self.count += 1;
     }
 
-    /// A new identity counts from zero (KIP-360).
+    /// Sequences restart at zero with a new producer id or epoch (KIP-360).
     fn restart(&mut self) {
         (self.known, self.torn, self.count) = (false, false, 0);
         if !mutant!(EpochBumpKeepsSeq) {
@@ -314,30 +314,29 @@ impl Queue {
         }
     }
 
-    /// Whether anything is in flight.
     pub(super) fn is_in_flight(&self) -> bool {
         self.sent().any(Pending::is_in_flight)
     }
 
-    /// Whether `no` is the oldest batch that is still under way: none before it can explain a gap
-    /// in the sequences.
+    /// Whether `no` is the oldest incomplete batch, so that no earlier one can explain a sequence
+    /// gap.
     pub(super) fn is_first(&self, no: BatchNo) -> bool {
         self.batches.front().is_some_and(|batch| batch.no == no)
     }
 
-    /// Whether other batches were given a sequence before the oldest one that is still under way,
-    /// under the same identity.
+    /// Whether other batches got a sequence before the oldest incomplete one, under the same
+    /// producer id and epoch.
     pub(super) fn has_predecessors(&self) -> bool {
         self.batches.front().is_some_and(|batch| batch.numbered.is_some_and(|before| before > 0))
     }
 
-    /// Takes a batch out that was written.
+    /// Removes a batch that was written.
     pub(super) fn acknowledge(&mut self, no: BatchNo) -> Option<Pending> {
         self.known = true;
         self.remove(no)
     }
 
-    /// Takes a batch out that was refused for good.
+    /// Removes a batch that failed permanently.
     pub(super) fn give_up(&mut self, no: BatchNo) -> Option<Pending> {
         let batch = self.remove(no)?;
         self.torn |= batch.numbered.is_some();
@@ -349,12 +348,12 @@ impl Queue {
         self.batches.remove(at)
     }
 
-    /// How often a batch has failed.
+    /// How many attempts to send a batch have failed.
     pub(super) fn failures(&self, no: BatchNo) -> u32 {
         self.batches.iter().find(|batch| batch.no == no).map_or(0, |batch| batch.failures)
     }
 
-    /// A batch came back and is to be sent again from `at` on.
+    /// Schedules a failed batch for retry at `at` or later.
     pub(super) fn retry(&mut self, no: BatchNo, at: Instant, unsure: bool) {
         if let Some(batch) = self.batches.iter_mut().find(|batch| batch.no == no) {
             batch.failures += 1;
@@ -363,10 +362,10 @@ impl Queue {
         }
     }
 
-    /// Takes out what waits beyond its time.
+    /// Removes the expired batches that are not in flight.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Pending> {
         let mut gone = Vec::new();
-        // Batches stand in the order of their deadlines.
+        // Batches are queued in deadline order.
         while let Some(at) = self.batches.iter().position(|batch| !batch.is_in_flight())
             && self.batches[at].deadline <= now
         {
@@ -376,31 +375,30 @@ impl Queue {
         gone
     }
 
-    /// Everything that waits or is in flight is given up.
+    /// Removes all batches, including those in flight.
     pub(super) fn drain(&mut self) -> Vec<Pending> {
         self.torn |= self.batches.iter().any(|batch| batch.numbered.is_some());
         std::mem::take(&mut self.batches).into()
     }
 
-    /// A sequence is missing for good: nothing more is sent until `mend`.
+    /// Records a permanent sequence gap. Nothing is sent until `reset_sequences`.
     pub(super) fn break_line(&mut self) {
         self.broken = true;
     }
 
-    /// Whether it waits for a new identity, and nothing is in flight any more that carries the old
-    /// one.
+    /// Whether the queue needs a new epoch, and no batch of the old one is in flight.
     pub(super) fn wants_mending(&self) -> bool {
         (self.broken && !self.is_in_flight()) || (self.torn && self.sent().next().is_none())
     }
 
-    /// The identity under which its sequences count.
+    /// The producer id and epoch of the current sequences.
     pub(super) fn line(&self) -> Line {
         self.line
     }
 
-    /// Starts anew under `line`: what was numbered is numbered again, from zero. Takes out what may
-    /// be written already, since no broker would know it under other numbers: who refused it for
-    /// the gap may have been deposed, or be followed by one that has it.
+    /// Reassigns sequences from zero under `id_and_epoch`. Removes and returns the batches that may
+    /// already be written, because no broker could deduplicate them under new sequences. The broker
+    /// that reported the gap may be a stale leader, or its successor may have the batch.
     pub(super) fn mend(&mut self, line: (ProducerId, ProducerEpoch)) -> VecDeque<Pending> {
         assert!(self.wants_mending(), "mended while something is in flight");
         probe!("producer: sequences start anew under another epoch");
@@ -418,7 +416,7 @@ impl Queue {
     }
 }
 
-/// `linger.ms`, or zero where everything is to go out at once.
+/// `linger.ms`, or zero when all batches must be sent immediately.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Linger(pub(super) std::time::Duration);
 

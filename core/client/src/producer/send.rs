@@ -23,11 +23,11 @@ use klamm_protocol::wire::frame::Records;
 use klamm_protocol::wire::record::into_transaction;
 use klamm_protocol::{Request, Response};
 
-/// A batch on its way into a request.
+/// A batch that was selected for a request.
 type Chosen = (TopicPartition, BatchNo, Batch);
 
 impl Producer {
-    /// The identity to number batches under; `Err` while there is none yet.
+    /// The producer id and epoch for new sequences, or `Err` while waiting for one.
     fn line(&self) -> Result<Line, ()> {
         match self.identity {
             Identity::NotNeeded => Ok(None),
@@ -83,8 +83,7 @@ impl Producer {
         };
     }
 
-    /// Gives partitions whose sequences have a gap a fresh epoch, one bump for all of them
-    /// (KIP-360).
+    /// Gives partitions with a sequence gap a new epoch, with one bump for all of them (KIP-360).
     pub(super) fn mend(&mut self, now: Instant) {
         let Identity::Held { id, epoch } = self.identity else { return };
         let broken = |current: Line| {
@@ -116,7 +115,7 @@ impl Producer {
         }
     }
 
-    /// Sends whatever may be sent.
+    /// Sends all batches that are ready.
     pub(super) fn send(&mut self, now: Instant) {
         let Ok(line) = self.line() else { return };
         for (leader, parts) in self.sendable(now) {
@@ -150,7 +149,7 @@ impl Producer {
         by_leader
     }
 
-    /// Sends to one leader. Answers whether it takes anything at all.
+    /// Sends batches to one leader. Returns whether it can accept more requests.
     fn send_to(
         &mut self,
         now: Instant,
@@ -196,8 +195,8 @@ impl Producer {
         }
     }
 
-    /// Takes at most one batch from each partition, up to the size of a request, beginning behind
-    /// where the last request ended.
+    /// Takes at most one batch from each partition, up to the maximum request size, starting after
+    /// the last partition of the previous request.
     fn fill(
         &mut self,
         now: Instant,
@@ -239,7 +238,7 @@ impl Producer {
         }
     }
 
-    /// What has no answer has left this process: nothing more will ever be known of it.
+    /// Completes an acks=0 request once it has been written to the socket.
     pub(super) fn left(&mut self, of: Note) {
         let Note::Produce { broker, batches } = of else { return };
         self.landed(broker);
@@ -297,7 +296,7 @@ impl Producer {
                 self.landed(broker);
                 for (part, no) in batches {
                     if self.config.acks == Acks::None {
-                        // It is sent once: who can tell whether it had left?
+                        // With acks=0 there are no retries, and the request may have been written.
                         self.failed(&part, no, ErrorCode::NETWORK_EXCEPTION);
                         continue;
                     }
@@ -343,7 +342,7 @@ impl Producer {
         }
     }
 
-    /// Whether the answer names a leader that was not known.
+    /// Applies the current leader from an error response. Returns whether it was new.
     fn hears_of_leader(
         &mut self,
         part: &TopicPartition,
@@ -362,7 +361,7 @@ impl Producer {
         self.cluster.told(part, (current_leader.leader_id, current_leader.leader_epoch), at)
     }
 
-    /// One batch's answer.
+    /// Handles the response for one batch.
     fn judged(
         &mut self,
         now: Instant,
@@ -388,11 +387,12 @@ impl Producer {
         if sequence {
             let queue = self.queues.get_mut(part).expect("a queue outlives its batches");
             if queue.is_first(no) {
-                // Nothing under way can fill the gap. What follows is refused for the same reason.
+                // No earlier batch can fill the gap, and later ones are rejected for the same
+                // reason.
                 probe!("producer: a gap in the sequences that nothing can close");
                 queue.break_line();
-                // Counting anew removes the cause, so waiting would only use up its time. If even a
-                // first sequence is refused, the cause is another.
+                // Resetting the sequences removes the cause, so a backoff would only use up the
+                // delivery timeout. If even the first sequence is rejected, the cause is different.
                 if queue.has_predecessors() {
                     return self.retry_at(now, part, no, false);
                 }
@@ -442,9 +442,10 @@ impl Producer {
     }
 }
 
-/// Whether a broker that answers so may have written the batch all the same, or may yet. Who had it
-/// in its log and waited for its replicas when the partition went elsewhere answers as one does
-/// that never had it: not the leader, or, where the topic is deleted next, no such partition.
+/// Whether a broker that returns this error may have written the batch, or still may. A leader that
+/// loses the partition while an appended batch awaits replication returns the same errors as one
+/// that never appended it: NOT_LEADER_OR_FOLLOWER, or UNKNOWN_TOPIC_OR_PARTITION if the topic is
+/// then deleted.
 fn is_unsure(error: ErrorCode) -> bool {
     matches!(
         error,

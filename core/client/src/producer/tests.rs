@@ -49,7 +49,7 @@ fn record(token: u64, topic: &str, partition: Option<i32>, value: &str) -> Comma
 
 type Told = SortedMap<u64, Result<(TopicPartition, Option<Offset>), (Why, bool)>>;
 
-/// What was told of each record. No record may be told of twice.
+/// The reported outcome of each record. Asserts that none is reported twice.
 fn told(world: &World<Producer>) -> Told {
     let mut told = Told::new();
     for (_, event) in &world.events {
@@ -147,7 +147,7 @@ fn a_lost_answer_is_no_duplicate() {
     assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), Some(Offset(1)))));
 }
 
-/// A broker that no longer knows where it wrote a batch still knows that it did.
+/// A broker can recognize a duplicate after it has discarded the batch's offset.
 #[test]
 fn a_batch_that_is_called_a_duplicate_is_written_though_nobody_knows_where() {
     passes!("producer: written before, by a request whose answer was lost");
@@ -166,7 +166,7 @@ fn a_batch_that_is_called_a_duplicate_is_written_though_nobody_knows_where() {
     assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
 }
 
-/// Whoever has the old address now may be another broker.
+/// Another broker may now have the old address.
 #[test]
 fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds() {
     passes!("client: a broker has moved to another address");
@@ -175,7 +175,7 @@ fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds(
     flush(&mut world, 1000);
     world.dialled.clear();
     world.cluster.host = "elsewhere";
-    // So that it asks for metadata.
+    // Trigger a metadata refresh.
     world.cluster.refuse.push_back(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     for (token, value) in [(1, "a"), (2, "b")] {
         world.app(record(token, "t", None, value));
@@ -185,7 +185,7 @@ fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds(
     assert_eq!(world.cluster.values("t", 0), ["warm", "a", "b"]);
 }
 
-/// KIP-951: neither a back-off nor a question for metadata comes before the next attempt.
+/// KIP-951: the retry waits for neither a backoff nor a metadata refresh.
 #[test]
 fn a_leader_that_is_named_is_asked_at_once() {
     for names_leaders in [true, false] {
@@ -203,7 +203,7 @@ fn a_leader_that_is_named_is_asked_at_once() {
     }
 }
 
-/// Metadata leave out a broker that is away, while calls to it are still open.
+/// The metadata omits an offline broker while calls to it are still in flight.
 #[test]
 fn a_leader_that_is_named_at_another_address_than_known_is_looked_for_in_metadata() {
     let mut world = world(config(2), Fake::new(2, &[("t", 2)]));
@@ -253,7 +253,7 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    // The second of four batches is refused for good, which leaves a gap behind it.
+    // The second of four batches fails permanently, which leaves a gap.
     world.cluster.refuse.extend([ErrorCode::NONE, ErrorCode::MESSAGE_TOO_LARGE]);
     for i in 1..5 {
         world.app(record(i, "t", None, &i.to_string()));
@@ -271,8 +271,7 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     assert_eq!(world.cluster.ids_given, 1, "no new id was needed");
 }
 
-/// Seed 337609: a leader that was deposed and did not know lacked what came before, and the true
-/// one had all of it.
+/// Seed 337609: a stale leader lacked the earlier batches, and the current leader had all of them.
 #[test]
 fn what_may_be_written_is_not_sent_again_under_another_epoch() {
     passes!("producer: a batch in doubt is given up behind a gap");
@@ -310,7 +309,8 @@ fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
     assert_eq!(world.cluster.values("t", 0), ["warm", "next"]);
 }
 
-/// Seed 400962: it was numbered behind the gap, and went to a leader that had just been deposed.
+/// Seed 400962: the record got a sequence after the gap, and went to a broker that had just lost
+/// leadership.
 #[test]
 fn a_record_is_not_given_up_for_the_gap_that_a_refusal_has_left_before_it() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
@@ -374,7 +374,7 @@ fn a_record_joins_no_batch_that_has_used_half_of_its_time() {
     config.delivery_timeout = Duration::from_secs(3);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.cluster.refuse.extend([ErrorCode::NOT_ENOUGH_REPLICAS; 100]);
-    // The first one is sent again and again, and the others wait behind it.
+    // The first batch is retried repeatedly, and the others wait behind it.
     for (token, then) in [(0, 100), (1, 1400), (2, 200), (3, 1600)] {
         world.app(record(token, "t", None, "a"));
         world.run(then);
@@ -543,8 +543,8 @@ fn nothing_is_sent_so_far_behind_a_batch_in_doubt_that_a_broker_forgets_it() {
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "0"));
     flush(&mut world, 1000);
-    // The first four are in doubt, the fifth is acknowledged; one of the four is then refused, so
-    // that it is asked for later than the others.
+    // The first four are indeterminate and the fifth is acknowledged. One of the four is then
+    // rejected, so it is retried later than the others.
     world.cluster.refuse.extend([DOUBT, DOUBT, DOUBT, DOUBT, ErrorCode::NONE, NO, NO, NO, NO]);
     for i in 1..30 {
         world.app(record(i, "t", None, &i.to_string()));
@@ -602,7 +602,7 @@ fn sticky_rules_use_all_partitions_and_few_at_a_time() {
     }
 }
 
-/// A broker's answer to a batch while its partition has too few replicas now and then.
+/// A produce error code for a partition that intermittently has too few replicas.
 fn answer() -> impl Strategy<Value = ErrorCode> {
     prop::sample::select(vec![
         ErrorCode::NONE,
@@ -614,8 +614,8 @@ fn answer() -> impl Strategy<Value = ErrorCode> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// Whatever is lost: an idempotent producer's records stand once, in order, where it says they
-    /// stand.
+    /// Despite lost messages, an idempotent producer's records are written once, in order, at the
+    /// reported offsets.
     #[test]
     fn idempotent_records_stand_once_and_in_order(
         seed in any::<u64>(),

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How a transactional producer behaves. Names and defaults are Kafka's.
+/// The transactional producer's configuration. Names and defaults are Kafka's.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// How records are sent. It must be idempotent. Its `delivery_timeout` also limits how long
@@ -50,7 +50,7 @@ impl Config {
     }
 }
 
-/// What an application asks of a transactional producer.
+/// A command from the application to the transactional producer.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Writes a record in the current transaction. It is rejected between `Commit` or `Abort` and
@@ -67,7 +67,7 @@ pub enum Command {
     Close,
 }
 
-/// What a transactional producer tells its application.
+/// An event from the transactional producer to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// Earlier producers with this id are fenced, and their transactions have ended. Records may be
@@ -136,7 +136,7 @@ pub struct TransactionalProducer {
     producer: Producer,
     timeout_ms: i32,
     allows_v2: bool,
-    /// The id and epoch that it last got.
+    /// The most recently received producer id and epoch.
     current: Option<(ProducerId, ProducerEpoch)>,
     transaction: Transaction,
     fatal: Option<ErrorCode>,
@@ -147,7 +147,7 @@ pub struct TransactionalProducer {
 }
 
 impl TransactionalProducer {
-    /// A producer that has done nothing yet. The seed decides its random choices.
+    /// Creates a producer. The seed determines its random choices.
     ///
     /// # Panics
     /// If the configuration is not idempotent, or the transactional id is longer than 32,767 bytes.
@@ -182,7 +182,7 @@ impl TransactionalProducer {
         }
     }
 
-    /// Takes in what happened.
+    /// Handles an input.
     pub fn handle_input(&mut self, now: Now, input: Input<Command>) {
         match input {
             Input::App(Command::Send(record)) => {
@@ -210,7 +210,7 @@ impl TransactionalProducer {
         self.drive(now);
     }
 
-    /// The next thing to do; `None` until the next input.
+    /// The next effect, or `None` until the next input.
     pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         if let Some(event) = self.events.pop_front() {
             return Some(Effect::Event(event));
@@ -225,13 +225,13 @@ impl TransactionalProducer {
         })
     }
 
-    /// When to send `Tick`, and what for.
+    /// When to send [`Input::Tick`], and the reason.
     #[must_use]
     pub fn deadline(&self) -> Option<(Instant, &'static str)> {
         self.producer.deadline()
     }
 
-    /// How many more bytes of records fit the buffer.
+    /// The free buffer space in bytes.
     #[must_use]
     pub fn room(&self) -> usize {
         self.producer.room()
@@ -241,7 +241,7 @@ impl TransactionalProducer {
         self.producer.scope.as_mut().expect("it was set in `new`")
     }
 
-    /// Returns whether there may be something to do now.
+    /// Returns whether there may be work to do now.
     fn send(&mut self, now: Now, record: NewRecord) -> bool {
         let is_ending = self.transaction.is_commit.map(|_| ErrorCode::INVALID_TXN_STATE);
         if let Some(why) = self.fatal.or(is_ending).map(Why::Refused).or(self.transaction.failure) {
@@ -301,8 +301,8 @@ impl TransactionalProducer {
         }
     }
 
-    /// Passes the outcomes of records on. Once the transaction cannot be committed, the records
-    /// that are not in flight fail.
+    /// Forwards the outcomes of records. Once the transaction cannot be committed, the records that
+    /// are not in flight fail.
     fn collect_records(&mut self) {
         if self.producer.queues.values().any(super::Queue::wants_mending) {
             self.transaction.failure = self

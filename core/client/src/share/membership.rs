@@ -19,8 +19,8 @@ use std::time::Duration;
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
-/// A new group has no partitions until its state is initialized. A new member asks again after this
-/// time, and then half as often each time.
+/// A new group has no partitions until its state is initialized. A new member sends its next
+/// heartbeat after this interval, and then doubles it each time.
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl Membership {
         self.due
     }
 
-    /// Whether it has tried to leave. If that has failed, its session expires.
+    /// Whether the member has tried to leave. If that failed, its session expires.
     pub(super) fn has_left(&self) -> bool {
         self.epoch == LEAVE && !self.is_in_flight
     }

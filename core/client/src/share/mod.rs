@@ -25,21 +25,21 @@ use sessions::Session;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How a share consumer behaves. Names and defaults are Kafka's. Where a group starts and what it
-/// may see are configs of the group.
+/// The share consumer's configuration. Names and defaults are Kafka's. The start offset and the
+/// isolation level are group configs.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The connection settings.
     pub common: Common,
     /// `group.id`
     pub group: String,
-    /// The topics that it subscribes to.
+    /// The topics to subscribe to.
     pub topics: Vec<String>,
     /// `fetch.max.wait.ms`. An acknowledgement may wait this long for a fetch from the same broker.
     pub fetch_max_wait: Duration,
     /// `fetch.max.bytes`
     pub fetch_max_bytes: i32,
-    /// The most that one batch may take after decompression, in bytes.
+    /// The maximum size of a decompressed batch, in bytes.
     pub decompressed_max_bytes: usize,
 }
 
@@ -62,7 +62,7 @@ impl Config {
     }
 }
 
-/// What becomes of a delivered record. The numbers are Kafka's `AcknowledgeType`.
+/// The outcome of processing a delivered record. The numbers are Kafka's `AcknowledgeType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledgement {
     /// It was processed.
@@ -96,7 +96,7 @@ pub struct Delivery {
     pub part: TopicPartition,
     /// Its offset, timestamp, key, value and headers.
     pub record: Record,
-    /// How often the group has got it, including this time.
+    /// The delivery count, including this delivery.
     pub count: i16,
     /// When the fetch that acquired it was sent.
     pub fetched_at: Instant,
@@ -106,19 +106,19 @@ pub struct Delivery {
     pub receipt: Receipt,
 }
 
-/// What an application asks of a share consumer.
+/// A command from the application to the share consumer.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// One [`Event::Records`] follows as soon as there are any.
+    /// Requests records. One [`Event::Records`] follows as soon as any are available.
     Poll {
-        /// At least one.
+        /// The maximum number of records to return; at least one.
         max_records: usize,
     },
-    /// [`Event::Acknowledged`] follows.
+    /// Acknowledges deliveries. [`Event::Acknowledged`] follows.
     Acknowledge {
-        /// Comes back with the outcome.
+        /// Returned with the outcome.
         token: Token,
-        /// What becomes of each delivery.
+        /// The acknowledgement of each delivery.
         acknowledgements: Vec<(Receipt, Acknowledgement)>,
     },
     /// Sends the remaining acknowledgements, releases all other records, and leaves the group.
@@ -126,14 +126,14 @@ pub enum Command {
     Close,
 }
 
-/// What a share consumer tells its application.
+/// An event from the share consumer to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// At least one record.
     Records(Vec<Delivery>),
     /// The outcome of an [`Acknowledge`](Command::Acknowledge).
     Acknowledged {
-        /// Which.
+        /// The token of the command.
         token: Token,
         /// The acknowledgements that were not confirmed. Their records may be delivered again. The
         /// others are stored.
@@ -179,13 +179,14 @@ pub struct ShareConsumer {
     demand: Option<usize>,
     events: VecDeque<Event>,
     wake: Option<Instant>,
-    /// While it closes, when it stops waiting for brokers.
+    /// While closing, when to stop waiting for brokers.
     closing_until: Option<Instant>,
     is_closed: bool,
 }
 
 impl ShareConsumer {
-    /// A consumer that joins its group with its first input. The seed decides its member id.
+    /// Creates a consumer, which joins its group on its first input. The seed determines its member
+    /// id.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let mut cluster = Cluster::new(config.common.clone(), stream(seed, "share consumer"));
@@ -207,7 +208,7 @@ impl ShareConsumer {
         }
     }
 
-    /// Handles what has happened.
+    /// Handles an input.
     pub fn handle_input(&mut self, Now { at: now, .. }: Now, input: Input<Command>) {
         match input {
             _ if self.is_closed => return,
@@ -230,7 +231,7 @@ impl ShareConsumer {
         self.drive(now);
     }
 
-    /// The next thing to do; `None` until the next input.
+    /// The next effect, or `None` until the next input.
     pub fn poll_effect(&mut self) -> Option<Effect<Event>> {
         self.events
             .pop_front()
@@ -257,7 +258,7 @@ impl ShareConsumer {
         }
     }
 
-    /// Does everything that can be done now.
+    /// Makes all progress that is possible now.
     fn drive(&mut self, now: Instant) {
         self.cluster.begin(now);
         self.return_records(now);

@@ -10,12 +10,13 @@ use klamm_protocol::wire::record::{Record, Records};
 /// The `AcknowledgeType` of an offset without a record for the application: a transaction marker,
 /// or one that compaction has removed.
 const GAP: i8 = 0;
-/// Offsets of one partition that are taken from a response. The locks of any others expire.
+/// The maximum number of offsets taken from a response per partition. The locks of any others
+/// expire.
 const OFFSETS_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Acquired {
-    /// With their delivery counts.
+    /// The records, with their delivery counts.
     pub(super) records: Vec<(Record, i16)>,
     /// The other acquired offsets, and how to acknowledge them.
     pub(super) others: Vec<(Offset, i8)>,

@@ -35,7 +35,7 @@ type Acks = SortedMap<(PartitionId, Offset), (i8, Option<Token>)>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Session {
-    /// That of the next request.
+    /// The session epoch of the next request.
     epoch: i32,
     partitions: SortedSet<PartitionId>,
     queued: Acks,
@@ -60,7 +60,7 @@ impl ShareConsumer {
         token: Token,
         acknowledgements: Vec<(Receipt, Acknowledgement)>,
     ) {
-        // One more than there are, so that the event follows the last of them.
+        // Count one extra, so that the event is emitted only after the loop.
         self.outcomes.entry(token).or_default().0 += acknowledgements.len() + 1;
         for (receipt, kind) in acknowledgements {
             let (key, session) =
@@ -330,7 +330,7 @@ impl ShareConsumer {
         }
     }
 
-    /// Forgets a session that has ended, and its records. The next fetch opens another one.
+    /// Discards a session that has ended, and its records. The next fetch opens a new one.
     fn reset_session(&mut self, now: Instant, broker: BrokerId, error: ErrorCode) {
         let Session { queued, failures, fetched_at, .. } =
             self.sessions.remove(&broker).unwrap_or_default();

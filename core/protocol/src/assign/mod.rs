@@ -18,10 +18,10 @@ mod sticky_mixed;
 #[cfg(test)]
 mod tests;
 
-/// A member's id, as its coordinator gave it.
+/// A member id, as assigned by the coordinator.
 pub type MemberId = String;
 
-/// Who reads what. Every member has an entry, be it empty.
+/// The partitions of each member. Every member has an entry, which may be empty.
 pub type Assignment = BTreeMap<MemberId, Vec<TopicPartition>>;
 
 /// The assignors that a member can offer.
@@ -29,11 +29,13 @@ pub type Assignment = BTreeMap<MemberId, Vec<TopicPartition>>;
 pub enum Assignor {
     /// Per topic, a contiguous range for each member.
     Range,
-    /// All partitions dealt out in turn.
+    /// All partitions distributed over the members in turn.
     RoundRobin,
-    /// Balanced, and then as few moves as possible; everything is given up before each rebalance.
+    /// Balanced, with as few moves as possible. Members revoke all partitions before each
+    /// rebalance.
     Sticky,
-    /// As sticky, but what is not moved is never given up: a move takes two rebalances (KIP-429).
+    /// Like `Sticky`, but members revoke only the partitions that move. A move takes two rebalances
+    /// (KIP-429).
     CooperativeSticky,
 }
 
@@ -53,20 +55,20 @@ impl Assignor {
         }
     }
 
-    /// The assignor that `name` means on the wire.
+    /// The assignor with this protocol name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
-    /// Whether a member keeps what it owns while a rebalance runs.
+    /// Whether members keep their partitions during a rebalance.
     #[must_use]
     pub fn is_cooperative(self) -> bool {
         self == Self::CooperativeSticky
     }
 
-    /// Assigns the partitions of `topics` (name and count) to `members`. Topics that nobody wants
-    /// are left out.
+    /// Assigns the partitions of `topics` (name and count) to `members`. Topics without subscribers
+    /// are omitted.
     #[must_use]
     pub fn assign(
         self,
@@ -85,14 +87,15 @@ impl Assignor {
     }
 }
 
-/// What an assignor is told of one member.
+/// A member's subscription, as input to an assignor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The topics it wants.
+    /// The subscribed topics.
     pub topics: BTreeSet<Topic>,
     /// Its `group.instance.id`, if it is a static member.
     pub instance: Option<String>,
-    /// What it says it had, in the generation below. Only the sticky assignors look at it.
+    /// The partitions that the member claims to have owned in `generation`. Only the sticky
+    /// assignors use this.
     pub owned: Vec<TopicPartition>,
     /// The generation of `owned`; −1 if it has none. The newest claim to a partition wins.
     pub generation: i32,

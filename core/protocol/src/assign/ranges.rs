@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Assignment, Member, MemberId, Topic, in_order, nobody_has_anything, partition};
 
-/// Topic by topic, each subscriber gets `n / m` neighbouring partitions, and the first `n mod m`
+/// For each topic, each subscriber gets `n / m` consecutive partitions, and the first `n mod m` get
 /// one more.
 pub(super) fn range(
     topics: &BTreeMap<Topic, u32>,
@@ -31,8 +31,8 @@ pub(super) fn range(
     assignment
 }
 
-/// All partitions in order, dealt to the members in turn; a member that does not want the topic is
-/// passed over.
+/// Assigns all partitions in order to the members in turn, skipping members that do not subscribe
+/// to the topic.
 pub(super) fn round_robin(
     topics: &BTreeMap<Topic, u32>,
     members: &BTreeMap<MemberId, Member>,

@@ -9,36 +9,38 @@ use super::{
     Assignment, Member, MemberId, Topic, TopicPartition, partition, sticky_equal, sticky_mixed,
 };
 
-/// A member by its position in the order of ids.
+/// A member's index in the order of ids.
 pub(super) type Who = usize;
 
-/// A partition by its topic's position in the order of names, and its number. Ordered as Kafka
-/// orders partitions.
+/// A partition as its topic's index in the order of names, and its number. Ordered as Kafka orders
+/// partitions.
 pub(super) type Part = (usize, u32);
 
-/// The question, with names replaced by positions.
+/// The input of an algorithm, with names replaced by indexes.
 pub(super) struct Problem {
-    /// How many partitions each topic has. Only topics that somebody wants.
+    /// The partition count of each topic that has a subscriber.
     pub(super) counts: Vec<u32>,
-    /// The topics each member wants.
+    /// The topics that each member subscribes to.
     pub(super) wants: Vec<SortedSet<usize>>,
-    /// What each member had, after conflicting claims are settled. It may no longer want it.
+    /// Each member's previous partitions, after resolving conflicting claims. It may no longer
+    /// subscribe to their topics.
     pub(super) owned: Vec<Vec<Part>>,
-    /// Partitions that two members of one generation claim: nobody owns them.
+    /// Partitions claimed by two members of the same generation. They have no owner.
     pub(super) disputed: SortedSet<Part>,
-    /// Claims of an older generation than the newest: where a partition should go back to if
-    /// somebody must give.
+    /// Claims from generations before the newest. A partition that must move goes to this member if
+    /// possible.
     pub(super) previous: SortedMap<Part, Who>,
 }
 
-/// The answer, before anything is withheld.
+/// The complete assignment, before partitions are withheld.
 pub(super) struct Answer {
     pub(super) assignment: Assignment,
-    /// The partitions that change hands, and to whom.
+    /// The partitions that change owner, and their new owners.
     transferring: SortedMap<TopicPartition, MemberId>,
 }
 
-/// What an algorithm finds: parts by member, and the parts that change hands, if it kept count.
+/// The result of an algorithm: each member's partitions, and those that change owner if it tracks
+/// them.
 pub(super) struct Solution {
     pub(super) parts: Vec<Vec<Part>>,
     pub(super) transferring: Option<SortedMap<Part, Who>>,
@@ -109,8 +111,7 @@ impl Problem {
         }
     }
 
-    /// The partitions that somebody gets while another one, whose claim holds, has them; and those
-    /// that are disputed.
+    /// The partitions that move away from a member with a valid claim, and the disputed ones.
     fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, Who> {
         let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, Who> {
             parts
@@ -167,7 +168,7 @@ fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
     (owned, disputed)
 }
 
-/// Who claimed what in the newest generation below the group's newest one.
+/// For each partition, the member with its newest claim from before the group's newest generation.
 fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
     let newest = claims.iter().map(|(generation, _)| *generation).max().unwrap_or(-1);
     let mut older: SortedMap<Part, (i32, Who)> = SortedMap::new();
@@ -185,8 +186,8 @@ fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
 }
 
 impl Answer {
-    /// Takes back what somebody else must give up first. Its loss makes that member rejoin, and
-    /// then it is assigned (KIP-429).
+    /// Removes the partitions that another member must revoke first. That member then rejoins, and
+    /// the next rebalance assigns them (KIP-429).
     pub(super) fn withhold_moves(mut self) -> Assignment {
         for (moved, to) in self.transferring {
             self.assignment

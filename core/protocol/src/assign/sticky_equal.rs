@@ -9,14 +9,14 @@ use crate::probe;
 
 struct Builder<'a> {
     problem: &'a Problem,
-    /// What everyone gets at least.
+    /// The minimum number of partitions per member.
     least: usize,
-    /// What everyone gets at most: `least`, or one more.
+    /// The maximum number of partitions per member: `least`, or one more.
     most: usize,
     /// How many members may still get more than `least`.
     extras_left: usize,
     parts: Vec<Vec<Part>>,
-    /// What a member had beyond its share.
+    /// The partitions that members owned beyond their quota, and their previous owners.
     given_up: SortedMap<Part, Who>,
     below_least: Vec<Who>,
     at_least: VecDeque<Who>,
@@ -45,8 +45,7 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 }
 
 impl Builder<'_> {
-    /// Lets one member keep what it had, up to its share. Of a surplus it keeps low partition
-    /// numbers.
+    /// Retains one member's partitions up to its quota, preferring low partition numbers.
     fn keep(&mut self, who: Who) {
         let mut owned = self.problem.owned[who].clone();
         owned.shared_sort_by_key(|(topic, number)| (*number, *topic));
@@ -68,8 +67,8 @@ impl Builder<'_> {
         self.parts[who] = owned;
     }
 
-    /// Deals what nobody kept: round and round to those below the least share, then one each to
-    /// those at it.
+    /// Assigns the remaining partitions: round-robin to members below the minimum, then one each to
+    /// members at it.
     fn deal(&mut self) {
         if self.extras_left == 0 {
             self.at_least.clear();

@@ -9,14 +9,14 @@ use crate::probe;
 
 struct Builder<'a> {
     problem: &'a Problem,
-    /// Who wants each topic, in order.
+    /// The subscribers of each topic, in order.
     wanted_by: Vec<Vec<Who>>,
     parts: Vec<Vec<Part>>,
     owner: SortedMap<Part, Who>,
-    /// The members who take part in balancing, poorest first.
+    /// The members that take part in balancing, least loaded first.
     poorest: SortedSet<(usize, Who)>,
     moves: Moves,
-    /// The last member and partition that showed an imbalance. They mostly still do after a move,
+    /// The last member and partition that showed an imbalance. They usually still do after a move,
     /// which saves a search of all partitions.
     imbalance: Option<(Who, Part)>,
 }
@@ -52,8 +52,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Lets everyone keep what it still wants. Says whether something is no longer wanted by its
-    /// owner.
+    /// Retains each member's partitions of the topics that it still subscribes to. Returns whether
+    /// any partition must be revoked.
     fn keep(&mut self) -> bool {
         let mut must_revoke = false;
         for (who, owned) in self.problem.owned.iter().enumerate() {
@@ -76,7 +76,7 @@ impl<'a> Builder<'a> {
         parts
     }
 
-    /// Gives each part to the poorest who wants its topic.
+    /// Assigns each partition to the least loaded subscriber of its topic.
     fn fill(&mut self, rest: &[Part]) {
         for part in rest {
             let who = self
@@ -96,7 +96,7 @@ impl<'a> Builder<'a> {
             .find(|who| self.problem.wants[*who].contains(&topic))
     }
 
-    /// Moves partitions while that helps; takes it all back if in the end it did not.
+    /// Moves partitions to improve the balance, and reverts all moves if they did not.
     fn balance(&mut self, mut rest: Vec<Part>, must_revoke: bool, fresh: bool) {
         let contested = |part: &Part| self.wanted_by[part.0].len() >= 2;
         let movable: Vec<Part> =
@@ -108,7 +108,7 @@ impl<'a> Builder<'a> {
             self.poorest.remove(&(self.parts[who].len(), who));
         }
         let before = (self.parts.clone(), self.owner.clone(), self.score());
-        // First only what is new, so that nobody loses what it had without need.
+        // Move only newly assigned partitions first, so that no member loses one unnecessarily.
         if !must_revoke {
             self.reassign(&rest);
         }
@@ -118,8 +118,8 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// A move that was made in the place of another one may be for the worse. As Kafka's, this
-    /// assignor does not rely on the others to make up for it.
+    /// A substituted move may worsen the balance. Like Kafka's, this assignor does not rely on the
+    /// other moves to compensate.
     fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, Who>, usize)) {
         if self.score() >= before.2 {
             probe!("sticky: moves that did not improve the balance are taken back");
@@ -127,7 +127,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Whether balancing may give this member something or take something from it.
+    /// Whether balancing can add a partition to this member or remove one from it.
     fn can_take_part(&self, who: Who) -> bool {
         self.parts[who].len() < self.could_have(who)
             || self.parts[who].iter().any(|part| self.wanted_by[part.0].len() >= 2)
@@ -137,7 +137,7 @@ impl<'a> Builder<'a> {
         self.problem.wants[who].iter().map(|topic| self.problem.counts[*topic] as usize).sum()
     }
 
-    /// The sum of the differences in size of all pairs of those who take part: lower is better.
+    /// The sum of the size differences of all pairs of participating members. Lower is better.
     fn score(&self) -> usize {
         let sizes: Vec<usize> = self.poorest.iter().map(|(size, _)| *size).collect();
         // In ascending order the i-th is the larger in i pairs, the smaller in the others.
@@ -146,12 +146,11 @@ impl<'a> Builder<'a> {
         larger - smaller
     }
 
-    /// Passes over `movable` until a pass moves nothing. Says whether anything was moved.
+    /// Iterates over `movable` until a pass moves nothing. Returns whether anything moved.
     fn reassign(&mut self, movable: &[Part]) -> bool {
         let mut moved = false;
-        // Each useful pass moves at least one partition to a poorer member, so that far fewer
-        // passes are needed than there are partitions; the bound is there against moves that undo
-        // each other.
+        // Each useful pass moves at least one partition to a less loaded member, so far fewer
+        // passes than partitions are needed. The bound guards against moves that undo each other.
         for _ in 0..=movable.len() {
             let mut modified = false;
             for part in movable {
@@ -171,12 +170,12 @@ impl<'a> Builder<'a> {
         moved
     }
 
-    /// Who should have the part instead: the one who had it in an older generation, else the
-    /// poorest, if its owner has two more.
+    /// A member with at least two partitions fewer than the owner: the owner in an older generation
+    /// if possible, else the least loaded subscriber.
     fn better_owner(&self, part: Part) -> Option<Who> {
         let rich = self.parts[self.owner[&part]].len();
-        // Kafka does not ask whether the former owner still wants the topic, and now and then
-        // assigns what nobody there reads.
+        // Kafka does not check that the previous owner still subscribes to the topic, and so
+        // sometimes assigns a partition to a non-subscriber.
         let may = |who: Who| {
             self.poorest.contains(&(self.parts[who].len(), who))
                 && self.problem.wants[who].contains(&part.0)
@@ -200,7 +199,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Whether nobody could get a partition from someone who has at least two more.
+    /// Whether no member could take a partition from one that has at least two more.
     fn is_balanced(&mut self) -> bool {
         let (Some((min, _)), Some((max, _))) = (self.poorest.first(), self.poorest.last()) else {
             return true;
@@ -211,7 +210,7 @@ impl<'a> Builder<'a> {
         let gains = |(who, part): &(Who, Part)| {
             self.parts[*who].len() + 1 < self.parts[self.owner[part]].len()
         };
-        // From the last partition down: moves begin with the first.
+        // Search from the last partition, because moves start with the first.
         let problem = self.problem;
         let wanted = |who: Who| {
             let topics = problem.wants[who].iter().rev();
@@ -228,8 +227,8 @@ impl<'a> Builder<'a> {
     }
 }
 
-/// Which partitions were moved from whom to whom, so that a move back undoes one of the same topic
-/// instead of adding a third.
+/// The partitions moved between each pair of members, so that a move in the opposite direction
+/// undoes one of the same topic instead of adding another.
 #[derive(Default)]
 struct Moves {
     of: SortedMap<Part, (Who, Who)>,
@@ -237,7 +236,8 @@ struct Moves {
 }
 
 impl Moves {
-    /// The part to move instead, if one of its topic went the other way before.
+    /// The partition to move instead, if one of the same topic previously moved in the opposite
+    /// direction.
     fn instead_of(&self, part: Part, from: Who, to: Who) -> Part {
         let origin = self.of.get(&part).map_or(from, |(origin, _)| *origin);
         self.between
@@ -272,8 +272,8 @@ mod tests {
     use super::*;
     use crate::passes;
 
-    /// What two members have who had so many of four partitions, when the first has given the
-    /// second one.
+    /// The partition counts of two members after the first, which owned `of_first` of four, has
+    /// moved one to the second.
     fn after_a_move(of_first: u32) -> [usize; 2] {
         let owned = [0..of_first, of_first..4]
             .map(|numbers| numbers.map(|number| (0, number)).collect())

@@ -135,8 +135,8 @@ fn the_newest_generation_keeps_a_doubly_claimed_partition() {
     hold(&mut members, "C0", 5, "t0-0 t0-1");
     hold(&mut members, "C1", 6, "t0-0");
     expect(Assignor::Sticky, &topics, &members, &[("C0", "t0-1"), ("C1", "t0-0")]);
-    // In one generation neither is believed: cooperatively nobody may have it until both have
-    // rejoined.
+    // Claims of the same generation cancel out. The cooperative assignor withholds the partition
+    // until both members have rejoined.
     hold(&mut members, "C0", 6, "t0-0");
     expect(Assignor::CooperativeSticky, &topics, &members, &[("C0", ""), ("C1", "t0-1")]);
 }
@@ -160,9 +160,9 @@ fn nobody_and_nothing_are_no_trouble() {
     }
 }
 
-/// Random groups and what the assignors of Kafka 4.3.1 made of them, several rebalances in a row
-/// for the sticky ones. (The order of a sticky member's list hangs on Java hash maps and is not
-/// compared.)
+/// Random groups and their assignments by Kafka 4.3.1, with several consecutive rebalances for the
+/// sticky assignors. The order of a sticky member's list depends on Java hash maps, and is not
+/// compared.
 #[test]
 fn kafka_assigns_the_same() {
     let mut cases = 0;
@@ -216,7 +216,7 @@ prop_compose! {
     }
 }
 
-/// Everything that somebody wants is assigned exactly once, and nobody gets what it does not want.
+/// Every subscribed partition is assigned exactly once, and only to a subscriber.
 fn check_complete(
     topics: &BTreeMap<Topic, u32>,
     members: &BTreeMap<MemberId, Member>,
@@ -235,7 +235,7 @@ fn check_complete(
     assert_eq!(given.len(), wanted.map(|(_, count)| *count as usize).sum::<usize>());
 }
 
-/// No partition could go from someone to a subscriber who has at least two fewer.
+/// No partition could move to a subscriber that has at least two fewer than its owner.
 fn check_balanced(members: &BTreeMap<MemberId, Member>, assignment: &Assignment) {
     for (rich, parts) in assignment {
         for (poor, theirs) in assignment {
@@ -307,8 +307,8 @@ proptest! {
         prop_assert_eq!(total - kept, second["z"].len(), "only what the joiner gets has moved");
     }
 
-    /// However generations and claims are mixed up: never two owners, and after enough rebalances
-    /// all is assigned and balanced.
+    /// For any generations and claims, no partition ever has two owners, and enough rebalances give
+    /// a complete, balanced assignment.
     #[test]
     fn cooperative_rebalances_come_to_rest((topics, members) in a_group(), claims in prop::collection::vec((0..6usize, 0..4usize, 0..8i32, 0..4i32), 0..20)) {
         let mut group = members.clone();

@@ -51,7 +51,7 @@ pub(super) struct Retries {
     is_in_flight: bool,
     failures: u32,
     not_before: Instant,
-    /// When the current step is given up.
+    /// When the current step times out.
     until: Option<Instant>,
 }
 
@@ -144,7 +144,7 @@ impl TransactionalProducer {
             .map(|_| Step::End { is_commit: !transaction.is_aborting() })
     }
 
-    /// Where a step goes, or else the lookup that must come first.
+    /// The step and its destination, or the coordinator lookup that must come first.
     fn route(&mut self, now: Instant, step: Step) -> Option<(Step, Peer)> {
         let group = self
             .transaction
@@ -264,7 +264,7 @@ impl TransactionalProducer {
             return self.on_found(now, step, found);
         }
         let (code, identity) = response.map_or((ErrorCode::NETWORK_EXCEPTION, None), error_of);
-        // Such a request may still be on its way, or be verified, after the transaction has ended.
+        // Such a request may still be in transit, or be verified, after the transaction has ended.
         self.transaction.needs_new_epoch |= response.is_none()
             && !matches!(step, Step::FindCoordinator | Step::FindGroupCoordinator(_) | Step::Init);
         if code.is_retriable() {
@@ -293,7 +293,7 @@ impl TransactionalProducer {
                 self.transaction.failure = Some(Why::Refused(code))
             }
             (Step::FindCoordinator | Step::Init | Step::End { .. }, _) => self.fail(code, true),
-            // If the producer is fenced, the abort says so.
+            // If the producer is fenced, the abort reports that.
             (
                 Step::FindGroupCoordinator(_)
                 | Step::AddPartitions(_)
