@@ -19,11 +19,11 @@ use klamm_protocol::{Request, Response};
 
 /// The peer supports no version of a request that this client supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Unspoken;
+pub(super) struct UnsupportedVersion;
 
 /// The context of a call: a metadata refresh, or a request of the parent.
 #[derive(Clone, Debug)]
-enum Note<P> {
+enum CallContext<P> {
     Metadata,
     Parent(P),
 }
@@ -32,17 +32,17 @@ enum Note<P> {
 pub(super) struct Cluster<P> {
     common: Common,
     rng: Rng,
-    links: Links<Note<P>>,
+    links: Links<CallContext<P>>,
     metadata: Metadata,
-    asking: bool,
+    is_refreshing: bool,
     /// Index of the next peer to try when none is connected.
-    turn: usize,
+    next_peer: usize,
 }
 
 impl<P> Cluster<P> {
     pub(super) fn new(common: Common, rng: Rng) -> Self {
         let links = Links::new(common.clone(), rng.clone());
-        Self { common, rng, links, metadata: Metadata::new(), asking: false, turn: 0 }
+        Self { common, rng, links, metadata: Metadata::new(), is_refreshing: false, next_peer: 0 }
     }
 
     pub(super) fn rng(&mut self) -> &mut Rng {
@@ -71,7 +71,7 @@ impl<P> Cluster<P> {
 
     /// Applies the current leader and its address from an error response (KIP-951). Returns whether
     /// that updated the metadata, in which case the request can be retried without backoff.
-    pub(super) fn told(
+    pub(super) fn update_leader(
         &mut self,
         part: &TopicPartition,
         leader: (BrokerId, LeaderEpoch),
@@ -85,7 +85,7 @@ impl<P> Cluster<P> {
             self.links.address(Peer::Broker(leader.0), &address);
             self.metadata.add_broker(leader.0, address);
         }
-        self.metadata.told(part, leader)
+        self.metadata.update_leader(part, leader)
     }
 
     pub(super) fn poll(&mut self) -> Option<LinkEffect> {
@@ -94,11 +94,11 @@ impl<P> Cluster<P> {
 
     pub(super) fn close(&mut self) {
         self.links.close();
-        self.asking = false;
+        self.is_refreshing = false;
     }
 
     /// Handles a network or timer input. Returns the outcomes of the parent's calls.
-    pub(super) fn absorb<C>(&mut self, now: Instant, input: Input<C>) -> Vec<Outcome<P>> {
+    pub(super) fn handle_io<C>(&mut self, now: Instant, input: Input<C>) -> Vec<Outcome<P>> {
         let outcomes = match input {
             Input::Tick | Input::App(_) => self.links.tick(now),
             Input::Connected { conn } => {
@@ -113,35 +113,35 @@ impl<P> Cluster<P> {
             Input::Answer { call, response } => self.links.answered(now, call, response),
             Input::Written { call } => self.links.written(call).into_iter().collect(),
         };
-        outcomes.into_iter().flat_map(|outcome| self.sort(now, outcome)).collect()
+        outcomes.into_iter().flat_map(|outcome| self.route_outcome(now, outcome)).collect()
     }
 
-    fn sort(&mut self, now: Instant, outcome: Outcome<Note<P>>) -> Vec<Outcome<P>> {
+    fn route_outcome(&mut self, now: Instant, outcome: Outcome<CallContext<P>>) -> Vec<Outcome<P>> {
         match outcome {
-            Outcome::Answered { of: Note::Parent(of), response } => {
+            Outcome::Answered { of: CallContext::Parent(of), response } => {
                 vec![Outcome::Answered { of, response }]
             }
-            Outcome::Written { of: Note::Parent(of) } => vec![Outcome::Written { of }],
-            Outcome::Written { of: Note::Metadata } => unreachable!("it is answered"),
-            Outcome::Lost { of: Note::Parent(of) } => {
+            Outcome::Written { of: CallContext::Parent(of) } => vec![Outcome::Written { of }],
+            Outcome::Written { of: CallContext::Metadata } => unreachable!("it is answered"),
+            Outcome::Lost { of: CallContext::Parent(of) } => {
                 self.metadata.invalidate();
                 vec![Outcome::Lost { of }]
             }
-            Outcome::Lost { of: Note::Metadata } => {
-                self.asking = false;
+            Outcome::Lost { of: CallContext::Metadata } => {
+                self.is_refreshing = false;
                 self.metadata.failed(now, self.common.retry_backoff, &mut self.rng);
                 Vec::new()
             }
-            Outcome::Answered { of: Note::Metadata, response } => {
-                self.asking = false;
-                self.learn(now, &response)
+            Outcome::Answered { of: CallContext::Metadata, response } => {
+                self.is_refreshing = false;
+                self.on_metadata_response(now, &response)
             }
         }
     }
 
     /// Applies a metadata response without a request.
     #[cfg(test)]
-    pub(super) fn learn_for_tests(
+    pub(super) fn apply_metadata_for_tests(
         &mut self,
         response: &klamm_protocol::wire::api::metadata::MetadataResponse,
     ) {
@@ -154,7 +154,7 @@ impl<P> Cluster<P> {
         );
     }
 
-    fn learn(&mut self, now: Instant, response: &Response) -> Vec<Outcome<P>> {
+    fn on_metadata_response(&mut self, now: Instant, response: &Response) -> Vec<Outcome<P>> {
         let Response::Metadata(response) = response else {
             self.metadata.failed(now, self.common.retry_backoff, &mut self.rng);
             return Vec::new();
@@ -168,7 +168,7 @@ impl<P> Cluster<P> {
             lost.extend(self.links.address(Peer::Broker(id), &address));
             lost.extend(self.links.address(Peer::Coordinator(id), &address));
         }
-        lost.into_iter().flat_map(|outcome| self.sort(now, outcome)).collect()
+        lost.into_iter().flat_map(|outcome| self.route_outcome(now, outcome)).collect()
     }
 
     /// Returns the version to use for `api` if the peer is connected, or `Err` if it supports none.
@@ -178,8 +178,8 @@ impl<P> Cluster<P> {
         now: Instant,
         peer: Peer,
         api: Api,
-    ) -> Option<Result<i16, Unspoken>> {
-        self.links.ready(now, peer).map(|versions| versions.pick(api).ok_or(Unspoken))
+    ) -> Option<Result<i16, UnsupportedVersion>> {
+        self.links.ready(now, peer).map(|versions| versions.pick(api).ok_or(UnsupportedVersion))
     }
 
     /// Sets a peer's address. Returns the calls that were lost at its old address.
@@ -190,7 +190,7 @@ impl<P> Cluster<P> {
         address: Address,
     ) -> Vec<Outcome<P>> {
         let lost = self.links.address(peer, &address);
-        lost.into_iter().flat_map(|outcome| self.sort(now, outcome)).collect()
+        lost.into_iter().flat_map(|outcome| self.route_outcome(now, outcome)).collect()
     }
 
     /// The connection to a peer, if it is up.
@@ -209,11 +209,11 @@ impl<P> Cluster<P> {
         of: P,
     ) {
         let until = now.after(self.common.request_timeout + extra);
-        self.links.send(peer, version, request, until, Note::Parent(of));
+        self.links.send(peer, version, request, until, CallContext::Parent(of));
     }
 
     /// Sends a request that has no response. It must be written within the request timeout.
-    pub(super) fn send_unanswered(
+    pub(super) fn send_without_response(
         &mut self,
         now: Instant,
         peer: Peer,
@@ -222,18 +222,18 @@ impl<P> Cluster<P> {
         of: P,
     ) {
         let until = now.after(self.common.request_timeout);
-        self.links.send_unanswered(peer, version, request, until, Note::Parent(of));
+        self.links.send_without_response(peer, version, request, until, CallContext::Parent(of));
     }
 
     /// Whether a peer is in reconnect backoff.
-    pub(super) fn is_resting(&self, now: Instant, peer: Peer) -> bool {
-        self.links.resting_until(now, peer).is_some()
+    pub(super) fn is_in_backoff(&self, now: Instant, peer: Peer) -> bool {
+        self.links.backoff_until(now, peer).is_some()
     }
 
     /// The next timer. A refresh that is already due is waiting for another input, and is excluded.
     pub(super) fn deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
         let metadata = Some(self.metadata.due())
-            .filter(|due| !self.asking && *due > now)
+            .filter(|due| !self.is_refreshing && *due > now)
             .map(|due| (due, "refresh metadata"));
         metadata.into_iter().chain(self.links.deadline()).min()
     }
@@ -241,10 +241,10 @@ impl<P> Cluster<P> {
     /// Refreshes the metadata if that is due. The parent calls this before each round of sending.
     pub(super) fn begin(&mut self, now: Instant) {
         self.links.begin();
-        if self.asking || self.metadata.due() > now {
+        if self.is_refreshing || self.metadata.due() > now {
             return;
         }
-        let Some(peer) = self.anyone(now) else { return };
+        let Some(peer) = self.any_peer(now) else { return };
         let Some(version) =
             self.links.ready(now, peer).and_then(|versions| versions.pick(Versions::METADATA))
         else {
@@ -259,14 +259,14 @@ impl<P> Cluster<P> {
             allow_auto_topic_creation: self.common.auto_create_topics,
             ..Default::default()
         };
-        self.asking = true;
+        self.is_refreshing = true;
         let until = now.after(self.common.request_timeout);
-        self.links.send(peer, version, Request::Metadata(request), until, Note::Metadata);
+        self.links.send(peer, version, Request::Metadata(request), until, CallContext::Metadata);
     }
 
     /// Picks a peer for a request that any broker can serve: the least loaded connected one, else a
     /// known broker, else a bootstrap server.
-    pub(super) fn anyone(&mut self, now: Instant) -> Option<Peer> {
+    pub(super) fn any_peer(&mut self, now: Instant) -> Option<Peer> {
         let brokers = self.metadata.brokers().keys().map(|id| Peer::Broker(*id));
         let bootstrap = (0..self.common.bootstrap.len()).map(Peer::Bootstrap);
         let peers: Vec<Peer> = brokers.chain(bootstrap).collect();
@@ -279,13 +279,13 @@ impl<P> Cluster<P> {
         }
         // Connect to one peer at a time, and move to the next when it fails. If all are in backoff,
         // pick the one whose backoff ends first.
-        let awake = (0..peers.len())
-            .map(|i| (self.turn + i) % peers.len())
-            .find(|i| self.links.resting_until(now, peers[*i]).is_none());
-        let chosen = awake.or_else(|| {
-            (0..peers.len()).min_by_key(|i| self.links.resting_until(now, peers[*i]))
+        let available = (0..peers.len())
+            .map(|i| (self.next_peer + i) % peers.len())
+            .find(|i| self.links.backoff_until(now, peers[*i]).is_none());
+        let chosen = available.or_else(|| {
+            (0..peers.len()).min_by_key(|i| self.links.backoff_until(now, peers[*i]))
         })?;
-        self.turn = chosen;
+        self.next_peer = chosen;
         Some(peers[chosen])
     }
 }

@@ -77,7 +77,7 @@ enum Link {
         until: Instant,
     },
     /// Waiting for the ApiVersions response.
-    Asking {
+    Negotiating {
         conn: ConnId,
         failures: u32,
     },
@@ -143,7 +143,7 @@ impl<P> Links<P> {
         match self.addresses.insert(peer, address.clone()) {
             Some(old) if old != *address => {
                 probe!("client: a broker has moved to another address");
-                self.hang_up(peer, "the broker's address changed")
+                self.disconnect(peer, "the broker's address changed")
             }
             Some(_) | None => Vec::new(),
         }
@@ -184,7 +184,7 @@ impl<P> Links<P> {
         }
         match link {
             Link::Up { versions, .. } => Some(versions),
-            Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. } => None,
+            Link::Down { .. } | Link::Connecting { .. } | Link::Negotiating { .. } => None,
         }
     }
 
@@ -194,11 +194,14 @@ impl<P> Links<P> {
     }
 
     /// The end of a peer's reconnect backoff, or `None` if it may be tried now.
-    pub(super) fn resting_until(&self, now: Instant, peer: Peer) -> Option<Instant> {
+    pub(super) fn backoff_until(&self, now: Instant, peer: Peer) -> Option<Instant> {
         match self.links.get(&peer) {
             Some(Link::Down { retry_at, .. }) if *retry_at > now => Some(*retry_at),
             Some(
-                Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. } | Link::Up { .. },
+                Link::Down { .. }
+                | Link::Connecting { .. }
+                | Link::Negotiating { .. }
+                | Link::Up { .. },
             )
             | None => None,
         }
@@ -208,7 +211,9 @@ impl<P> Links<P> {
     pub(super) fn outstanding(&self, peer: Peer) -> usize {
         match self.links.get(&peer) {
             Some(Link::Up { calls, .. }) => *calls,
-            Some(Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. }) | None => 0,
+            Some(Link::Down { .. } | Link::Connecting { .. } | Link::Negotiating { .. }) | None => {
+                0
+            }
         }
     }
 
@@ -216,7 +221,9 @@ impl<P> Links<P> {
     pub(super) fn conn(&self, peer: Peer) -> Option<ConnId> {
         match self.links.get(&peer) {
             Some(Link::Up { conn, .. }) => Some(*conn),
-            Some(Link::Down { .. } | Link::Connecting { .. } | Link::Asking { .. }) | None => None,
+            Some(Link::Down { .. } | Link::Connecting { .. } | Link::Negotiating { .. }) | None => {
+                None
+            }
         }
     }
 
@@ -244,7 +251,7 @@ impl<P> Links<P> {
     ///
     /// # Panics
     /// If the peer is not ready.
-    pub(super) fn send_unanswered(
+    pub(super) fn send_without_response(
         &mut self,
         peer: Peer,
         version: i16,
@@ -292,8 +299,8 @@ impl<P> Links<P> {
     pub(super) fn connected(&mut self, now: Instant, conn: ConnId) {
         let Some(peer) = self.conns.get(&conn).copied() else { return };
         let Some(Link::Connecting { failures, .. }) = self.links.get(&peer) else { return };
-        self.links.insert(peer, Link::Asking { conn, failures: *failures });
-        let (version, request) = Versions::question();
+        self.links.insert(peer, Link::Negotiating { conn, failures: *failures });
+        let (version, request) = Versions::api_versions_request();
         self.call(peer, conn, version, request, now.after(self.common.request_timeout), None);
     }
 
@@ -302,7 +309,7 @@ impl<P> Links<P> {
         let failures = match self.links.get(&peer) {
             Some(
                 Link::Connecting { failures, .. }
-                | Link::Asking { failures, .. }
+                | Link::Negotiating { failures, .. }
                 | Link::Down { failures, .. },
             ) => failures + 1,
             Some(Link::Up { .. }) | None => 1,
@@ -343,16 +350,19 @@ impl<P> Links<P> {
 
     /// Closes the connections whose setup or requests have timed out.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<Outcome<P>> {
-        let mut late: SortedSet<ConnId> =
+        let mut timed_out: SortedSet<ConnId> =
             self.calls.values().filter(|call| call.until <= now).map(|call| call.conn).collect();
         for link in self.links.values() {
             if let Link::Connecting { conn, until, .. } = link
                 && *until <= now
             {
-                late.insert(*conn);
+                timed_out.insert(*conn);
             }
         }
-        late.into_iter().flat_map(|conn| self.abandon(now, conn, "request timed out")).collect()
+        timed_out
+            .into_iter()
+            .flat_map(|conn| self.abandon(now, conn, "request timed out"))
+            .collect()
     }
 
     fn abandon(&mut self, now: Instant, conn: ConnId, why: &'static str) -> Vec<Outcome<P>> {
@@ -360,10 +370,12 @@ impl<P> Links<P> {
         self.closed(now, conn)
     }
 
-    fn hang_up(&mut self, peer: Peer, why: &'static str) -> Vec<Outcome<P>> {
+    fn disconnect(&mut self, peer: Peer, why: &'static str) -> Vec<Outcome<P>> {
         let conn = match self.links.remove(&peer) {
             Some(
-                Link::Connecting { conn, .. } | Link::Asking { conn, .. } | Link::Up { conn, .. },
+                Link::Connecting { conn, .. }
+                | Link::Negotiating { conn, .. }
+                | Link::Up { conn, .. },
             ) => conn,
             Some(Link::Down { .. }) | None => return Vec::new(),
         };
@@ -391,7 +403,7 @@ impl<P> Links<P> {
             Link::Down { retry_at, .. } if self.wanted.contains(peer) => {
                 Some((*retry_at, "connect again"))
             }
-            Link::Down { .. } | Link::Asking { .. } | Link::Up { .. } => None,
+            Link::Down { .. } | Link::Negotiating { .. } | Link::Up { .. } => None,
         });
         answers.chain(links).min()
     }

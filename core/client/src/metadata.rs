@@ -69,7 +69,7 @@ impl Metadata {
     }
 
     /// The name of the topic with this id.
-    pub(super) fn named(&self, id: Uuid) -> Option<Topic> {
+    pub(super) fn topic_name(&self, id: Uuid) -> Option<Topic> {
         self.topics.iter().find(|(_, topic)| topic.id == id).map(|(name, _)| Topic::clone(name))
     }
 
@@ -91,7 +91,7 @@ impl Metadata {
 
     /// Applies the current leader from an error response. Returns whether it was applied, which
     /// requires a newer epoch and a known broker.
-    pub(super) fn told(
+    pub(super) fn update_leader(
         &mut self,
         part: &TopicPartition,
         (leader, epoch): (BrokerId, LeaderEpoch),
@@ -114,7 +114,7 @@ impl Metadata {
     }
 
     /// A topic's error in the last response. `None` if it had none, or before the first response.
-    pub(super) fn trouble(&self, topic: &str) -> Option<ErrorCode> {
+    pub(super) fn topic_error(&self, topic: &str) -> Option<ErrorCode> {
         self.wanted.get(topic).copied().flatten()
     }
 
@@ -189,18 +189,18 @@ impl Metadata {
         }
     }
 
-    fn apply_topic(&mut self, heard: &MetadataResponseTopic) {
-        let Some(name) = heard.name.as_deref() else { return };
+    fn apply_topic(&mut self, received: &MetadataResponseTopic) {
+        let Some(name) = received.name.as_deref() else { return };
         let Some(topic) = self.wanted.get_key_value(name).map(|(topic, _)| Topic::clone(topic))
         else {
             return;
         };
-        let trouble = Some(heard.error_code).filter(|error| *error != ErrorCode::NONE);
-        self.wanted.insert(Topic::clone(&topic), trouble);
-        match trouble {
+        let error = Some(received.error_code).filter(|error| *error != ErrorCode::NONE);
+        self.wanted.insert(Topic::clone(&topic), error);
+        match error {
             None => {
                 let known = self.topics.entry(topic).or_default();
-                known.hear(heard);
+                known.update(received);
             }
             // The topic is deleted, not yet created or not authorized, so its cached state is
             // stale.
@@ -212,29 +212,29 @@ impl Metadata {
 }
 
 impl TopicInfo {
-    fn hear(&mut self, heard: &MetadataResponseTopic) {
-        if self.id != heard.topic_id {
+    fn update(&mut self, received: &MetadataResponseTopic) {
+        if self.id != received.topic_id {
             probe!("client: a topic was made anew, or is first heard of");
-            *self = Self { id: heard.topic_id, ..Self::default() };
+            *self = Self { id: received.topic_id, ..Self::default() };
         }
-        for partition in &heard.partitions {
+        for partition in &received.partitions {
             let Ok(number) = usize::try_from(partition.partition_index.0) else { continue };
             // Bound the allocation: a valid index is below the number of partitions that are cached
             // or in the response.
-            if number >= heard.partitions.len().max(self.partitions.len()) {
+            if number >= received.partitions.len().max(self.partitions.len()) {
                 continue;
             }
             if number >= self.partitions.len() {
                 self.partitions
                     .resize(number + 1, PartitionInfo { leader: None, epoch: LeaderEpoch(-1) });
             }
-            let news = PartitionInfo {
+            let reported = PartitionInfo {
                 leader: Some(partition.leader_id).filter(|leader| leader.0 >= 0),
                 epoch: partition.leader_epoch,
             };
             let known = &mut self.partitions[number];
-            if news.epoch.0 < 0 || news.epoch >= known.epoch {
-                *known = news;
+            if reported.epoch.0 < 0 || reported.epoch >= known.epoch {
+                *known = reported;
             } else {
                 probe!("client: metadata tells of an older leader than the one known");
             }

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn round_robin_survives_the_end_of_its_counter() {
+    fn round_robin_survives_counter_overflow() {
         let mut rule = RoundRobin { next: u32::MAX };
         let available = ids(&[0, 1]);
         let partitions = Partitions { count: 2, available: &available };
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_moves_on_with_a_new_batch_and_only_then() {
+    fn sticky_switches_only_on_a_new_batch() {
         let mut rng = stream(1, "test");
         let mut rule = UniformSticky::default();
         let available = ids(&[0, 1, 2]);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_was_made_anew_with_fewer_partitions_is_not_written_beyond_them() {
+    fn a_topic_recreated_with_fewer_partitions_gets_only_valid_ones() {
         let mut rng = stream(1, "test");
         let (mut sticky, mut built_in) =
             (UniformSticky { current: Some(PartitionIndex(5)) }, BuiltIn::new(100));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_stays_where_there_is_no_other() {
+    fn sticky_stays_on_the_only_available_partition() {
         let mut rng = stream(1, "test");
         let mut rule = UniformSticky::default();
         let available = ids(&[2]);
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn built_in_moves_on_after_a_batch_worth_of_bytes() {
+    fn built_in_switches_after_batch_size_bytes() {
         let mut rng = stream(5, "test");
         let available: Vec<PartitionIndex> = (0..1000).map(PartitionIndex).collect();
         let partitions = Partitions { count: 1000, available: &available };

@@ -60,7 +60,7 @@ impl Versions {
     pub(super) const TRANSACTIONS_V2: Api = Api { transaction_version: 2, ..Self::END_TXN_V2 };
 
     /// The ApiVersions request that opens every connection, in a version supported since Kafka 2.4.
-    pub(super) fn question() -> (i16, Request) {
+    pub(super) fn api_versions_request() -> (i16, Request) {
         let request = ApiVersionsRequest {
             client_software_name: "klamm".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),

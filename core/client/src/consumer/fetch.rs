@@ -7,7 +7,7 @@ use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::collections::BTreeMap;
 
 use super::group::Group;
-use super::{Consumer, Event, Isolation, Note, Place};
+use super::{CallContext, Consumer, Event, Isolation, Position};
 use crate::links::Peer;
 use crate::versions::Versions;
 use klamm_protocol::error::ErrorCode;
@@ -21,28 +21,29 @@ use klamm_protocol::wire::record::Record;
 use klamm_protocol::{Request, Response};
 
 /// The fetch offset and leader epoch of each partition to fetch from one replica.
-type Asked = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
+type FetchPositions = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
 
 impl Consumer {
     /// Sends a fetch to each leader or preferred replica that has fetchable partitions and no fetch
     /// in flight.
     pub(super) fn fetch(&mut self, now: Instant) {
         let enough = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
-        let mut by_replica: SortedMap<BrokerId, Asked> = SortedMap::new();
+        let mut by_replica: SortedMap<BrokerId, FetchPositions> = SortedMap::new();
         // Refresh the metadata if a partition has no leader or its preferred replica is unknown.
-        let (mut leaderless, mut strayed) = (false, false);
+        let mut leaderless = false;
+        let mut is_replica_unknown = false;
         for (part, state) in &self.parts {
-            let Some(next) = state.wants(now, enough.max(1)) else { continue };
+            let Some(next) = state.fetch_offset(now, enough.max(1)) else { continue };
             match self.cluster.metadata().leader(part) {
                 Some((leader, epoch)) => {
-                    let epoch = if state.doubts() { epoch.max(state.epoch) } else { epoch };
-                    let nearer = state
+                    let epoch = if state.enforces_epoch() { epoch.max(state.epoch) } else { epoch };
+                    let preferred = state
                         .preferred
                         .filter(|(_, until)| now < *until)
                         .map(|(replica, _)| replica);
-                    let known = nearer
+                    let known = preferred
                         .filter(|replica| self.cluster.metadata().brokers().contains_key(replica));
-                    strayed |= nearer.is_some() && known.is_none();
+                    is_replica_unknown |= preferred.is_some() && known.is_none();
                     by_replica
                         .entry(known.unwrap_or(leader))
                         .or_default()
@@ -51,7 +52,7 @@ impl Consumer {
                 None => leaderless = true,
             }
         }
-        if leaderless || strayed {
+        if leaderless || is_replica_unknown {
             self.cluster.invalidate();
         }
         for (replica, asked) in by_replica {
@@ -61,18 +62,20 @@ impl Consumer {
         }
     }
 
-    fn fetch_from(&mut self, now: Instant, replica: BrokerId, asked: &Asked) {
+    fn fetch_from(&mut self, now: Instant, replica: BrokerId, asked: &FetchPositions) {
         let peer = Peer::Broker(replica);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FETCH) else { return };
         let mut topics: Vec<FetchTopic> = Vec::new();
         // A broker may return an oversized batch only for the first partition with data, so rotate
         // the order.
-        let is_behind = |part: &TopicPartition| self.turn.as_ref().is_none_or(|turn| part > turn);
-        let turned = asked
+        let is_after_last = |part: &TopicPartition| {
+            self.last_delivered.as_ref().is_none_or(|last_delivered| part > last_delivered)
+        };
+        let rotated = asked
             .iter()
-            .filter(|(part, _)| is_behind(part))
-            .chain(asked.iter().filter(|(part, _)| !is_behind(part)));
-        for (part, (offset, epoch)) in turned {
+            .filter(|(part, _)| is_after_last(part))
+            .chain(asked.iter().filter(|(part, _)| !is_after_last(part)));
+        for (part, (offset, epoch)) in rotated {
             if topics.last().is_none_or(|topic| *topic.topic != *part.topic) {
                 topics.push(FetchTopic { topic: part.topic.to_string(), ..Default::default() });
             }
@@ -102,7 +105,7 @@ impl Consumer {
             version,
             Request::Fetch(request),
             self.config.fetch_max_wait,
-            Note::Fetch { broker: replica, asked },
+            CallContext::Fetch { broker: replica, asked },
         );
     }
 
@@ -117,8 +120,8 @@ impl Consumer {
         let Response::Fetch(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
             for part in asked.keys() {
-                self.back_to_leader(part);
-                self.rest(now, part);
+                self.clear_preferred_replica(part);
+                self.back_off(now, part);
             }
             return;
         }
@@ -129,12 +132,12 @@ impl Consumer {
                     partition: data.partition_index,
                 };
                 let Some((part, from)) = asked.get_key_value(&part) else { continue };
-                self.fetched_part(now, part, *from, data);
+                self.on_fetch_partition(now, part, *from, data);
             }
         }
     }
 
-    fn fetched_part(
+    fn on_fetch_partition(
         &mut self,
         now: Instant,
         part: &TopicPartition,
@@ -143,24 +146,24 @@ impl Consumer {
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-            if state.place != (Place::At { next: from }) {
+            if state.position != (Position::At { next: from }) {
                 return;
             }
             // A follower may lag or be re-replicating. Only the leader knows the range of the log.
-            if self.back_to_leader(part) {
+            if self.clear_preferred_replica(part) {
                 probe!("consumer: a follower does not hold the position, its leader is asked");
                 return;
             }
             let Some(state) = self.parts.get_mut(part) else { return };
             if state.has_records() {
                 // Deliver the buffered records first, then fetch again.
-                return self.rest(now, part);
+                return self.back_off(now, part);
             }
             probe!("consumer: the position is outside of the log");
             return self.reset(part);
         }
         if data.error_code == ErrorCode::CORRUPT_MESSAGE
-            && state.place == (Place::At { next: from })
+            && state.position == (Position::At { next: from })
             && !state.has_records()
         {
             return self.corrupt(part);
@@ -175,17 +178,17 @@ impl Consumer {
             // The leader or its epoch changed, or the broker has a fault. Retry after a backoff, or
             // immediately if the response names the new leader (KIP-951).
             self.cluster.invalidate();
-            self.back_to_leader(part);
+            self.clear_preferred_replica(part);
             let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
-            let is_led_elsewhere = matches!(
+            let has_leader_changed = matches!(
                 data.error_code,
                 ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
             );
-            if is_led_elsewhere && self.cluster.told(part, leader, None) {
+            if has_leader_changed && self.cluster.update_leader(part, leader, None) {
                 probe!("consumer: a broker that leads no more names who does");
                 return;
             }
-            return self.rest(now, part);
+            return self.back_off(now, part);
         }
         if data.preferred_read_replica.0 >= 0 {
             probe!("consumer: a replica nearby is read from");
@@ -207,34 +210,34 @@ impl Consumer {
         batches.truncate(in_order(&batches));
         if batches.is_empty() && !bytes.is_empty() {
             // Deliver the buffered records first.
-            return if state.has_records() { self.rest(now, part) } else { self.corrupt(part) };
+            return if state.has_records() { self.back_off(now, part) } else { self.corrupt(part) };
         }
-        let had_some = !batches.is_empty();
+        let had_batches = !batches.is_empty();
         batches.retain(|batch| batch.header().next_offset() <= data.high_watermark);
-        match (had_some && batches.is_empty(), state.failures) {
+        match (had_batches && batches.is_empty(), state.failures) {
             // Apache Kafka can read up to a later high watermark than the one it reports. That race
             // does not explain a high watermark that stays behind.
-            (true, ..BEHIND_MAX) => self.rest(now, part),
+            (true, ..BEHIND_MAX) => self.back_off(now, part),
             (true, _) => self.corrupt(part),
             (false, _) => state.fetched(from, batches, aborted),
         }
     }
 
     /// Clears the preferred read replica. Returns whether there was one.
-    pub(super) fn back_to_leader(&mut self, part: &TopicPartition) -> bool {
-        let was_away =
+    pub(super) fn clear_preferred_replica(&mut self, part: &TopicPartition) -> bool {
+        let had_preferred =
             self.parts.get_mut(part).is_some_and(|state| state.preferred.take().is_some());
-        if was_away {
+        if had_preferred {
             probe!("consumer: a replica nearby is left for its leader");
         }
-        was_away
+        had_preferred
     }
 
     /// Delays the next fetch of a partition by the retry backoff.
-    fn rest(&mut self, now: Instant, part: &TopicPartition) {
+    fn back_off(&mut self, now: Instant, part: &TopicPartition) {
         let Some(state) = self.parts.get_mut(part) else { return };
         state.failures += 1;
-        state.resting =
+        state.backoff_until =
             now.after(self.config.common.retry_backoff.after(state.failures, self.cluster.rng()));
     }
 
@@ -242,15 +245,15 @@ impl Consumer {
         probe!("consumer: records that cannot be read");
         let Some(state) = self.parts.get_mut(part) else { return };
         let at = state.delivered.unwrap_or(Offset::UNKNOWN);
-        state.go(Place::Nowhere);
+        state.seek(Position::Unset);
         self.events.push_back(Event::Corrupt { part: part.clone(), at });
     }
 
     /// Completes a pending `Poll`, if there are records.
-    pub(super) fn hand_out(&mut self, now: Instant) {
+    pub(super) fn deliver_records(&mut self, now: Instant) {
         let Some(max) = self.demand else { return };
         // Records delivered now would miss the last commit before revocation.
-        if self.group.as_ref().is_some_and(Group::is_giving_up) {
+        if self.group.as_ref().is_some_and(Group::is_revoking) {
             return;
         }
         let ready: Vec<TopicPartition> = self
@@ -259,7 +262,10 @@ impl Consumer {
             .filter(|(_, state)| state.has_records())
             .map(|(part, _)| part.clone())
             .collect();
-        let from = self.turn.as_ref().map_or(0, |turn| ready.partition_point(|part| part <= turn));
+        let from = self
+            .last_delivered
+            .as_ref()
+            .map_or(0, |last_delivered| ready.partition_point(|part| part <= last_delivered));
         let mut records: Vec<(TopicPartition, Vec<Record>)> = Vec::new();
         let mut left = max;
         for part in ready[from..].iter().chain(&ready[..from]) {
@@ -272,14 +278,14 @@ impl Consumer {
                 Ok(some) => {
                     left -= some.len();
                     records.push((part.clone(), some));
-                    self.turn = Some(part.clone());
+                    self.last_delivered = Some(part.clone());
                 }
                 Err(_) => self.corrupt(part),
             }
         }
         if !records.is_empty() {
             self.demand = None;
-            self.busy = Some(now);
+            self.processing_since = Some(now);
             self.events.push_back(Event::Records { records });
         }
     }
@@ -293,9 +299,9 @@ const BEHIND_MAX: u32 = 10;
 /// out of order, either may be corrupt, so neither counts.
 fn in_order(batches: &[Batch]) -> usize {
     let is_backwards = |batch: &Batch| batch.header().base_offset >= batch.header().next_offset();
-    let parted = batches
+    let overlap = batches
         .windows(2)
         .position(|pair| pair[0].header().next_offset() > pair[1].header().base_offset);
     let backwards = batches.iter().position(is_backwards);
-    parted.into_iter().chain(backwards).min().unwrap_or(batches.len())
+    overlap.into_iter().chain(backwards).min().unwrap_or(batches.len())
 }

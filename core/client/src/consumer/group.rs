@@ -8,10 +8,10 @@ use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::consumer_protocol::ConsumerProtocol;
 use super::member::{Member, Phase, Verdict};
-use super::modern::Modern;
-use super::part::{Part, Place};
-use super::{Consumer, Event, GroupConfig, Isolation, Note};
+use super::part::{Part, Position};
+use super::{CallContext, Consumer, Event, GroupConfig, Isolation};
 use crate::links::Peer;
 use crate::producer::Token;
 use crate::versions::{Api, Versions};
@@ -36,12 +36,12 @@ const UNKNOWN_MAX: u32 = 5;
 
 /// The context of a request to the coordinator.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum GroupCall {
     Coordinator,
     Join,
     Sync { generation: i32 },
     Heartbeat { generation: i32 },
-    Beat { life: u32 },
+    ConsumerHeartbeat { membership_id: u32 },
     Leave,
     Commit,
     Committed { parts: BTreeSet<TopicPartition> },
@@ -68,10 +68,10 @@ struct Commit {
     token: Option<Token>,
     /// Whether the partitions were assigned manually. Otherwise the commit ends with the
     /// membership.
-    by_hand: bool,
+    is_manual: bool,
     /// The membership that requested it. In the classic protocol each generation counts as one, so
     /// that a retry cannot overwrite the offset of a later owner.
-    life: u32,
+    membership_id: u32,
     offsets: SortedMap<TopicPartition, Committable>,
     from: Instant,
     until: Instant,
@@ -91,9 +91,9 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn new(config: GroupConfig, rack: &str, seed: u64) -> Self {
-        let modern = Modern::of(&config.protocol, rack, seed);
+        let consumer_protocol = ConsumerProtocol::of(&config.protocol, rack, seed);
         Self {
-            member: Member::new(config, modern),
+            member: Member::new(config, consumer_protocol),
             coordinator: Coordinator::Unknown { from: Instant::default(), failures: 0 },
             commits: VecDeque::new(),
             committing: false,
@@ -103,7 +103,7 @@ impl Group {
     }
 
     pub(super) fn membership(&self) -> Option<(&str, i32, &BTreeSet<TopicPartition>)> {
-        self.member.is_in().then_some((
+        self.member.is_member().then_some((
             self.member.id.as_str(),
             self.member.generation,
             &self.member.owned,
@@ -111,72 +111,73 @@ impl Group {
     }
 
     /// Whether the member has made its last commit before it revokes partitions.
-    pub(super) fn is_giving_up(&self) -> bool {
+    pub(super) fn is_revoking(&self) -> bool {
         self.prepared
             && matches!(self.member.phase, Phase::Unjoined { .. })
-            && !self.member.to_give_up().is_empty()
+            && !self.member.to_revoke().is_empty()
     }
 
     /// Whether partitions are assigned manually. False for a subscriber that the group rejected.
-    pub(super) fn by_hand(&self) -> bool {
+    pub(super) fn is_manual(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
     }
 
     /// Whether the member has left and no commit is pending.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(super) fn has_left(&self) -> bool {
         matches!(self.member.phase, Phase::Out) && self.commits.is_empty()
     }
 
     pub(super) fn deadlines(
         &self,
-        busy: Option<Instant>,
+        processing_since: Option<Instant>,
         waiting: bool,
     ) -> impl Iterator<Item = (Instant, &'static str)> {
         let phase = match &self.member.phase {
             Phase::Unjoined { from } => Some((*from, "join the group again")),
             Phase::Leaving { until, .. } => Some((*until, "leave without an answer")),
-            Phase::Stable => self.member.ask_again.map(|at| (at, "ask for what was withheld")),
+            Phase::Stable => self.member.rejoin_at.map(|at| (at, "ask for what was withheld")),
             Phase::Out
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing
-            | Phase::Given { .. } => None,
+            | Phase::Assigned { .. } => None,
         };
         let coordinator = match self.coordinator {
             Coordinator::Unknown { from, .. } => Some((from, "look for the coordinator again")),
             Coordinator::Asked { .. } | Coordinator::Known(_) => None,
         };
-        let beat = self.member.is_in().then_some((self.member.heartbeat_at, "heartbeat"));
-        let auto = self.member.config.auto_commit.is_some() && !waiting_for_nothing(&self.member);
+        let heartbeat = self.member.is_member().then_some((self.member.heartbeat_at, "heartbeat"));
+        let auto = self.member.config.auto_commit.is_some() && !is_leaving(&self.member);
         let auto = auto.then_some((self.auto_at, "commit automatically"));
         let commit = self
             .commits
             .front()
             .into_iter()
             .flat_map(|c| [(c.from, "commit again"), (c.until, "give a commit up")]);
-        let late = busy.filter(|_| !waiting).map(|since| {
+        let late = processing_since.filter(|_| !waiting).map(|since| {
             (since.after(self.member.config.max_poll_interval), "the application takes too long")
         });
-        phase.into_iter().chain(coordinator).chain(beat).chain(auto).chain(commit).chain(late)
+        phase.into_iter().chain(coordinator).chain(heartbeat).chain(auto).chain(commit).chain(late)
     }
 
     /// Whether no commit is pending for a revoked partition. Until then the member must not report
     /// the revocation.
     pub(super) fn is_settled(&self) -> bool {
         self.commits.iter().all(|commit| {
-            commit.by_hand || commit.offsets.keys().all(|part| self.member.owned.contains(part))
+            commit.is_manual || commit.offsets.keys().all(|part| self.member.owned.contains(part))
         })
     }
 
     /// Whether a membership, a commit or an offset fetch needs the coordinator.
     fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
-        let placing = parts.values().any(|part| matches!(part.place, Place::Committed { .. }));
-        placing || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
+        let fetches_offsets =
+            parts.values().any(|part| matches!(part.position, Position::Committed { .. }));
+        fetches_offsets || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
     }
 }
 
 /// A leaving member has no partitions, and so nothing to commit.
-fn waiting_for_nothing(member: &Member) -> bool {
+fn is_leaving(member: &Member) -> bool {
     matches!(member.phase, Phase::Leaving { .. })
 }
 
@@ -217,7 +218,7 @@ impl Consumer {
     /// Auto-commits, revokes all partitions, and starts leaving the group.
     fn begin_leaving(&mut self, now: Instant) {
         let until = now.after(self.config.common.request_timeout);
-        self.commit_automatically(now);
+        self.auto_commit(now);
         let Some(group) = &mut self.group else { return };
         if matches!(group.member.phase, Phase::Out) {
             return;
@@ -230,11 +231,11 @@ impl Consumer {
     pub(super) fn drop_parts(
         &mut self,
         parts: BTreeSet<TopicPartition>,
-        tell: impl Fn(BTreeSet<TopicPartition>) -> Event,
+        event: impl Fn(BTreeSet<TopicPartition>) -> Event,
     ) {
         self.parts.retain(|part, _| !parts.contains(part));
         if !parts.is_empty() {
-            self.events.push_back(tell(parts));
+            self.events.push_back(event(parts));
         }
     }
 
@@ -262,11 +263,10 @@ impl Consumer {
                 self.events.push_back(Event::Committed { token, outcome: Ok(()) })
             }
             Some(group) => {
-                let (by_hand, life) = (group.by_hand(), group.member.life());
                 group.commits.push_back(Commit {
                     token: Some(token),
-                    by_hand,
-                    life,
+                    is_manual: group.is_manual(),
+                    membership_id: group.member.membership_id(),
                     offsets,
                     from: now,
                     until,
@@ -284,7 +284,7 @@ impl Consumer {
     }
 
     /// Queues a commit of the processed offsets, if auto-commit is enabled.
-    pub(super) fn commit_automatically(&mut self, now: Instant) {
+    pub(super) fn auto_commit(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         let Some(interval) = group.member.config.auto_commit else { return };
         group.auto_at = now.after(interval);
@@ -299,16 +299,16 @@ impl Consumer {
         group.commits.retain(|commit| {
             at += 1;
             // Keep one that has a revoked partition, which no later commit includes.
-            let is_last_word = || !commit.offsets.keys().all(|part| self.parts.contains_key(part));
-            at <= sent || commit.token.is_some() || is_last_word()
+            let has_revoked_partition =
+                || !commit.offsets.keys().all(|part| self.parts.contains_key(part));
+            at <= sent || commit.token.is_some() || has_revoked_partition()
         });
         if !offsets.is_empty() {
             let until = now.after(self.config.common.request_timeout);
-            let (by_hand, life) = (group.by_hand(), group.member.life());
             group.commits.push_back(Commit {
                 token: None,
-                by_hand,
-                life,
+                is_manual: group.is_manual(),
+                membership_id: group.member.membership_id(),
                 offsets,
                 from: now,
                 until,
@@ -320,22 +320,22 @@ impl Consumer {
     /// Runs the group's timers, and sends the coordinator requests that are due.
     pub(super) fn drive_group(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        if let (Some(since), Phase::Stable | Phase::Unjoined { .. } | Phase::Given { .. }) =
-            (self.busy, &group.member.phase)
-            && group.member.is_in()
+        if let (Some(since), Phase::Stable | Phase::Unjoined { .. } | Phase::Assigned { .. }) =
+            (self.processing_since, &group.member.phase)
+            && group.member.is_member()
             && since.after(group.member.config.max_poll_interval) <= now
         {
             probe!("consumer: the application took too long, the group is left");
-            self.leave_for_idleness(now);
+            self.leave_on_poll_timeout(now);
         }
         let Some(group) = &mut self.group else { return };
         if group.auto_at <= now
             && matches!(group.member.phase, Phase::Out | Phase::Stable)
             && !self.parts.is_empty()
         {
-            self.commit_automatically(now);
+            self.auto_commit(now);
         }
-        self.give_up_late(now);
+        self.expire_requests(now);
         self.advance(now);
         let Some(group) = &mut self.group else { return };
         if !group.needs_coordinator(&self.parts) {
@@ -343,22 +343,22 @@ impl Consumer {
         }
         // A coordinator that fails while idle fails no request, so check its connection.
         if let Coordinator::Known(broker) = group.coordinator
-            && self.cluster.is_resting(now, Peer::Coordinator(broker))
+            && self.cluster.is_in_backoff(now, Peer::Coordinator(broker))
         {
             probe!("consumer: the coordinator cannot be reached, and is looked for again");
-            self.lose_coordinator(now);
+            self.mark_coordinator_unknown(now);
         }
         let Some(group) = &mut self.group else { return };
         match group.coordinator {
-            Coordinator::Known(broker) => self.talk(now, Peer::Coordinator(broker)),
+            Coordinator::Known(broker) => self.send_to_coordinator(now, Peer::Coordinator(broker)),
             Coordinator::Unknown { from, failures } if from <= now => {
-                self.look_for_coordinator(now, failures)
+                self.find_coordinator(now, failures)
             }
             Coordinator::Unknown { .. } | Coordinator::Asked { .. } => {}
         }
     }
 
-    fn leave_for_idleness(&mut self, now: Instant) {
+    fn leave_on_poll_timeout(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         let until = now.after(self.config.common.request_timeout);
         group.member.phase = Phase::Leaving { until, asked: false };
@@ -367,7 +367,7 @@ impl Consumer {
     }
 
     /// Times out commits and a pending leave.
-    fn give_up_late(&mut self, now: Instant) {
+    fn expire_requests(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         while let Some(commit) =
             group.commits.front().filter(|commit| commit.until <= now && !group.committing)
@@ -384,7 +384,7 @@ impl Consumer {
             && until <= now
         {
             if asked {
-                group.member.left_unheard();
+                group.member.on_leave_unconfirmed();
             }
             group.member.left(now);
         }
@@ -394,16 +394,16 @@ impl Consumer {
     fn advance(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         // While the application processes records, it keeps their partitions until its next poll.
-        if self.busy.is_some() {
+        if self.processing_since.is_some() {
             return;
         }
-        if matches!(group.member.phase, Phase::Given { .. }) {
-            let (given_up, added) = group.member.apply(now);
+        if matches!(group.member.phase, Phase::Assigned { .. }) {
+            let (revoked, added) = group.member.apply(now);
             group.prepared = false;
-            if !given_up.is_empty() {
-                self.commit_automatically(now);
+            if !revoked.is_empty() {
+                self.auto_commit(now);
             }
-            self.drop_parts(given_up, |parts| Event::Revoked { parts });
+            self.drop_parts(revoked, |parts| Event::Revoked { parts });
             for part in &added {
                 self.add_part(part.clone());
             }
@@ -412,8 +412,8 @@ impl Consumer {
         self.reconcile(now);
     }
 
-    fn look_for_coordinator(&mut self, now: Instant, failures: u32) {
-        let Some(peer) = self.cluster.anyone(now) else { return };
+    fn find_coordinator(&mut self, now: Instant, failures: u32) {
+        let Some(peer) = self.cluster.any_peer(now) else { return };
         let Some(group) = &mut self.group else { return };
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FIND_COORDINATOR) else {
             return;
@@ -427,35 +427,35 @@ impl Consumer {
             version,
             Request::FindCoordinator(request),
             Duration::ZERO,
-            Note::Group(Ask::Coordinator),
+            CallContext::Group(GroupCall::Coordinator),
         );
     }
 
     /// Sends the requests that are due to the coordinator.
-    fn talk(&mut self, now: Instant, peer: Peer) {
+    fn send_to_coordinator(&mut self, now: Instant, peer: Peer) {
         self.send_commit(now, peer);
-        self.ask_committed(now, peer);
-        self.keep_membership(now, peer);
-        if self.group.as_ref().is_some_and(|group| group.member.modern.is_some()) {
-            self.beat_modern(now, peer);
+        self.fetch_committed(now, peer);
+        self.drive_membership(now, peer);
+        if self.group.as_ref().is_some_and(|group| group.member.consumer_protocol.is_some()) {
+            self.send_consumer_heartbeat(now, peer);
         } else {
-            self.beat(now, peer);
+            self.send_heartbeat(now, peer);
         }
     }
 
-    pub(super) fn tell(
+    pub(super) fn send_group_request(
         &mut self,
         now: Instant,
         peer: Peer,
         api: Api,
-        ask: Ask,
+        call: GroupCall,
         extra: Duration,
         request: impl FnOnce(&mut Group) -> Request,
     ) -> bool {
         let Some(Ok(version)) = self.cluster.ready(now, peer, api) else { return false };
         let Some(group) = &mut self.group else { return false };
         let request = request(group);
-        self.cluster.send(now, peer, version, request, extra, Note::Group(ask));
+        self.cluster.send(now, peer, version, request, extra, CallContext::Group(call));
         true
     }
 
@@ -463,15 +463,19 @@ impl Consumer {
         let Some(group) = &self.group else { return };
         // Commits of a membership that has ended are invalid. Fail them all now, because no later
         // input would fail the rest.
-        let is_void = |group: &Group| {
-            let is_over =
-                |commit: &Commit| !group.member.is_in() || commit.life != group.member.life();
+        let is_stale = |group: &Group| {
+            let has_ended = |commit: &Commit| {
+                !group.member.is_member() || commit.membership_id != group.member.membership_id()
+            };
             !group.committing
-                && group.commits.front().is_some_and(|commit| !commit.by_hand && is_over(commit))
+                && group
+                    .commits
+                    .front()
+                    .is_some_and(|commit| !commit.is_manual && has_ended(commit))
         };
-        if is_void(group) {
-            while let Some(group) = self.group.as_ref().filter(|group| is_void(group)) {
-                let is_late = group.member.is_in() && group.member.modern.is_none();
+        if is_stale(group) {
+            while let Some(group) = self.group.as_ref().filter(|group| is_stale(group)) {
+                let is_late = group.member.is_member() && group.member.consumer_protocol.is_none();
                 self.commit_failed(if is_late {
                     ErrorCode::ILLEGAL_GENERATION
                 } else {
@@ -482,11 +486,11 @@ impl Consumer {
         }
         // The coordinator handles a connection's requests in order, and responds to a join only
         // when all members have joined. A commit would be blocked until then.
-        let is_joining = group.member.modern.is_none()
+        let is_joining = group.member.consumer_protocol.is_none()
             && matches!(group.member.phase, Phase::Joining | Phase::Syncing);
         while is_joining
             && self.group.as_ref().is_some_and(|group| {
-                !group.committing && group.commits.front().is_some_and(|commit| !commit.by_hand)
+                !group.committing && group.commits.front().is_some_and(|commit| !commit.is_manual)
             })
         {
             probe!("consumer: a commit is refused while the group rebalances");
@@ -498,19 +502,26 @@ impl Consumer {
         else {
             return;
         };
-        let by_hand = commit.by_hand;
-        let request = commit_request(&group.member, by_hand, &commit.offsets);
+        let is_manual = commit.is_manual;
+        let request = commit_request(&group.member, is_manual, &commit.offsets);
         let parts: Vec<TopicPartition> = commit.offsets.keys().cloned().collect();
-        if self.tell(now, peer, Versions::OFFSET_COMMIT, Ask::Commit, Duration::ZERO, |_| {
-            Request::OffsetCommit(request)
-        }) {
+        if self.send_group_request(
+            now,
+            peer,
+            Versions::OFFSET_COMMIT,
+            GroupCall::Commit,
+            Duration::ZERO,
+            |_| Request::OffsetCommit(request),
+        ) {
             if let Some(group) = &mut self.group {
                 group.committing = true;
             }
             // The committed offset is unknown until the response arrives, so a position that is
             // moved back in the meantime must be committed too.
             for part in parts {
-                self.parts.get_mut(&part).into_iter().for_each(|state| state.committed = None);
+                if let Some(state) = self.parts.get_mut(&part) {
+                    state.committed = None;
+                }
             }
         }
     }
@@ -523,7 +534,7 @@ impl Consumer {
         }
     }
 
-    fn commit_answered(&mut self, now: Instant, response: Option<&OffsetCommitResponse>) {
+    fn on_commit_response(&mut self, now: Instant, response: Option<&OffsetCommitResponse>) {
         let Some(group) = &mut self.group else { return };
         let Some(commit) = group.commits.front_mut().filter(|_| group.committing) else { return };
         group.committing = false;
@@ -550,7 +561,7 @@ impl Consumer {
             error,
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
         );
-        let is_gone = is_unknown && commit.failures >= UNKNOWN_MAX;
+        let is_deleted = is_unknown && commit.failures >= UNKNOWN_MAX;
         match error {
             None => {
                 let commit = group.commits.pop_front().expect("it is the first");
@@ -563,7 +574,7 @@ impl Consumer {
                     self.events.push_back(Event::Committed { token, outcome: Ok(()) });
                 }
             }
-            Some(error) if is_gone => {
+            Some(error) if is_deleted => {
                 probe!("consumer: offsets of a topic that is gone are given up");
                 self.commit_failed(error);
             }
@@ -573,7 +584,7 @@ impl Consumer {
                     self.config.common.retry_backoff.after(commit.failures, self.cluster.rng()),
                 );
                 if error != ErrorCode::COORDINATOR_LOAD_IN_PROGRESS && !is_unknown {
-                    self.lose_coordinator(now);
+                    self.mark_coordinator_unknown(now);
                 }
             }
             Some(error) => {
@@ -584,12 +595,12 @@ impl Consumer {
         }
     }
 
-    fn ask_committed(&mut self, now: Instant, peer: Peer) {
-        let ripe = |state: &Part| matches!(state.place, Place::Committed { asked: false, from } if from <= now);
+    fn fetch_committed(&mut self, now: Instant, peer: Peer) {
+        let is_due = |state: &Part| matches!(state.position, Position::Committed { asked: false, from } if from <= now);
         let parts: BTreeSet<TopicPartition> = self
             .parts
             .iter()
-            .filter(|(_, state)| ripe(state))
+            .filter(|(_, state)| is_due(state))
             .map(|(part, _)| part.clone())
             .collect();
         // Wait for pending commits, so that the offset fetch sees them.
@@ -607,70 +618,84 @@ impl Consumer {
             topics.last_mut().expect("one was just pushed").partition_indexes.push(part.partition);
         }
         let require_stable = self.config.isolation == Isolation::ReadCommitted;
-        let ask = Ask::Committed { parts: parts.clone() };
-        let sent = self.tell(now, peer, Versions::OFFSET_FETCH, ask, Duration::ZERO, |group| {
-            let group_id = group.member.config.id.clone();
-            Request::OffsetFetch(OffsetFetchRequest {
-                group_id,
-                topics: Some(topics),
-                require_stable,
-                ..Default::default()
-            })
-        });
-        for part in parts.iter().filter(|_| sent) {
-            self.parts.get_mut(part).expect("it is assigned").place =
-                Place::Committed { asked: true, from: now };
+        let call = GroupCall::Committed { parts: parts.clone() };
+        let sent = self.send_group_request(
+            now,
+            peer,
+            Versions::OFFSET_FETCH,
+            call,
+            Duration::ZERO,
+            |group| {
+                let group_id = group.member.config.id.clone();
+                Request::OffsetFetch(OffsetFetchRequest {
+                    group_id,
+                    topics: Some(topics),
+                    require_stable,
+                    ..Default::default()
+                })
+            },
+        );
+        if !sent {
+            return;
+        }
+        for part in &parts {
+            self.parts.get_mut(part).expect("it is assigned").position =
+                Position::Committed { asked: true, from: now };
         }
     }
 
-    fn committed_answered(
+    fn on_offset_fetch_response(
         &mut self,
         now: Instant,
         parts: BTreeSet<TopicPartition>,
         response: Option<&OffsetFetchResponse>,
     ) {
-        let whole = response.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code);
+        let group_error =
+            response.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code);
         let mut answers: SortedMap<TopicPartition, (ErrorCode, Committable)> = SortedMap::new();
         for topic in response.into_iter().flat_map(|response| &response.topics) {
             let part = |number: PartitionIndex| TopicPartition {
                 topic: topic.name.as_str().into(),
                 partition: number,
             };
-            let told = |p: &OffsetFetchResponsePartition| Committable {
+            let committable = |p: &OffsetFetchResponsePartition| Committable {
                 offset: p.committed_offset,
                 epoch: p.committed_leader_epoch,
             };
             answers.extend(
-                topic.partitions.iter().map(|p| (part(p.partition_index), (p.error_code, told(p)))),
+                topic
+                    .partitions
+                    .iter()
+                    .map(|p| (part(p.partition_index), (p.error_code, committable(p)))),
             );
         }
         for part in parts {
-            let answer = answers.get(&part).copied().filter(|_| whole == ErrorCode::NONE);
-            self.committed_one(now, &part, answer);
+            let answer = answers.get(&part).copied().filter(|_| group_error == ErrorCode::NONE);
+            self.on_committed_offset(now, &part, answer);
         }
         if matches!(
-            whole,
+            group_error,
             ErrorCode::NETWORK_EXCEPTION
                 | ErrorCode::NOT_COORDINATOR
                 | ErrorCode::COORDINATOR_NOT_AVAILABLE
         ) {
-            self.lose_coordinator(now);
+            self.mark_coordinator_unknown(now);
         }
     }
 
-    fn committed_one(
+    fn on_committed_offset(
         &mut self,
         now: Instant,
         part: &TopicPartition,
         answer: Option<(ErrorCode, Committable)>,
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
-        if !matches!(state.place, Place::Committed { asked: true, .. }) {
+        if !matches!(state.position, Position::Committed { asked: true, .. }) {
             return;
         }
         match answer {
             Some((ErrorCode::NONE, Committable { offset, epoch })) if offset >= Offset::ZERO => {
-                state.go(Place::At { next: offset });
+                state.seek(Position::At { next: offset });
                 state.epoch = state.epoch.max(epoch);
                 state.committed = Some(offset);
             }
@@ -678,16 +703,18 @@ impl Consumer {
             _ if mutant!(LookupTakenForNone) => self.reset(part),
             Some(_) | None => {
                 let from = now.after(self.config.common.retry_backoff.after(1, self.cluster.rng()));
-                state.place = Place::Committed { asked: false, from };
+                state.position = Position::Committed { asked: false, from };
             }
         }
     }
 
     /// Sends the join, sync or leave request that is due.
-    fn keep_membership(&mut self, now: Instant, peer: Peer) {
+    fn drive_membership(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &mut self.group else { return };
         match &group.member.phase {
-            Phase::Unjoined { from } if *from <= now && group.member.modern.is_none() => {
+            Phase::Unjoined { from }
+                if *from <= now && group.member.consumer_protocol.is_none() =>
+            {
                 self.join(now, peer)
             }
             Phase::Leading { .. } => self.assign_and_sync(now, peer),
@@ -699,8 +726,9 @@ impl Consumer {
                 let Some((api, request)) = group.member.leave() else {
                     return group.member.left(now);
                 };
-                if self.tell(now, peer, api, Ask::Leave, Duration::ZERO, |_| request)
-                    && let Some(group) = &mut self.group
+                if self.send_group_request(now, peer, api, GroupCall::Leave, Duration::ZERO, |_| {
+                    request
+                }) && let Some(group) = &mut self.group
                 {
                     group.member.phase = Phase::Leaving { until, asked: true };
                 }
@@ -716,7 +744,7 @@ impl Consumer {
                 if outdated {
                     probe!("member: the leader sees that topics have changed");
                 }
-                let waited = group.member.has_waited_enough(now);
+                let waited = group.member.is_rejoin_due(now);
                 if waited {
                     probe!("member: the leader asks again for what it withheld");
                 }
@@ -729,7 +757,7 @@ impl Consumer {
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
-            | Phase::Given { .. }
+            | Phase::Assigned { .. }
             | Phase::Leaving { .. } => {}
         }
     }
@@ -737,26 +765,32 @@ impl Consumer {
     /// Auto-commits, revokes partitions as required, and joins.
     fn join(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &mut self.group else { return };
-        if self.busy.is_some() {
+        if self.processing_since.is_some() {
             return;
         }
-        if !group.prepared && group.member.is_in() {
+        if !group.prepared && group.member.is_member() {
             group.prepared = true;
-            self.commit_automatically(now);
+            self.auto_commit(now);
             self.send_commit(now, peer);
         }
         let Some(group) = &mut self.group else { return };
-        if group.member.is_in() && group.commits.iter().any(|commit| commit.token.is_none()) {
+        if group.member.is_member() && group.commits.iter().any(|commit| commit.token.is_none()) {
             return;
         }
-        let given_up = group.member.to_give_up();
-        group.member.owned.retain(|part| !given_up.contains(part));
-        self.drop_parts(given_up, |parts| Event::Revoked { parts });
+        let revoked = group.member.to_revoke();
+        group.member.owned.retain(|part| !revoked.contains(part));
+        self.drop_parts(revoked, |parts| Event::Revoked { parts });
         let Some(group) = &mut self.group else { return };
-        let (wait, phase) = (group.member.config.max_poll_interval, group.member.phase.clone());
-        if !self.tell(now, peer, Versions::JOIN_GROUP, Ask::Join, wait, |group| {
-            Request::JoinGroup(group.member.join())
-        }) && let Some(group) = &mut self.group
+        let wait = group.member.config.max_poll_interval;
+        let phase = group.member.phase.clone();
+        if !self.send_group_request(
+            now,
+            peer,
+            Versions::JOIN_GROUP,
+            GroupCall::Join,
+            wait,
+            |group| Request::JoinGroup(group.member.join()),
+        ) && let Some(group) = &mut self.group
         {
             group.member.phase = phase;
         }
@@ -773,7 +807,7 @@ impl Consumer {
         let metadata = self.cluster.metadata();
         if wanted
             .iter()
-            .any(|topic| metadata.topic(topic).is_none() && metadata.trouble(topic).is_none())
+            .any(|topic| metadata.topic(topic).is_none() && metadata.topic_error(topic).is_none())
         {
             return;
         }
@@ -785,78 +819,107 @@ impl Consumer {
         };
         let counts: BTreeMap<Topic, u32> = wanted.iter().filter_map(count).collect();
         let wait = group.member.config.max_poll_interval;
-        self.tell(now, peer, Versions::SYNC_GROUP, Ask::Sync { generation }, wait, |group| {
-            Request::SyncGroup(group.member.sync(counts))
-        });
+        self.send_group_request(
+            now,
+            peer,
+            Versions::SYNC_GROUP,
+            GroupCall::Sync { generation },
+            wait,
+            |group| Request::SyncGroup(group.member.sync(counts)),
+        );
     }
 
-    fn beat(&mut self, now: Instant, peer: Peer) {
+    fn send_heartbeat(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
         let member = &group.member;
-        let lives = matches!(
+        let needs_heartbeat = matches!(
             member.phase,
-            Phase::Stable | Phase::Given { .. } | Phase::Unjoined { .. } | Phase::Leading { .. }
+            Phase::Stable | Phase::Assigned { .. } | Phase::Unjoined { .. } | Phase::Leading { .. }
         );
-        if !member.is_in() || !lives || member.beating || member.heartbeat_at > now {
+        if !member.is_member()
+            || !needs_heartbeat
+            || member.is_heartbeat_in_flight
+            || member.heartbeat_at > now
+        {
             return;
         }
-        let ask = Ask::Heartbeat { generation: member.generation };
-        self.tell(now, peer, Versions::HEARTBEAT, ask, Duration::ZERO, |group| {
+        let call = GroupCall::Heartbeat { generation: member.generation };
+        self.send_group_request(now, peer, Versions::HEARTBEAT, call, Duration::ZERO, |group| {
             Request::Heartbeat(group.member.heartbeat())
         });
     }
 
-    pub(super) fn group_answered(&mut self, now: Instant, ask: Ask, response: Option<&Response>) {
+    pub(super) fn on_group_response(
+        &mut self,
+        now: Instant,
+        call: GroupCall,
+        response: Option<&Response>,
+    ) {
         let Some(group) = &mut self.group else { return };
         let pause = now.after(
             self.config.common.retry_backoff.after(group.member.failures() + 1, self.cluster.rng()),
         );
         let lost = ErrorCode::NETWORK_EXCEPTION;
-        let verdict = match (ask, response) {
-            (Ask::Coordinator, response) => return self.coordinator_answered(now, response),
-            (Ask::Commit, Some(Response::OffsetCommit(response))) => {
-                return self.commit_answered(now, Some(response));
+        let verdict = match (call, response) {
+            (GroupCall::Coordinator, response) => {
+                return self.on_find_coordinator_response(now, response);
             }
-            (Ask::Commit, _) => return self.commit_answered(now, None),
-            (Ask::Committed { parts }, Some(Response::OffsetFetch(response))) => {
-                return self.committed_answered(now, parts, Some(response));
+            (GroupCall::Commit, Some(Response::OffsetCommit(response))) => {
+                return self.on_commit_response(now, Some(response));
             }
-            (Ask::Committed { parts }, _) => return self.committed_answered(now, parts, None),
-            (Ask::Leave, response) => {
+            (GroupCall::Commit, _) => return self.on_commit_response(now, None),
+            (GroupCall::Committed { parts }, Some(Response::OffsetFetch(response))) => {
+                return self.on_offset_fetch_response(now, parts, Some(response));
+            }
+            (GroupCall::Committed { parts }, _) => {
+                return self.on_offset_fetch_response(now, parts, None);
+            }
+            (GroupCall::Leave, response) => {
                 if matches!(group.member.phase, Phase::Leaving { .. }) {
                     if response.is_none() {
-                        group.member.left_unheard();
+                        group.member.on_leave_unconfirmed();
                     }
                     group.member.left(now);
                 }
                 return;
             }
-            (Ask::Join, Some(Response::JoinGroup(response))) => {
-                group.member.joined(now, pause, response)
+            (GroupCall::Join, Some(Response::JoinGroup(response))) => {
+                group.member.on_join_response(now, pause, response)
             }
-            (Ask::Sync { generation }, Some(Response::SyncGroup(response))) => {
-                group.member.synced(pause, generation, response)
+            (GroupCall::Sync { generation }, Some(Response::SyncGroup(response))) => {
+                group.member.on_sync_response(pause, generation, response)
             }
-            (Ask::Join | Ask::Sync { .. }, _) => group.member.refused(pause, lost),
-            (Ask::Beat { life }, Some(Response::ConsumerGroupHeartbeat(response))) => {
-                group.member.heard(now, pause, life, Some(response))
+            (GroupCall::Join | GroupCall::Sync { .. }, _) => group.member.on_error(pause, lost),
+            (
+                GroupCall::ConsumerHeartbeat { membership_id },
+                Some(Response::ConsumerGroupHeartbeat(response)),
+            ) => group.member.on_consumer_heartbeat_response(
+                now,
+                pause,
+                membership_id,
+                Some(response),
+            ),
+            (GroupCall::ConsumerHeartbeat { membership_id }, _) => {
+                group.member.on_consumer_heartbeat_response(now, pause, membership_id, None)
             }
-            (Ask::Beat { life }, _) => group.member.heard(now, pause, life, None),
-            (Ask::Heartbeat { generation }, Some(Response::Heartbeat(response))) => {
-                group.member.beaten(now, pause, generation, response.error_code)
+            (GroupCall::Heartbeat { generation }, Some(Response::Heartbeat(response))) => {
+                group.member.on_heartbeat_response(now, pause, generation, response.error_code)
             }
-            (Ask::Heartbeat { generation }, _) => {
-                group.member.beaten(now, pause, generation, ErrorCode::COORDINATOR_NOT_AVAILABLE)
-            }
+            (GroupCall::Heartbeat { generation }, _) => group.member.on_heartbeat_response(
+                now,
+                pause,
+                generation,
+                ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            ),
         };
-        self.judge(now, verdict);
+        self.apply_verdict(now, verdict);
     }
 
-    pub(super) fn judge(&mut self, now: Instant, verdict: Verdict) {
+    pub(super) fn apply_verdict(&mut self, now: Instant, verdict: Verdict) {
         match verdict {
-            Verdict::Fine => {}
-            Verdict::Lookup => self.lose_coordinator(now),
-            Verdict::ThrownOut => self.lose_parts(),
+            Verdict::Continue => {}
+            Verdict::FindCoordinator => self.mark_coordinator_unknown(now),
+            Verdict::Fenced => self.lose_parts(),
             Verdict::Refused(error) => {
                 self.lose_parts();
                 self.events.push_back(Event::Refused { error });
@@ -871,7 +934,7 @@ impl Consumer {
         self.drop_parts(parts, |parts| Event::Lost { parts });
     }
 
-    fn coordinator_answered(&mut self, now: Instant, response: Option<&Response>) {
+    fn on_find_coordinator_response(&mut self, now: Instant, response: Option<&Response>) {
         let Some(group) = &mut self.group else { return };
         let Coordinator::Asked { failures } = group.coordinator else { return };
         match response {
@@ -883,7 +946,9 @@ impl Consumer {
                     Peer::Coordinator(found.node_id),
                     Address { host: found.host.clone(), port },
                 );
-                lost.into_iter().for_each(|outcome| self.outcome(now, outcome));
+                for outcome in lost {
+                    self.outcome(now, outcome);
+                }
             }
             Some(Response::FindCoordinator(found)) if !found.error_code.is_retriable() => {
                 let error = found.error_code;
@@ -893,7 +958,7 @@ impl Consumer {
                 };
                 group.member.end_membership();
                 group.member.phase = Phase::Out;
-                self.judge(now, Verdict::Refused(error));
+                self.apply_verdict(now, Verdict::Refused(error));
             }
             Some(_) | None => {
                 let from = now.after(
@@ -904,7 +969,7 @@ impl Consumer {
         }
     }
 
-    fn lose_coordinator(&mut self, now: Instant) {
+    fn mark_coordinator_unknown(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         if let Coordinator::Known(_) = group.coordinator {
             let from = now.after(self.config.common.retry_backoff.after(1, self.cluster.rng()));
@@ -915,7 +980,7 @@ impl Consumer {
 
 fn commit_request(
     member: &Member,
-    by_hand: bool,
+    is_manual: bool,
     offsets: &SortedMap<TopicPartition, Committable>,
 ) -> OffsetCommitRequest {
     let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
@@ -936,9 +1001,9 @@ fn commit_request(
     }
     OffsetCommitRequest {
         group_id: member.config.id.clone(),
-        generation_id_or_member_epoch: if by_hand { -1 } else { member.generation },
-        member_id: if by_hand { String::new() } else { member.id.clone() },
-        group_instance_id: member.config.instance.clone().filter(|_| !by_hand),
+        generation_id_or_member_epoch: if is_manual { -1 } else { member.generation },
+        member_id: if is_manual { String::new() } else { member.id.clone() },
+        group_instance_id: member.config.instance.clone().filter(|_| !is_manual),
         topics,
         ..Default::default()
     }

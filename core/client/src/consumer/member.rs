@@ -1,5 +1,5 @@
 //! The state machine of a group member under the classic protocol: join, sync, revoke and
-//! heartbeat. `modern.rs` adds KIP-848.
+//! heartbeat. `consumer_protocol.rs` adds KIP-848.
 //!
 //! Pure: `group.rs` sends its requests, and pauses it while the application is processing records
 //! or a commit is in flight.
@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::GroupConfig;
-use super::modern::Modern;
+use super::consumer_protocol::ConsumerProtocol;
 use super::subscription::{self, Sticky};
 use crate::versions::{Api, Versions};
 use klamm_protocol::Request;
-use klamm_protocol::assign::{Assignor, Member as Described, MemberId};
+use klamm_protocol::assign::{Assignor, Member as Subscription, MemberId};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
@@ -51,14 +51,14 @@ pub(super) enum Phase {
     /// receives the member list.
     Leading {
         assignor: Assignor,
-        members: BTreeMap<MemberId, Described>,
+        members: BTreeMap<MemberId, Subscription>,
         /// The member replaces a static leader. The group already has its assignment, and the
         /// member only watches the topics (KIP-814).
         assigned: bool,
     },
     Syncing,
     /// The assignment has arrived, and has not been reported to the application yet.
-    Given {
+    Assigned {
         parts: BTreeSet<TopicPartition>,
     },
     Stable,
@@ -72,11 +72,11 @@ pub(super) enum Phase {
 /// The effect of a response on the membership and its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    Fine,
+    Continue,
     /// The coordinator has moved or failed, and must be rediscovered.
-    Lookup,
+    FindCoordinator,
     /// The membership has ended. Other members may already own the partitions.
-    ThrownOut,
+    Fenced,
     /// The group rejected the member with a fatal error.
     Refused(ErrorCode),
 }
@@ -97,46 +97,49 @@ pub(super) struct Member {
     sticky: Option<Sticky>,
     /// On the leader, the partition counts that the assignment was computed from. 0 for a topic
     /// that did not exist.
-    counted: Option<BTreeMap<Topic, u32>>,
+    assigned_counts: Option<BTreeMap<Topic, u32>>,
     /// Whether this leader has withheld partitions until their previous owners revoke them.
     withholds: bool,
     /// After replacing a static leader, the fewest partitions that any assignment of the current
     /// topics would give this member. Having fewer means that a topic was created or grew while no
     /// leader was watching. Growth that affects only other members goes undetected, as in Kafka's
     /// client (KIP-814).
-    due: usize,
+    min_assigned: usize,
     /// When to rejoin, unless another member has triggered a rebalance for the withheld partitions.
-    pub(super) ask_again: Option<Instant>,
+    pub(super) rejoin_at: Option<Instant>,
     pub(super) heartbeat_at: Instant,
-    pub(super) beating: bool,
+    pub(super) is_heartbeat_in_flight: bool,
     pub(super) failures: u32,
     /// Set if the member uses the consumer group protocol (KIP-848).
-    pub(super) modern: Option<Modern>,
+    pub(super) consumer_protocol: Option<ConsumerProtocol>,
     /// Whether the subscription changed during the join.
-    again: bool,
+    subscription_changed: bool,
 }
 
 impl Member {
-    pub(super) fn new(config: GroupConfig, mut modern: Option<Modern>) -> Self {
+    pub(super) fn new(
+        config: GroupConfig,
+        mut consumer_protocol: Option<ConsumerProtocol>,
+    ) -> Self {
         assert!(!config.assignors.is_empty(), "a member needs an assignor");
         Self {
             config,
             phase: Phase::Out,
             topics: BTreeSet::new(),
-            id: modern.as_mut().map_or_else(MemberId::new, Modern::new_id),
+            id: consumer_protocol.as_mut().map_or_else(MemberId::new, ConsumerProtocol::new_id),
             generation: -1,
             owned: BTreeSet::new(),
             protocol: None,
             sticky: None,
-            counted: None,
+            assigned_counts: None,
             withholds: false,
-            due: 0,
-            ask_again: None,
+            min_assigned: 0,
+            rejoin_at: None,
             heartbeat_at: Instant::default(),
-            beating: false,
+            is_heartbeat_in_flight: false,
             failures: 0,
-            modern,
-            again: false,
+            consumer_protocol,
+            subscription_changed: false,
         }
     }
 
@@ -146,12 +149,12 @@ impl Member {
     }
 
     /// Whether the coordinator has accepted the member.
-    pub(super) fn is_in(&self) -> bool {
+    pub(super) fn is_member(&self) -> bool {
         self.generation >= 0
     }
 
     /// The partitions to revoke before joining.
-    pub(super) fn to_give_up(&self) -> BTreeSet<TopicPartition> {
+    pub(super) fn to_revoke(&self) -> BTreeSet<TopicPartition> {
         if !self.is_cooperative() {
             return self.owned.clone();
         }
@@ -161,8 +164,11 @@ impl Member {
     /// Builds a JoinGroup request with the currently owned partitions.
     pub(super) fn join(&mut self) -> JoinGroupRequest {
         self.phase = Phase::Joining;
-        self.again = false;
-        (self.counted, self.withholds, self.due, self.ask_again) = (None, false, 0, None);
+        self.subscription_changed = false;
+        self.assigned_counts = None;
+        self.withholds = false;
+        self.min_assigned = 0;
+        self.rejoin_at = None;
         let protocols = self.config.assignors.iter().map(|assignor| JoinGroupRequestProtocol {
             name: assignor.name().to_owned(),
             metadata: subscription::encode(
@@ -185,45 +191,46 @@ impl Member {
         }
     }
 
-    pub(super) fn joined(
+    pub(super) fn on_join_response(
         &mut self,
         now: Instant,
         pause: Instant,
         response: &JoinGroupResponse,
     ) -> Verdict {
         if !matches!(self.phase, Phase::Joining) {
-            return Verdict::Fine;
+            return Verdict::Continue;
         }
         self.phase = Phase::Unjoined { from: now };
         if response.error_code == ErrorCode::MEMBER_ID_REQUIRED {
             probe!("member: it is given an id first (KIP-394)");
             self.id.clone_from(&response.member_id);
-            return Verdict::Fine;
+            return Verdict::Continue;
         }
         if response.error_code != ErrorCode::NONE {
-            return self.refused(pause, response.error_code);
+            return self.on_error(pause, response.error_code);
         }
         let Some(assignor) = response.protocol_name.as_deref().and_then(Assignor::named) else {
-            return self.refused(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return self.on_error(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
         self.failures = 0;
-        (self.id, self.generation, self.protocol) =
-            (response.member_id.clone(), response.generation_id, Some(assignor));
+        self.id.clone_from(&response.member_id);
+        self.generation = response.generation_id;
+        self.protocol = Some(assignor);
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
         let members = response.members.iter().map(|member| {
-            let described = subscription::decode(
+            let decoded = subscription::decode(
                 assignor,
                 member.metadata.clone(),
                 member.group_instance_id.clone(),
             );
-            (member.member_id.clone(), described)
+            (member.member_id.clone(), decoded)
         });
         self.phase = Phase::Leading {
             assignor,
             members: members.collect(),
             assigned: response.skip_assignment,
         };
-        Verdict::Fine
+        Verdict::Continue
     }
 
     /// The topics that any member subscribes to, if this member is the leader.
@@ -236,7 +243,7 @@ impl Member {
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
-            | Phase::Given { .. }
+            | Phase::Assigned { .. }
             | Phase::Stable
             | Phase::Leaving { .. } => BTreeSet::new(),
         }
@@ -253,7 +260,7 @@ impl Member {
             self.withholds = assignor.is_cooperative();
             if *assigned {
                 let most = self.topics.iter().filter_map(|topic| counts.get(topic)).max();
-                self.due = most.map_or(0, |count| *count as usize / members.len());
+                self.min_assigned = most.map_or(0, |count| *count as usize / members.len());
             } else {
                 let owners = assignor.assign(&counts, members);
                 let all: usize = counts.values().map(|count| *count as usize).sum();
@@ -269,7 +276,7 @@ impl Member {
             let wanted = members
                 .values()
                 .flat_map(|member| member.topics.iter().cloned().map(|topic| (topic, 0)));
-            self.counted = Some(wanted.chain(counts).collect());
+            self.assigned_counts = Some(wanted.chain(counts).collect());
         }
         self.phase = Phase::Syncing;
         SyncGroupRequest {
@@ -283,23 +290,23 @@ impl Member {
         }
     }
 
-    pub(super) fn synced(
+    pub(super) fn on_sync_response(
         &mut self,
         pause: Instant,
         generation: i32,
         response: &SyncGroupResponse,
     ) -> Verdict {
         if !matches!(self.phase, Phase::Syncing) || generation != self.generation {
-            return Verdict::Fine;
+            return Verdict::Continue;
         }
         if response.error_code != ErrorCode::NONE {
-            return self.refused(pause, response.error_code);
+            return self.on_error(pause, response.error_code);
         }
         let Some(parts) = read_assignment(&response.assignment) else {
-            return self.refused(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return self.on_error(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
-        self.phase = Phase::Given { parts };
-        Verdict::Fine
+        self.phase = Phase::Assigned { parts };
+        Verdict::Continue
     }
 
     /// Applies the received assignment. Returns the revoked and the added partitions. A cooperative
@@ -308,38 +315,38 @@ impl Member {
         &mut self,
         now: Instant,
     ) -> (BTreeSet<TopicPartition>, BTreeSet<TopicPartition>) {
-        let Phase::Given { parts } = std::mem::replace(&mut self.phase, Phase::Stable) else {
+        let Phase::Assigned { parts } = std::mem::replace(&mut self.phase, Phase::Stable) else {
             unreachable!("only what was given is applied")
         };
-        let given_up: BTreeSet<TopicPartition> = self.owned.difference(&parts).cloned().collect();
+        let revoked: BTreeSet<TopicPartition> = self.owned.difference(&parts).cloned().collect();
         let added = parts.difference(&self.owned).cloned().collect();
         self.sticky =
             Some(Sticky { parts: parts.iter().cloned().collect(), generation: self.generation });
         self.owned = parts;
-        self.ask_again = (self.withholds || self.owned.len() < self.due)
+        self.rejoin_at = (self.withholds || self.owned.len() < self.min_assigned)
             .then(|| now.after(self.config.session_timeout));
-        if std::mem::take(&mut self.again) {
+        if std::mem::take(&mut self.subscription_changed) {
             self.rejoin(now);
         }
-        if self.is_cooperative() && !given_up.is_empty() {
+        if self.is_cooperative() && !revoked.is_empty() {
             probe!("member: what it gave up makes it join again");
             self.rejoin(now);
         }
-        (given_up, added)
+        (revoked, added)
     }
 
     /// Handles a change of subscription.
     pub(super) fn subscribed(&mut self, now: Instant) {
         // The next heartbeat carries the change.
-        if self.modern.is_some() && !matches!(self.phase, Phase::Out) {
+        if self.consumer_protocol.is_some() && !matches!(self.phase, Phase::Out) {
             return;
         }
         match self.phase {
             Phase::Out | Phase::Stable | Phase::Unjoined { .. } => {
                 self.phase = Phase::Unjoined { from: now }
             }
-            Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Given { .. } => {
-                self.again = true
+            Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Assigned { .. } => {
+                self.subscription_changed = true
             }
             // The member rejoins as soon as it has left.
             Phase::Leaving { .. } => {}
@@ -350,8 +357,8 @@ impl Member {
     /// previous owner should revoke them and rejoin (KIP-429). But a static member that was
     /// replaced in the meantime has nothing to revoke, and gets its assignment without a rebalance
     /// (KIP-345), so no other member would trigger one.
-    pub(super) fn has_waited_enough(&self, now: Instant) -> bool {
-        matches!(self.phase, Phase::Stable) && self.ask_again.is_some_and(|at| at <= now)
+    pub(super) fn is_rejoin_due(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Stable) && self.rejoin_at.is_some_and(|at| at <= now)
     }
 
     /// Schedules a rejoin at `from` or later.
@@ -364,17 +371,17 @@ impl Member {
     /// On the leader, whether topics have changed since the assignment, which requires a rebalance.
     pub(super) fn is_outdated(&self, count: impl Fn(&Topic) -> Option<u32>) -> bool {
         matches!(self.phase, Phase::Stable)
-            && self.counted.as_ref().is_some_and(|counted| {
-                counted.iter().any(|(topic, n)| count(topic).is_some_and(|now| now != *n))
+            && self.assigned_counts.as_ref().is_some_and(|assigned_counts| {
+                assigned_counts.iter().any(|(topic, n)| count(topic).is_some_and(|now| now != *n))
                     || self
                         .topics
                         .iter()
-                        .any(|topic| !counted.contains_key(topic) && count(topic).is_some())
+                        .any(|topic| !assigned_counts.contains_key(topic) && count(topic).is_some())
             })
     }
 
     pub(super) fn heartbeat(&mut self) -> HeartbeatRequest {
-        self.beating = true;
+        self.is_heartbeat_in_flight = true;
         HeartbeatRequest {
             group_id: self.config.id.clone(),
             generation_id: self.generation,
@@ -383,23 +390,23 @@ impl Member {
         }
     }
 
-    pub(super) fn beaten(
+    pub(super) fn on_heartbeat_response(
         &mut self,
         now: Instant,
         pause: Instant,
         generation: i32,
         error: ErrorCode,
     ) -> Verdict {
-        self.beating = false;
+        self.is_heartbeat_in_flight = false;
         self.heartbeat_at = now.after(self.config.heartbeat_interval);
         if error == ErrorCode::NONE || generation != self.generation {
-            return Verdict::Fine;
+            return Verdict::Continue;
         }
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
-            if matches!(self.phase, Phase::Stable | Phase::Given { .. }) {
+            if matches!(self.phase, Phase::Stable | Phase::Assigned { .. }) {
                 self.rejoin(now);
             }
-            return Verdict::Fine;
+            return Verdict::Continue;
         }
         if matches!(
             error,
@@ -408,38 +415,38 @@ impl Member {
                 | ErrorCode::COORDINATOR_NOT_AVAILABLE
         ) {
             self.heartbeat_at = pause;
-            return Verdict::Lookup;
+            return Verdict::FindCoordinator;
         }
-        self.refused(pause, error)
+        self.on_error(pause, error)
     }
 
     /// Handles a failed or lost join, sync or heartbeat request.
-    pub(super) fn refused(&mut self, pause: Instant, error: ErrorCode) -> Verdict {
+    pub(super) fn on_error(&mut self, pause: Instant, error: ErrorCode) -> Verdict {
         self.failures += 1;
         self.rejoin(pause);
         match error {
             ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => {
-                Verdict::Fine
+                Verdict::Continue
             }
             ErrorCode::UNKNOWN_MEMBER_ID => {
                 self.id.clear();
-                self.thrown_out()
+                self.fence()
             }
-            ErrorCode::ILLEGAL_GENERATION => self.thrown_out(),
-            _ if error.is_retriable() => Verdict::Lookup,
+            ErrorCode::ILLEGAL_GENERATION => self.fence(),
+            _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
-                self.thrown_out();
+                self.fence();
                 self.phase = Phase::Out;
                 Verdict::Refused(error)
             }
         }
     }
 
-    fn thrown_out(&mut self) -> Verdict {
+    fn fence(&mut self) -> Verdict {
         probe!("member: thrown out of the group");
         self.generation = -1;
         self.sticky = None;
-        Verdict::ThrownOut
+        Verdict::Fenced
     }
 
     pub(super) fn failures(&self) -> u32 {
@@ -449,8 +456,8 @@ impl Member {
     /// Builds the request to leave, if one is needed. A static member stays until its session
     /// expires, so that it keeps its partitions across a restart (KIP-345).
     pub(super) fn leave(&self) -> Option<(Api, Request)> {
-        if self.modern.is_some() {
-            return self.farewell().map(|request| {
+        if self.consumer_protocol.is_some() {
+            return self.leave_heartbeat().map(|request| {
                 (Versions::CONSUMER_GROUP_HEARTBEAT, Request::ConsumerGroupHeartbeat(request))
             });
         }
@@ -469,10 +476,10 @@ impl Member {
 
     /// Completes leaving the group. The member rejoins if it has a subscription.
     pub(super) fn left(&mut self, now: Instant) {
-        match &mut self.modern {
-            Some(modern) => {
-                modern.end();
-                self.beating = false;
+        match &mut self.consumer_protocol {
+            Some(consumer_protocol) => {
+                consumer_protocol.end();
+                self.is_heartbeat_in_flight = false;
             }
             None => self.id.clear(),
         }

@@ -2,8 +2,9 @@
 //! and returns records when polled.
 //!
 //! Partitions are assigned manually or by the group. It never blocks. `part.rs` holds one
-//! partition's state, `fetch.rs` fetches, `search.rs` looks up offsets by time, `group.rs` talks to
-//! the coordinator, `member.rs` is the classic protocol and `modern.rs` is KIP-848.
+//! partition's state, `fetch.rs` fetches, `list_offsets.rs` looks up offsets by time, `group.rs`
+//! talks to the coordinator, `member.rs` is the classic protocol and `consumer_protocol.rs` is
+//! KIP-848.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,18 +23,18 @@ use klamm_protocol::rng::stream;
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::record::Record;
 
+mod consumer_protocol;
 mod fetch;
 mod group;
+mod list_offsets;
 mod member;
-mod modern;
 mod part;
-mod search;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
 use group::Group;
-use part::{Part, Place};
+use part::{Part, Position};
 
 /// A position to seek to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,27 +276,27 @@ pub enum Event {
 
 /// The context of a request in flight.
 #[derive(Clone, Debug)]
-enum Note {
+enum CallContext {
     Fetch { broker: BrokerId, asked: BTreeMap<TopicPartition, Offset> },
-    Search { asked: SortedMap<TopicPartition, Target> },
-    Group(group::Ask),
+    Lookup { asked: SortedMap<TopicPartition, Target> },
+    Group(group::GroupCall),
 }
 
 /// The sans-IO consumer.
 #[derive(Clone, Debug)]
 pub struct Consumer {
     config: Config,
-    cluster: Cluster<Note>,
+    cluster: Cluster<CallContext>,
     parts: SortedMap<TopicPartition, Part>,
     /// Brokers with a fetch in flight.
     fetching: BTreeSet<BrokerId>,
     /// How many records the application waits for.
     demand: Option<usize>,
     /// Since when the application has been processing records.
-    busy: Option<Instant>,
+    processing_since: Option<Instant>,
     /// The last partition whose records were delivered. The next poll starts after it, so that none
     /// starves.
-    turn: Option<TopicPartition>,
+    last_delivered: Option<TopicPartition>,
     group: Option<Group>,
     events: VecDeque<Event>,
     wake: Option<(Instant, &'static str)>,
@@ -315,8 +316,8 @@ impl Consumer {
             parts: SortedMap::new(),
             fetching: BTreeSet::new(),
             demand: None,
-            busy: None,
-            turn: None,
+            processing_since: None,
+            last_delivered: None,
             group,
             events: VecDeque::new(),
             wake: None,
@@ -338,7 +339,7 @@ impl Consumer {
             | Input::Closed { .. }
             | Input::Answer { .. }
             | Input::Written { .. } => {
-                for outcome in self.cluster.absorb(now, input) {
+                for outcome in self.cluster.handle_io(now, input) {
                     self.outcome(now, outcome);
                 }
             }
@@ -393,7 +394,7 @@ impl Consumer {
     #[must_use]
     pub fn group_offsets(&self) -> Option<GroupOffsets> {
         let (config, group) = self.config.group.as_ref().zip(self.group.as_ref())?;
-        let (member, generation) = if group.by_hand() {
+        let (member, generation) = if group.is_manual() {
             ("", -1)
         } else {
             group.membership().map(|(id, generation, _)| (id, generation))?
@@ -417,19 +418,19 @@ impl Consumer {
             Command::Assign { parts } => self.assign(now, parts),
             Command::Subscribe { topics } => self.subscribe(now, topics),
             Command::Poll { max_records } => {
-                self.done_with_records();
+                self.mark_processed();
                 self.demand = Some(max_records.max(1));
             }
             Command::Seek { part, to } => {
                 if let Some(state) = self.parts.get_mut(&part) {
-                    state.go(place(to));
+                    state.seek(position_for(to));
                 }
             }
             Command::Pause { parts } => self.pause(&parts, true),
             Command::Resume { parts } => self.pause(&parts, false),
             Command::Commit { token, offsets } => self.commit(now, token, offsets),
             Command::Close => {
-                self.done_with_records();
+                self.mark_processed();
                 self.demand = None;
                 self.closing = true;
                 self.leave(now);
@@ -437,8 +438,8 @@ impl Consumer {
         }
     }
 
-    fn done_with_records(&mut self) {
-        self.busy = None;
+    fn mark_processed(&mut self) {
+        self.processing_since = None;
         for state in self.parts.values_mut() {
             state.processed = state.delivered;
         }
@@ -456,28 +457,28 @@ impl Consumer {
 
     fn add_part(&mut self, part: TopicPartition) {
         let start = if self.group.is_some() {
-            Place::Committed { asked: false, from: Instant::default() }
+            Position::Committed { asked: false, from: Instant::default() }
         } else {
-            self.reset_place()
+            self.reset_position()
         };
         self.parts.entry(part).or_insert_with(|| Part::new(start));
     }
 
     /// The position that `auto.offset.reset` selects.
-    fn reset_place(&self) -> Place {
+    fn reset_position(&self) -> Position {
         match self.config.reset {
-            Reset::Earliest => place(Target::Earliest),
-            Reset::Latest => place(Target::Latest),
-            Reset::None => Place::Nowhere,
+            Reset::Earliest => position_for(Target::Earliest),
+            Reset::Latest => position_for(Target::Latest),
+            Reset::None => Position::Unset,
         }
     }
 
     /// Resets a position by `auto.offset.reset`, or reports that there is none.
     fn reset(&mut self, part: &TopicPartition) {
-        let to = self.reset_place();
+        let to = self.reset_position();
         let Some(state) = self.parts.get_mut(part) else { return };
-        state.go(to);
-        if to == Place::Nowhere {
+        state.seek(to);
+        if to == Position::Unset {
             self.events.push_back(Event::NoPosition { part: part.clone() });
         }
     }
@@ -488,26 +489,30 @@ impl Consumer {
         }
     }
 
-    fn outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
+    fn outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
-            Outcome::Answered { of: Note::Fetch { broker, asked }, response } => {
+            Outcome::Answered { of: CallContext::Fetch { broker, asked }, response } => {
                 self.fetched(now, broker, &asked, &response)
             }
-            Outcome::Lost { of: Note::Fetch { broker, asked } } => {
+            Outcome::Lost { of: CallContext::Fetch { broker, asked } } => {
                 self.fetching.remove(&broker);
                 for part in asked.keys() {
-                    self.back_to_leader(part);
+                    self.clear_preferred_replica(part);
                 }
             }
             Outcome::Written { .. } => unreachable!("all that a consumer asks is answered"),
-            Outcome::Answered { of: Note::Search { asked }, response } => {
-                self.found(now, &asked, Some(&response))
+            Outcome::Answered { of: CallContext::Lookup { asked }, response } => {
+                self.on_list_offsets_response(now, &asked, Some(&response))
             }
-            Outcome::Lost { of: Note::Search { asked } } => self.found(now, &asked, None),
-            Outcome::Answered { of: Note::Group(ask), response } => {
-                self.group_answered(now, ask, Some(&response))
+            Outcome::Lost { of: CallContext::Lookup { asked } } => {
+                self.on_list_offsets_response(now, &asked, None)
             }
-            Outcome::Lost { of: Note::Group(ask) } => self.group_answered(now, ask, None),
+            Outcome::Answered { of: CallContext::Group(call), response } => {
+                self.on_group_response(now, call, Some(&response))
+            }
+            Outcome::Lost { of: CallContext::Group(call) } => {
+                self.on_group_response(now, call, None)
+            }
         }
     }
 
@@ -518,14 +523,14 @@ impl Consumer {
         if self.closing {
             return self.finish_closing(now);
         }
-        self.search(now);
-        self.hand_out(now);
+        self.list_offsets(now);
+        self.deliver_records(now);
         self.fetch(now);
         self.wake = self.next_deadline(now);
     }
 
     fn finish_closing(&mut self, now: Instant) {
-        if self.group.as_ref().is_some_and(|group| !group.is_gone()) {
+        if self.group.as_ref().is_some_and(|group| !group.has_left()) {
             self.wake = self.next_deadline(now);
             return;
         }
@@ -537,23 +542,25 @@ impl Consumer {
 
     /// The next timer. Work that is already due is waiting for another input, and is excluded.
     fn next_deadline(&self, now: Instant) -> Option<(Instant, &'static str)> {
-        let parts = self.parts.values().filter_map(|state| match state.place {
-            Place::Search { from, .. } => Some((from, "look an offset up again")),
-            Place::Committed { from, .. } => Some((from, "ask for a committed offset again")),
-            Place::At { .. } => Some((state.resting, "fetch again")),
-            Place::Nowhere => None,
+        let parts = self.parts.values().filter_map(|state| match state.position {
+            Position::Lookup { from, .. } => Some((from, "look an offset up again")),
+            Position::Committed { from, .. } => Some((from, "ask for a committed offset again")),
+            Position::At { .. } => Some((state.backoff_until, "fetch again")),
+            Position::Unset => None,
         });
-        let group =
-            self.group.iter().flat_map(|group| group.deadlines(self.busy, self.demand.is_some()));
+        let group = self
+            .group
+            .iter()
+            .flat_map(|group| group.deadlines(self.processing_since, self.demand.is_some()));
         parts.chain(group).filter(|(at, _)| *at > now).chain(self.cluster.deadline(now)).min()
     }
 }
 
-fn place(to: Target) -> Place {
+fn position_for(to: Target) -> Position {
     match to {
-        Target::Offset(next) => Place::At { next },
+        Target::Offset(next) => Position::At { next },
         target @ (Target::Earliest | Target::Latest | Target::At(_)) => {
-            Place::Search { target, asked: false, from: Instant::default(), failures: 0 }
+            Position::Lookup { target, asked: false, from: Instant::default(), failures: 0 }
         }
     }
 }

@@ -12,27 +12,27 @@ use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::{BadRecords, Record, Records};
 
 /// After this many failures, the consumer stops rejecting a leader with an older epoch.
-const DOUBTS_MAX: u32 = 30;
+const EPOCH_FAILURES_MAX: u32 = 30;
 
 /// A partition's fetch position, or how it is being resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Position {
     /// The committed offset must be fetched from the coordinator.
     Committed { asked: bool, from: Instant },
     /// The offset must be looked up at the leader.
-    Search { target: Target, asked: bool, from: Instant, failures: u32 },
+    Lookup { target: Target, asked: bool, from: Instant, failures: u32 },
     /// The offset after the last fetched batch.
     At { next: Offset },
     /// There is no position until the application seeks.
-    Nowhere,
+    Unset,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Part {
-    pub(super) place: Place,
+    pub(super) position: Position,
     pub(super) paused: bool,
     /// The end of the backoff after a failed fetch.
-    pub(super) resting: Instant,
+    pub(super) backoff_until: Instant,
     pub(super) failures: u32,
     /// All records before this offset were delivered to the application.
     pub(super) delivered: Option<Offset>,
@@ -57,15 +57,15 @@ pub(super) struct Part {
     /// them: they list all up to the log end, regardless of the records they return.
     aborted: SortedSet<(Offset, ProducerId)>,
     /// Producers whose current transaction is aborted later in the log.
-    doomed: BTreeSet<ProducerId>,
+    aborting: BTreeSet<ProducerId>,
 }
 
 impl Part {
-    pub(super) fn new(place: Place) -> Self {
+    pub(super) fn new(position: Position) -> Self {
         Self {
-            place,
+            position,
             paused: false,
-            resting: Instant::default(),
+            backoff_until: Instant::default(),
             failures: 0,
             delivered: None,
             processed: None,
@@ -78,35 +78,36 @@ impl Part {
             reading: None,
             bad: None,
             aborted: SortedSet::new(),
-            doomed: BTreeSet::new(),
+            aborting: BTreeSet::new(),
         }
     }
 
     /// Sets the position, and discards the buffered records.
-    pub(super) fn go(&mut self, place: Place) {
+    pub(super) fn seek(&mut self, position: Position) {
         self.buffer.clear();
         self.bytes = 0;
         self.reading = None;
         self.bad = None;
         self.aborted.clear();
-        self.doomed.clear();
-        self.place = place;
+        self.aborting.clear();
+        self.position = position;
         self.preferred = None;
-        if let Place::At { next } = place {
-            (self.delivered, self.processed) = (Some(next), Some(next));
+        if let Position::At { next } = position {
+            self.delivered = Some(next);
+            self.processed = Some(next);
         }
     }
 
     /// Whether to insist on the highest known leader epoch. This stops after repeated failures,
     /// because the topic may have been recreated.
-    pub(super) fn doubts(&self) -> bool {
-        self.failures < DOUBTS_MAX
+    pub(super) fn enforces_epoch(&self) -> bool {
+        self.failures < EPOCH_FAILURES_MAX
     }
 
     /// The offset to fetch from, if fewer than `enough` bytes are buffered.
-    pub(super) fn wants(&self, now: Instant, enough: usize) -> Option<Offset> {
-        let Place::At { next } = self.place else { return None };
-        (!self.paused && self.resting <= now && self.bytes < enough).then_some(next)
+    pub(super) fn fetch_offset(&self, now: Instant, enough: usize) -> Option<Offset> {
+        let Position::At { next } = self.position else { return None };
+        (!self.paused && self.backoff_until <= now && self.bytes < enough).then_some(next)
     }
 
     /// Buffers the batches fetched at `from`. Ignored if the position has changed since.
@@ -116,10 +117,10 @@ impl Part {
         batches: Vec<Batch>,
         aborted: Vec<(Offset, ProducerId)>,
     ) {
-        if self.place != (Place::At { next: from }) {
+        if self.position != (Position::At { next: from }) {
             return;
         }
-        if !self.doubts() {
+        if !self.enforces_epoch() {
             // The topic was recreated, which resets its epochs.
             self.epoch = LeaderEpoch(-1);
         }
@@ -131,7 +132,7 @@ impl Part {
             if batch.header().next_offset() <= from {
                 continue;
             }
-            self.place = Place::At { next: batch.header().next_offset() };
+            self.position = Position::At { next: batch.header().next_offset() };
             self.bytes += batch.header().bytes as usize;
             self.buffer.push_back(batch);
         }
@@ -154,7 +155,10 @@ impl Part {
         let mut out = Vec::new();
         match self.read_into(&mut out, max, limit, isolation) {
             // Deliver the valid records first, because the application will seek past the error.
-            Err(bad) if !out.is_empty() => (self.reading, self.bad) = (None, Some(bad)),
+            Err(bad) if !out.is_empty() => {
+                self.reading = None;
+                self.bad = Some(bad);
+            }
             outcome => outcome?,
         }
         Ok(out)
@@ -205,19 +209,19 @@ impl Part {
         self.bytes -= header.bytes as usize;
         if isolation == Isolation::ReadCommitted && header.is_transactional() {
             let later = self.aborted.split_off(&(header.next_offset(), ProducerId(i64::MIN)));
-            self.doomed.extend(
+            self.aborting.extend(
                 std::mem::replace(&mut self.aborted, later)
                     .into_iter()
                     .map(|(_, producer)| producer),
             );
         }
-        let doomed = header.is_transactional() && self.doomed.contains(&header.producer_id);
+        let aborting = header.is_transactional() && self.aborting.contains(&header.producer_id);
         if header.is_control() {
             // An abort marker ends the transaction. At a commit marker the producer is not in the
             // set.
-            self.doomed.remove(&header.producer_id);
+            self.aborting.remove(&header.producer_id);
         }
-        if header.is_control() || doomed {
+        if header.is_control() || aborting {
             probe!("consumer: a batch is not shown");
             self.delivered = self.delivered.max(Some(header.next_offset()));
             return Ok(true);
@@ -258,7 +262,7 @@ mod tests {
     /// Producer 1 aborts its first transaction and commits its second; producer 2 commits one
     /// meanwhile.
     #[test]
-    fn markers_are_never_shown_and_what_was_aborted_only_to_who_reads_uncommitted_records() {
+    fn markers_are_hidden_and_aborted_records_need_read_uncommitted() {
         let log = [
             (1, IN_TRANSACTION),
             (2, IN_TRANSACTION),
@@ -272,7 +276,7 @@ mod tests {
             [(Isolation::ReadCommitted, &[1, 5][..]), (Isolation::ReadUncommitted, &[0, 1, 2, 5])]
         {
             passes!("consumer: a batch is not shown");
-            let mut part = Part::new(Place::At { next: Offset(0) });
+            let mut part = Part::new(Position::At { next: Offset(0) });
             let batches = (0..)
                 .zip(log)
                 .map(|(base, (producer, attributes))| batch(base, producer, attributes))

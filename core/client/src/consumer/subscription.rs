@@ -59,12 +59,12 @@ pub(super) fn decode(assignor: Assignor, metadata: Bytes, instance: Option<Strin
             .map_or((Vec::new(), -1), |sticky| (sticky.parts, sticky.generation)),
         Assignor::CooperativeSticky => {
             // Before version 2 the generation was in the user data only.
-            let told = if subscription.generation_id >= 0 {
+            let generation = if subscription.generation_id >= 0 {
                 subscription.generation_id
             } else {
                 read_i32(&mut user_data.clone()).unwrap_or(-1)
             };
-            (flat(&subscription.owned_partitions), told)
+            (flat(&subscription.owned_partitions), generation)
         }
         Assignor::Range | Assignor::RoundRobin => {
             (flat(&subscription.owned_partitions), subscription.generation_id)
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_user_data_is_kafkas() {
+    fn sticky_user_data_matches_kafka() {
         let sticky = Sticky { parts: vec![TopicPartition::new("t", 1)], generation: 7 };
         let bytes = encode_sticky(&sticky);
         assert_eq!(&bytes[..], b"\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\x01\0\0\0\x07");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_described_as_its_assignor_needs_it() {
+    fn subscriptions_are_decoded_for_each_assignor() {
         let topics = [Topic::from("a"), Topic::from("b")].into();
         let owned: BTreeSet<TopicPartition> = parts().into_iter().collect();
         let sticky = Sticky { parts: parts(), generation: 3 };
@@ -201,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_is_nothing_to_remember(noise in prop::collection::vec(0..4u8, 0..60)) {
+        fn malformed_sticky_user_data_is_ignored(noise in prop::collection::vec(0..4u8, 0..60)) {
             let _ = decode_sticky(noise.clone().into());
             for assignor in Assignor::ALL {
                 let _ = decode(assignor, noise.clone().into(), None);

@@ -52,9 +52,9 @@ fn subscribe(topics: &[&str]) -> Command {
 const POLL: Command = Command::Poll { max_records: 500 };
 
 /// The values and offsets delivered to one consumer so far, by partition.
-fn read(world: &World<Consumer>, who: usize) -> BTreeMap<TopicPartition, Vec<(i64, String)>> {
+fn read(world: &World<Consumer>, consumer: usize) -> BTreeMap<TopicPartition, Vec<(i64, String)>> {
     let mut read: BTreeMap<TopicPartition, Vec<(i64, String)>> = BTreeMap::new();
-    for (_, event) in world.events.iter().filter(|(machine, _)| *machine == who) {
+    for (_, event) in world.events.iter().filter(|(machine, _)| *machine == consumer) {
         let Event::Records { records } = event else { continue };
         for (part, records) in records {
             let value = |record: &Record| {
@@ -78,12 +78,14 @@ fn values(world: &World<Consumer>, topic: &str, partition: i32) -> Vec<String> {
 }
 
 /// Polls repeatedly until no record arrives for a second.
-fn drain(world: &mut World<Consumer>, who: usize) {
+fn drain(world: &mut World<Consumer>, consumer: usize) {
     loop {
         let before = world.events.len();
-        world.app_of(who, POLL);
+        world.app_of(consumer, POLL);
         let records = |w: &World<Consumer>| {
-            w.events[before..].iter().any(|(m, e)| *m == who && matches!(e, Event::Records { .. }))
+            w.events[before..]
+                .iter()
+                .any(|(m, e)| *m == consumer && matches!(e, Event::Records { .. }))
         };
         if !world.run_until(1000, records) {
             return;
@@ -92,9 +94,9 @@ fn drain(world: &mut World<Consumer>, who: usize) {
 }
 
 /// The partitions that a consumer owns, according to its events.
-fn owned(world: &World<Consumer>, who: usize) -> BTreeSet<TopicPartition> {
+fn owned(world: &World<Consumer>, consumer: usize) -> BTreeSet<TopicPartition> {
     let mut owned = BTreeSet::new();
-    for (_, event) in world.events.iter().filter(|(machine, _)| *machine == who) {
+    for (_, event) in world.events.iter().filter(|(machine, _)| *machine == consumer) {
         match event {
             Event::Assigned { parts } => {
                 assert!(owned.is_disjoint(parts), "assigned twice");
@@ -116,10 +118,10 @@ fn owned(world: &World<Consumer>, who: usize) -> BTreeSet<TopicPartition> {
 }
 
 /// Polls every consumer every 100 ms for `ms` milliseconds.
-fn live(world: &mut World<Consumer>, ms: u64) {
+fn poll_all_for(world: &mut World<Consumer>, ms: u64) {
     for _ in 0..ms / 100 {
-        for who in 0..world.machines.len() {
-            world.app_of(who, POLL);
+        for consumer in 0..world.machines.len() {
+            world.app_of(consumer, POLL);
         }
         world.run(100);
     }
@@ -144,7 +146,7 @@ fn records_are_read_from_every_partition_in_order() {
 }
 
 #[test]
-fn nothing_is_handed_out_unasked_and_never_more_than_asked() {
+fn records_are_delivered_only_on_poll_and_up_to_the_limit() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a", "b", "c"]);
     let mut world = world(vec![config()], cluster);
@@ -159,7 +161,7 @@ fn nothing_is_handed_out_unasked_and_never_more_than_asked() {
 }
 
 #[test]
-fn resets_and_seeks_go_where_they_say() {
+fn resets_and_seeks_set_the_position() {
     passes!("consumer: no record is as young as the time sought");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     for (time, value) in [(10, "a"), (20, "b"), (30, "c")] {
@@ -187,7 +189,7 @@ fn resets_and_seeks_go_where_they_say() {
 }
 
 #[test]
-fn out_of_range_is_reset_or_told() {
+fn out_of_range_is_reset_or_reported() {
     for (reset, expected) in [(Reset::Earliest, 1), (Reset::None, 0)] {
         let mut cluster = Fake::new(1, &[("t", 1)]);
         cluster.write("t", 0, 1, &["a"]);
@@ -202,7 +204,7 @@ fn out_of_range_is_reset_or_told() {
 }
 
 #[test]
-fn paused_partitions_rest() {
+fn paused_partitions_are_not_read() {
     let mut cluster = Fake::new(1, &[("t", 2)]);
     cluster.write("t", 0, 1, &["a"]);
     cluster.write("t", 1, 1, &["b"]);
@@ -235,7 +237,7 @@ fn a_new_leader_is_found() {
 }
 
 #[test]
-fn bytes_that_are_no_records_are_told_of() {
+fn corrupt_records_are_reported() {
     passes!("consumer: records that cannot be read");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
@@ -261,7 +263,7 @@ fn bytes_that_are_no_records_are_told_of() {
 }
 
 #[test]
-fn what_stands_before_a_damaged_batch_is_good_though_it_came_with_it() {
+fn batches_before_a_corrupt_one_in_the_same_fetch_are_delivered() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     ["a", "b"].iter().for_each(|value| cluster.write("t", 0, 1, &[*value]));
     let mut bytes = cluster.log("t", 0).batches[1]
@@ -276,7 +278,7 @@ fn what_stands_before_a_damaged_batch_is_good_though_it_came_with_it() {
 }
 
 #[test]
-fn a_batch_that_says_to_begin_where_none_can_is_told_of() {
+fn a_batch_with_an_impossible_base_offset_is_reported() {
     for wrong in [Offset(1 << 40), Offset(0)] {
         let mut cluster = Fake::new(1, &[("t", 1)]);
         ["a", "b", "c"].iter().for_each(|value| cluster.write("t", 0, 1, &[*value]));
@@ -294,7 +296,7 @@ fn a_batch_that_says_to_begin_where_none_can_is_told_of() {
 }
 
 #[test]
-fn a_single_member_is_given_everything_and_goes_on_where_it_left_off() {
+fn a_single_member_gets_all_partitions_and_resumes_at_its_commits() {
     let mut cluster = Fake::new(2, &[("t", 3)]);
     cluster.group.coordinator = 2;
     cluster.write("t", 0, 1, &["a", "b"]);
@@ -315,7 +317,7 @@ fn a_single_member_is_given_everything_and_goes_on_where_it_left_off() {
 
 /// Metadata may still name a stale leader whose log ends before the committed offset (KIP-320).
 #[test]
-fn a_deposed_leader_does_not_send_a_group_back_to_the_beginning() {
+fn a_stale_leader_does_not_cause_an_offset_reset() {
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.log("t", 0).epoch = 5;
     cluster.write("t", 0, 1, &["a", "b"]);
@@ -338,7 +340,7 @@ fn a_deposed_leader_does_not_send_a_group_back_to_the_beginning() {
 }
 
 #[test]
-fn commits_by_hand_are_told_of() {
+fn manual_commits_report_their_outcome() {
     let mut config = in_group(&[Assignor::Range]);
     config.group.as_mut().unwrap().auto_commit = None;
     let mut cluster = Fake::new(1, &[("t", 1)]);
@@ -364,7 +366,7 @@ fn commits_by_hand_are_told_of() {
     world.run(100);
     let refused = Event::Committed { token: Token(3), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) };
     assert!(world.events.contains(&(0, refused)));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     assert_eq!(
         owned(&world, 0).len(),
         1,
@@ -373,7 +375,7 @@ fn commits_by_hand_are_told_of() {
 }
 
 #[test]
-fn offsets_of_a_topic_that_is_gone_do_not_hold_up_later_commits() {
+fn offsets_of_a_deleted_topic_do_not_block_later_commits() {
     passes!("consumer: offsets of a topic that is gone are given up");
     let mut config = in_group(&[Assignor::Range]);
     config.group.as_mut().unwrap().auto_commit = None;
@@ -398,10 +400,10 @@ fn offsets_of_a_topic_that_is_gone_do_not_hold_up_later_commits() {
             .cloned()
             .collect()
     };
-    live(&mut world, 500);
+    poll_all_for(&mut world, 500);
     assert_eq!(told(&world), [], "the coordinator may not know the topic yet");
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "the other one is taken");
-    live(&mut world, 10_000);
+    poll_all_for(&mut world, 10_000);
     let given_up =
         Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
     assert_eq!(told(&world), [given_up, Event::Committed { token: Token(2), outcome: Ok(()) }]);
@@ -414,14 +416,14 @@ fn members_share_and_rebalance_with_every_assignor() {
         let mut configs = vec![in_group(&[assignor]); 3];
         configs[2].group.as_mut().unwrap().instance = Some("static".into());
         let mut world = world(configs, Fake::new(2, &[("t", 6)]));
-        for who in 0..3 {
-            world.app_of(who, subscribe(&["t"]));
-            live(&mut world, 8000);
+        for consumer in 0..3 {
+            world.app_of(consumer, subscribe(&["t"]));
+            poll_all_for(&mut world, 8000);
         }
-        let sizes: Vec<usize> = (0..3).map(|who| owned(&world, who).len()).collect();
+        let sizes: Vec<usize> = (0..3).map(|consumer| owned(&world, consumer).len()).collect();
         assert_eq!(sizes, [2, 2, 2], "{assignor:?}");
         world.app_of(0, Command::Close);
-        live(&mut world, 8000);
+        poll_all_for(&mut world, 8000);
         let mut all = owned(&world, 1);
         all.extend(owned(&world, 2));
         assert_eq!(
@@ -434,20 +436,24 @@ fn members_share_and_rebalance_with_every_assignor() {
 }
 
 #[test]
-fn cooperative_members_keep_what_does_not_move() {
+fn cooperative_members_keep_partitions_that_do_not_move() {
     let mut world =
         world(vec![in_group(&[Assignor::CooperativeSticky]); 2], Fake::new(1, &[("t", 4)]));
     world.app_of(0, subscribe(&["t"]));
-    live(&mut world, 3000);
+    poll_all_for(&mut world, 3000);
     assert_eq!(owned(&world, 0).len(), 4);
     world.app_of(1, subscribe(&["t"]));
-    live(&mut world, 10_000);
+    poll_all_for(&mut world, 10_000);
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (2, 2));
     let lost: usize = world
         .events
         .iter()
-        .filter_map(|(who, event)| {
-            if let (0, Event::Revoked { parts }) = (who, event) { Some(parts.len()) } else { None }
+        .filter_map(|(consumer, event)| {
+            if let (0, Event::Revoked { parts }) = (consumer, event) {
+                Some(parts.len())
+            } else {
+                None
+            }
         })
         .sum();
     assert_eq!(lost, 2, "only what the other got was given up");
@@ -459,9 +465,9 @@ fn more_partitions_are_noticed_by_the_leader() {
     config.common.metadata_max_age = Duration::from_secs(10);
     let mut world = world(vec![config], Fake::new(1, &[("t", 1)]));
     world.app(subscribe(&["t"]));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     world.cluster.grow("t");
-    live(&mut world, 15_000);
+    poll_all_for(&mut world, 15_000);
     assert_eq!(owned(&world, 0).len(), 2);
 }
 
@@ -469,9 +475,9 @@ fn more_partitions_are_noticed_by_the_leader() {
 fn a_moved_coordinator_is_found_again() {
     let mut world = world(vec![in_group(&[Assignor::Range])], Fake::new(2, &[("t", 1)]));
     world.app(subscribe(&["t"]));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     world.cluster.group.coordinator = 2;
-    live(&mut world, 6000);
+    poll_all_for(&mut world, 6000);
     assert_eq!(owned(&world, 0).len(), 1, "membership survives the move");
     let lost = world.events.iter().any(|(_, event)| matches!(event, Event::Lost { .. }));
     assert!(!lost);
@@ -480,15 +486,15 @@ fn a_moved_coordinator_is_found_again() {
 
 /// The coordinator is idle most of the time, so its failure fails no request.
 #[test]
-fn a_coordinator_that_dies_between_two_heartbeats_is_looked_for() {
+fn a_coordinator_failure_between_heartbeats_triggers_rediscovery() {
     let mut world = world(vec![in_group(&[Assignor::Range])], Fake::new(2, &[("t", 1)]));
     world.cluster.elect("t", 0, 2);
     world.app(subscribe(&["t"]));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     world.cluster.down(1);
     world.cut(1);
     world.cluster.group.coordinator = 2;
-    live(&mut world, 6000);
+    poll_all_for(&mut world, 6000);
     assert_eq!(owned(&world, 0).len(), 1);
     assert!(
         !world.events.iter().any(|(_, event)| matches!(event, Event::Lost { .. })),
@@ -498,27 +504,27 @@ fn a_coordinator_that_dies_between_two_heartbeats_is_looked_for() {
         token: Token(1),
         offsets: Some([(part("t", 0), Offset(0))].into()),
     });
-    live(&mut world, 1000);
+    poll_all_for(&mut world, 1000);
     assert!(world.events.contains(&(0, Event::Committed { token: Token(1), outcome: Ok(()) })));
 }
 
 #[test]
-fn a_topic_that_only_another_member_wants_is_assigned_as_soon_as_it_is_there() {
+fn a_topic_subscribed_only_by_another_member_is_assigned_once_created() {
     let mut config = in_group(&[Assignor::Range]);
     config.common.metadata_max_age = Duration::from_secs(1);
     let mut world = world(vec![config.clone(), config], Fake::new(1, &[("t", 1)]));
     world.app_of(0, subscribe(&["t"]));
-    live(&mut world, 1000);
+    poll_all_for(&mut world, 1000);
     world.app_of(1, subscribe(&["u"]));
-    live(&mut world, 6000);
+    poll_all_for(&mut world, 6000);
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (1, 0));
     world.cluster.logs.extend(Fake::new(1, &[("u", 2)]).logs);
-    live(&mut world, 8000);
+    poll_all_for(&mut world, 8000);
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (1, 2));
 }
 
 #[test]
-fn who_keeps_records_too_long_is_out() {
+fn a_member_that_exceeds_the_poll_interval_leaves() {
     let mut config = in_group(&[Assignor::Range]);
     config.group.as_mut().unwrap().max_poll_interval = Duration::from_secs(10);
     let mut cluster = Fake::new(1, &[("t", 1)]);
@@ -531,7 +537,7 @@ fn who_keeps_records_too_long_is_out() {
     world.run(2000);
     assert!(owned(&world, 0).is_empty());
     assert_eq!(world.cluster.group.size(), 0);
-    live(&mut world, 5000);
+    poll_all_for(&mut world, 5000);
     assert_eq!(owned(&world, 0).len(), 1, "the next poll brings it back");
     assert_eq!(values(&world, "t", 0), ["a", "a"], "what it was not done with was not committed");
 }
@@ -565,7 +571,7 @@ fn partitions_stay_while_the_application_is_busy_with_their_records() {
 
 /// Returns a member that has read a record and gets no more responses, and its timeout in
 /// milliseconds.
-fn unheard(config: Config) -> (World<Consumer>, u64) {
+fn member_without_responses(config: Config) -> (World<Consumer>, u64) {
     let patience = u64::try_from(config.common.request_timeout.as_millis()).unwrap();
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
@@ -577,10 +583,10 @@ fn unheard(config: Config) -> (World<Consumer>, u64) {
 }
 
 #[test]
-fn what_a_member_asked_to_commit_does_not_outlive_it() {
+fn pending_commits_end_with_the_membership() {
     let mut config = in_group(&[Assignor::Range]);
     config.group.as_mut().unwrap().auto_commit = None;
-    let (mut world, patience) = unheard(config);
+    let (mut world, patience) = member_without_responses(config);
     world.app(Command::Commit { token: Token(1), offsets: None });
     world.app(subscribe(&[]));
     world.run(patience + 1);
@@ -600,8 +606,8 @@ fn what_a_member_asked_to_commit_does_not_outlive_it() {
 /// Seed 2349: each step failed only one commit, and no deadline was left to trigger a step for the
 /// last one.
 #[test]
-fn closing_ends_whatever_is_left_to_commit() {
-    let (mut world, patience) = unheard(in_group(&[Assignor::Range]));
+fn closing_ends_all_pending_commits() {
+    let (mut world, patience) = member_without_responses(in_group(&[Assignor::Range]));
     for token in 1..=3 {
         world.app(Command::Commit { token: Token(token), offsets: None });
         world.run(10);
@@ -624,32 +630,32 @@ fn closing_ends_whatever_is_left_to_commit() {
 }
 
 #[test]
-fn leaving_and_assigning_by_hand() {
+fn leaving_and_manual_assignment() {
     let mut cluster = Fake::new(1, &[("t", 2)]);
     cluster.write("t", 0, 1, &["a"]);
     let mut world = world(vec![in_group(&[Assignor::Range])], cluster);
     world.app(subscribe(&["t"]));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     world.app(subscribe(&[]));
-    live(&mut world, 1000);
+    poll_all_for(&mut world, 1000);
     assert!(owned(&world, 0).is_empty());
     assert_eq!(world.cluster.group.size(), 0);
     world.app(assign(&[("t", 0)]));
     world.cluster.write("t", 0, 1, &["b"]);
-    live(&mut world, 1000);
+    poll_all_for(&mut world, 1000);
     assert_eq!(values(&world, "t", 0), ["a", "b"], "by hand it goes on where the group left off");
-    live(&mut world, 6000);
+    poll_all_for(&mut world, 6000);
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(2), "and commits for it");
 }
 
 #[test]
-fn who_subscribes_reads_nothing_else_even_while_it_still_leaves() {
+fn subscribing_drops_manual_partitions_even_while_leaving() {
     let mut world = world(vec![in_group(&[Assignor::Range])], Fake::new(1, &[("t", 2), ("u", 1)]));
     world.app(subscribe(&["t"]));
-    live(&mut world, 2000);
+    poll_all_for(&mut world, 2000);
     world.app(assign(&[("u", 0)]));
     world.app(subscribe(&["t"]));
-    live(&mut world, 3000);
+    poll_all_for(&mut world, 3000);
     let read: Vec<_> = world.machines[0].positions().map(|(part, _)| part.clone()).collect();
     assert_eq!(read, [part("t", 0), part("t", 1)]);
 }
@@ -659,12 +665,12 @@ proptest! {
 
     /// Despite lost messages, each partition's records arrive in order and without gaps.
     #[test]
-    fn reading_skips_nothing(seed in any::<u64>(), lost_request in 0..150u32, lost_answer in 0..150u32, slow in 0..200u32, size in 1..40usize) {
+    fn reading_skips_nothing(seed in any::<u64>(), lost_request in 0..150u32, lost_response in 0..150u32, slow in 0..200u32, size in 1..40usize) {
         let mut config = config();
         config.partition_max_bytes = 150;
         let mut world = World::new(vec![Consumer::new(config, seed)], Fake::new(2, &[("t", 3)]), seed);
         world.cluster.names_leaders = seed % 2 == 0;
-        world.faults = Faults { lost_request, lost_answer, slow };
+        world.faults = Faults { lost_request, lost_response, slow };
         world.app(assign(&[("t", 0), ("t", 1), ("t", 2)]));
         for i in 0..60_i32 {
             world.cluster.write("t", i % 3, 1, &[&i.to_string(), "more"]);
@@ -687,34 +693,34 @@ proptest! {
     /// Despite lost messages and a leaving member, each partition ends with one owner and every
     /// record is read.
     #[test]
-    fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, cooperative in any::<bool>(), leaver in 0..3usize) {
+    fn groups_converge(seed in any::<u64>(), lost_request in 0..100u32, lost_response in 0..100u32, cooperative in any::<bool>(), leaver in 0..3usize) {
         let assignor = if cooperative { Assignor::CooperativeSticky } else { Assignor::Sticky };
         let machines = (0..3).map(|i| Consumer::new(in_group(&[assignor]), seed ^ i)).collect();
         let mut world = World::new(machines, Fake::new(2, &[("t", 5)]), seed);
-        world.faults = Faults { lost_request, lost_answer, slow: 50 };
-        for who in 0..3 {
-            world.app_of(who, subscribe(&["t"]));
-            world.cluster.write("t", who as i32, 1, &["a", "b"]);
-            live(&mut world, 3000);
+        world.faults = Faults { lost_request, lost_response, slow: 50 };
+        for consumer in 0..3 {
+            world.app_of(consumer, subscribe(&["t"]));
+            world.cluster.write("t", consumer as i32, 1, &["a", "b"]);
+            poll_all_for(&mut world, 3000);
         }
         world.app_of(leaver, Command::Close);
         world.cluster.write("t", 4, 1, &["c"]);
-        live(&mut world, 5000);
+        poll_all_for(&mut world, 5000);
         world.faults = Faults::default();
-        live(&mut world, 70_000);
-        let stay: Vec<usize> = (0..3).filter(|who| *who != leaver).collect();
-        let sizes: Vec<usize> = stay.iter().map(|who| owned(&world, *who).len()).collect();
+        poll_all_for(&mut world, 70_000);
+        let stay: Vec<usize> = (0..3).filter(|consumer| *consumer != leaver).collect();
+        let sizes: Vec<usize> = stay.iter().map(|consumer| owned(&world, *consumer).len()).collect();
         prop_assert!(sizes == [2, 3] || sizes == [3, 2], "{:?}", sizes);
         let mut all = owned(&world, stay[0]);
         all.extend(owned(&world, stay[1]));
         prop_assert_eq!(all.len(), 5);
         let mut seen: BTreeSet<(TopicPartition, i64)> = BTreeSet::new();
-        for who in 0..3 {
-            seen.extend(read(&world, who).into_iter().flat_map(|(part, list)| list.into_iter().map(move |(offset, _)| (part.clone(), offset))));
+        for consumer in 0..3 {
+            seen.extend(read(&world, consumer).into_iter().flat_map(|(part, list)| list.into_iter().map(move |(offset, _)| (part.clone(), offset))));
         }
         prop_assert_eq!(seen.len(), 7);
-        for who in stay {
-            prop_assert!(world.machines[who].deadline().is_some_and(|(at, _)| at.0 > world.at - 1000 * MS));
+        for consumer in stay {
+            prop_assert!(world.machines[consumer].deadline().is_some_and(|(at, _)| at.0 > world.at - 1000 * MS));
         }
     }
 }
@@ -753,7 +759,7 @@ fn without_a_rack_it_reads_from_the_leader() {
 }
 
 #[test]
-fn a_position_that_a_follower_does_not_hold_is_taken_to_the_leader_not_reset() {
+fn out_of_range_on_a_follower_falls_back_to_the_leader() {
     passes!("consumer: a follower does not hold the position, its leader is asked");
     let mut cluster = Fake::new(2, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
@@ -777,7 +783,7 @@ fn a_position_that_a_follower_does_not_hold_is_taken_to_the_leader_not_reset() {
 }
 
 #[test]
-fn a_replica_that_answers_no_longer_is_left_for_the_leader() {
+fn an_unresponsive_replica_falls_back_to_the_leader() {
     let mut cluster = Fake::new(2, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     cluster.logs.get_mut(&part("t", 0)).unwrap().near = Some((2, 1));
@@ -842,7 +848,7 @@ mod leader {
             skip_assignment,
             ..Default::default()
         };
-        assert_eq!(member.joined(at(0), at(0), &joined), Verdict::Fine);
+        assert_eq!(member.on_join_response(at(0), at(0), &joined), Verdict::Continue);
         assert_eq!(member.topics_to_assign(), topics());
         let sync = member.sync([(Topic::from("t"), 4)].into());
         let parts: Vec<TopicPartition> = a.iter().map(|number| part("t", *number)).collect();
@@ -850,7 +856,7 @@ mod leader {
             assignment: subscription::encode_assignment(&parts),
             ..Default::default()
         };
-        assert_eq!(member.synced(at(0), 2, &synced), Verdict::Fine);
+        assert_eq!(member.on_sync_response(at(0), 2, &synced), Verdict::Continue);
         member.owned = parts.into_iter().collect();
         member.apply(at(0));
         assert!(matches!(member.phase, Phase::Stable));
@@ -869,7 +875,7 @@ mod leader {
     }
 
     #[test]
-    fn asks_again_for_what_it_withheld_when_nobody_else_does() {
+    fn rejoins_for_withheld_partitions_if_no_other_member_does() {
         let mut member = cooperative();
         let given = lead(&mut member, &[], &[0, 1, 2, 3], false);
         assert_eq!(
@@ -877,56 +883,56 @@ mod leader {
             [("a".to_owned(), 0), ("b".to_owned(), 2)].into(),
             "two are withheld until b has given them up"
         );
-        assert!(!member.has_waited_enough(at(44)), "b may still be there, busy with their records");
-        assert!(member.has_waited_enough(at(45)));
+        assert!(!member.is_rejoin_due(at(44)), "b may still be there, busy with their records");
+        assert!(member.is_rejoin_due(at(45)));
         member.rejoin(at(45));
         member.join();
-        assert!(!member.has_waited_enough(at(100)), "it has asked");
+        assert!(!member.is_rejoin_due(at(100)), "it has asked");
     }
 
     #[test]
-    fn that_has_withheld_nothing_asks_for_nothing() {
+    fn does_not_rejoin_if_nothing_was_withheld() {
         let mut member = cooperative();
         let given = lead(&mut member, &[0, 1], &[2, 3], false);
         assert_eq!(given, [("a".to_owned(), 2), ("b".to_owned(), 2)].into());
-        assert!(!member.has_waited_enough(at(1000)));
+        assert!(!member.is_rejoin_due(at(1000)));
     }
 
     #[test]
-    fn in_the_place_of_another_process_assigns_nothing_watches_the_topics_and_asks_once_more() {
+    fn static_replacement_skips_assignment_watches_topics_and_rejoins_once() {
         let mut member = cooperative();
         let given = lead(&mut member, &[0, 1], &[2, 3], true);
         assert_eq!(given, BTreeMap::new(), "the group has its assignment (KIP-814)");
         assert!(!member.is_outdated(|_| Some(4)));
         assert!(member.is_outdated(|_| Some(5)), "the topic has grown");
-        assert!(member.has_waited_enough(at(45)), "it cannot know what its predecessor withheld");
+        assert!(member.is_rejoin_due(at(45)), "it cannot know what its predecessor withheld");
     }
 
     /// Seed 37962: the previous leader assigned a topic that did not exist yet, and failed before
     /// it was created.
     #[test]
-    fn in_the_place_of_another_process_asks_again_if_it_has_less_than_its_share() {
+    fn static_replacement_rejoins_if_it_has_less_than_its_share() {
         for (given, asks) in [(&[][..], true), (&[0], true), (&[0, 1], false)] {
             let mut member = Member::new(
                 GroupConfig { assignors: vec![Assignor::Sticky], ..GroupConfig::new("g") },
                 None,
             );
             lead(&mut member, given, &[], true);
-            assert_eq!(member.has_waited_enough(at(45)), asks, "{given:?}");
+            assert_eq!(member.is_rejoin_due(at(45)), asks, "{given:?}");
         }
     }
 }
 
-mod modern {
+mod consumer_protocol {
     //! The consumer protocol (KIP-848), against the real coordinator.
 
     use super::*;
     use crate::consumer::Protocol;
+    use crate::consumer::consumer_protocol::ConsumerProtocol;
     use crate::consumer::member::Member;
-    use crate::consumer::modern::Modern;
     use crate::fake::Consumers;
 
-    fn modern() -> Config {
+    fn consumer_protocol() -> Config {
         let group = GroupConfig {
             protocol: Protocol::Consumer { assignor: None },
             ..GroupConfig::new("g")
@@ -943,31 +949,31 @@ mod modern {
     /// Seed 676 with three nodes: the coordinator rejects a join without an empty list of owned
     /// partitions.
     #[test]
-    fn who_joins_says_that_it_has_nothing_though_a_commit_is_under_way() {
-        let modern = Modern::of(&Protocol::Consumer { assignor: None }, "", 1);
-        let mut member = Member::new(GroupConfig::new("g"), modern);
-        assert_eq!(member.beat(false).topic_partitions, Some(Vec::new()));
+    fn a_join_reports_no_partitions_despite_a_pending_commit() {
+        let consumer_protocol = ConsumerProtocol::of(&Protocol::Consumer { assignor: None }, "", 1);
+        let mut member = Member::new(GroupConfig::new("g"), consumer_protocol);
+        assert_eq!(member.consumer_heartbeat(false).topic_partitions, Some(Vec::new()));
     }
 
     #[test]
-    fn more_partitions_are_given_without_asking() {
-        let mut world = world(vec![modern()], cluster(&[("t", 1)]));
+    fn new_partitions_are_assigned_automatically() {
+        let mut world = world(vec![consumer_protocol()], cluster(&[("t", 1)]));
         world.app(subscribe(&["t"]));
-        live(&mut world, 1000);
+        poll_all_for(&mut world, 1000);
         world.cluster.grow("t");
         world.cluster.consumers.as_mut().unwrap().look();
-        live(&mut world, 3000);
+        poll_all_for(&mut world, 3000);
         assert_eq!(owned(&world, 0).len(), 2);
     }
 
     #[test]
-    fn members_share_what_there_is_and_only_what_moves_is_given_up() {
-        let mut world = world(vec![modern(); 3], cluster(&[("t", 6)]));
-        for who in 0..3 {
-            world.app_of(who, subscribe(&["t"]));
-            live(&mut world, 5000);
+    fn members_share_partitions_and_revoke_only_those_that_move() {
+        let mut world = world(vec![consumer_protocol(); 3], cluster(&[("t", 6)]));
+        for consumer in 0..3 {
+            world.app_of(consumer, subscribe(&["t"]));
+            poll_all_for(&mut world, 5000);
         }
-        let sizes: Vec<usize> = (0..3).map(|who| owned(&world, who).len()).collect();
+        let sizes: Vec<usize> = (0..3).map(|consumer| owned(&world, consumer).len()).collect();
         assert_eq!(sizes, [2, 2, 2]);
         let revoked = |parts: &BTreeSet<TopicPartition>| parts.len();
         let moved: usize = world
@@ -977,7 +983,7 @@ mod modern {
             .sum();
         assert_eq!(moved, 5, "three for the second, two for the third");
         world.app_of(0, Command::Close);
-        live(&mut world, 5000);
+        poll_all_for(&mut world, 5000);
         assert_eq!(
             (owned(&world, 0).len(), owned(&world, 1).len(), owned(&world, 2).len()),
             (0, 3, 3)
@@ -985,25 +991,25 @@ mod modern {
     }
 
     #[test]
-    fn who_takes_over_goes_on_where_the_other_was() {
+    fn a_new_owner_resumes_at_the_previous_owners_position() {
         let mut cluster = cluster(&[("t", 1)]);
         cluster.write("t", 0, 1, &["a", "b"]);
-        let mut world = world(vec![modern(); 2], cluster);
+        let mut world = world(vec![consumer_protocol(); 2], cluster);
         world.app_of(0, subscribe(&["t"]));
-        live(&mut world, 1000);
+        poll_all_for(&mut world, 1000);
         world.app_of(0, Command::Close);
         world.run(500);
         world.cluster.write("t", 0, 1, &["c"]);
         world.app_of(1, subscribe(&["t"]));
-        live(&mut world, 1000);
+        poll_all_for(&mut world, 1000);
         let of_second: Vec<i64> =
             read(&world, 1)[&part("t", 0)].iter().map(|(offset, _)| *offset).collect();
         assert_eq!(of_second, [2]);
     }
 
     #[test]
-    fn who_keeps_records_too_long_is_out_until_it_asks_again() {
-        let mut config = modern();
+    fn a_member_that_exceeds_the_poll_interval_leaves_until_it_polls() {
+        let mut config = consumer_protocol();
         config.group.as_mut().unwrap().max_poll_interval = Duration::from_secs(3);
         let mut cluster = cluster(&[("t", 1)]);
         cluster.write("t", 0, 1, &["a"]);
@@ -1014,7 +1020,7 @@ mod modern {
         assert_eq!(owned(&world, 0).len(), 1);
         world.run(10_000);
         assert!(owned(&world, 0).is_empty());
-        live(&mut world, 1000);
+        poll_all_for(&mut world, 1000);
         assert_eq!(
             values(&world, "t", 0),
             ["a", "a"],
@@ -1023,20 +1029,20 @@ mod modern {
     }
 
     #[test]
-    fn a_new_subscription_is_told_at_once() {
-        let mut world = world(vec![modern()], cluster(&[("t", 1), ("uu", 1)]));
+    fn a_new_subscription_is_sent_immediately() {
+        let mut world = world(vec![consumer_protocol()], cluster(&[("t", 1), ("uu", 1)]));
         world.app(subscribe(&["t"]));
-        live(&mut world, 1000);
+        poll_all_for(&mut world, 1000);
         world.app(subscribe(&["uu"]));
-        live(&mut world, 500);
+        poll_all_for(&mut world, 500);
         assert_eq!(owned(&world, 0), [part("uu", 0)].into());
     }
 
     #[test]
-    fn a_broker_that_does_not_speak_the_protocol_is_told_of() {
+    fn a_broker_without_the_protocol_is_reported() {
         let mut cluster = cluster(&[("t", 1)]);
         cluster.highest.insert(ApiKey::ConsumerGroupHeartbeat, -1);
-        let mut world = world(vec![modern()], cluster);
+        let mut world = world(vec![consumer_protocol()], cluster);
         world.app(subscribe(&["t"]));
         world.run(1000);
         assert!(
@@ -1050,27 +1056,27 @@ mod modern {
         /// Despite lost messages and a leaving member, each partition ends with one owner and every
         /// record is read.
         #[test]
-        fn groups_come_to_rest(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32, leaver in 0..3usize) {
-            let machines = (0..3).map(|i| Consumer::new(modern(), seed ^ i)).collect();
+        fn groups_converge(seed in any::<u64>(), lost_request in 0..100u32, lost_response in 0..100u32, leaver in 0..3usize) {
+            let machines = (0..3).map(|i| Consumer::new(consumer_protocol(), seed ^ i)).collect();
             let mut world = World::new(machines, cluster(&[("t", 5)]), seed);
-            world.faults = Faults { lost_request, lost_answer, slow: 50 };
-            for who in 0..3 {
-                world.app_of(who, subscribe(&["t"]));
-                world.cluster.write("t", who as i32, 1, &["a", "b"]);
-                live(&mut world, 3000);
+            world.faults = Faults { lost_request, lost_response, slow: 50 };
+            for consumer in 0..3 {
+                world.app_of(consumer, subscribe(&["t"]));
+                world.cluster.write("t", consumer as i32, 1, &["a", "b"]);
+                poll_all_for(&mut world, 3000);
             }
             world.app_of(leaver, Command::Close);
             world.cluster.write("t", 4, 1, &["c"]);
-            live(&mut world, 5000);
+            poll_all_for(&mut world, 5000);
             world.faults = Faults::default();
-            live(&mut world, 30_000);
-            let stay: Vec<usize> = (0..3).filter(|who| *who != leaver).collect();
-            let mut sizes: Vec<usize> = stay.iter().map(|who| owned(&world, *who).len()).collect();
+            poll_all_for(&mut world, 30_000);
+            let stay: Vec<usize> = (0..3).filter(|consumer| *consumer != leaver).collect();
+            let mut sizes: Vec<usize> = stay.iter().map(|consumer| owned(&world, *consumer).len()).collect();
             sizes.sort_unstable();
             prop_assert_eq!(sizes, [2, 3]);
-            let all: BTreeSet<TopicPartition> = stay.iter().flat_map(|who| owned(&world, *who)).collect();
+            let all: BTreeSet<TopicPartition> = stay.iter().flat_map(|consumer| owned(&world, *consumer)).collect();
             prop_assert_eq!(all.len(), 5);
-            let of_one = |who| read(&world, who).into_iter().flat_map(|(part, list)| list.into_iter().map(move |(offset, _)| (part.clone(), offset)));
+            let of_one = |consumer| read(&world, consumer).into_iter().flat_map(|(part, list)| list.into_iter().map(move |(offset, _)| (part.clone(), offset)));
             let seen: BTreeSet<(TopicPartition, i64)> = (0..3).flat_map(of_one).collect();
             prop_assert_eq!(seen.len(), 7);
         }

@@ -41,7 +41,7 @@ pub(crate) enum Served {
 }
 
 /// A batch's first sequence, record count and base offset.
-type Remembered = (Sequence, i32, Offset);
+type BatchMetadata = (Sequence, i32, Offset);
 
 #[derive(Default)]
 pub(crate) struct Log {
@@ -54,7 +54,7 @@ pub(crate) struct Log {
     /// The number of fetches that returned records, by broker.
     pub(crate) read_from: SortedMap<i32, u32>,
     /// Each producer's epoch and last five batches.
-    producers: SortedMap<ProducerId, (ProducerEpoch, VecDeque<Remembered>)>,
+    producers: SortedMap<ProducerId, (ProducerEpoch, VecDeque<BatchMetadata>)>,
 }
 
 impl Log {
@@ -305,11 +305,11 @@ impl Fake {
 
     /// The current leader to return with an error, if any.
     fn named(&self, part: &TopicPartition, error: ErrorCode) -> Option<(BrokerId, LeaderEpoch)> {
-        let is_told = self.names_leaders
+        let has_hint = self.names_leaders
             && matches!(error, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH);
         self.logs
             .get(part)
-            .filter(|_| is_told)
+            .filter(|_| has_hint)
             .map(|log| (BrokerId(log.leader), LeaderEpoch(log.epoch)))
     }
 
@@ -370,9 +370,9 @@ impl Fake {
             let partitions = topic.partitions.iter().map(|asked| {
                 let part = TopicPartition::new(topic.topic.clone(), asked.partition.0);
                 let near = self.logs.get(&part).and_then(|log| log.near);
-                let sends_away =
+                let redirects =
                     !request.rack_id.is_empty() && self.leads(broker, &part) == ErrorCode::NONE;
-                if let Some((replica, _)) = near.filter(|_| sends_away) {
+                if let Some((replica, _)) = near.filter(|_| redirects) {
                     let replica = BrokerId(replica);
                     return PartitionData {
                         partition_index: part.partition,

@@ -14,7 +14,7 @@ use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::{Request, Response};
 
 /// The only partition of `__consumer_offsets`.
-const HERE: PartitionIndex = PartitionIndex(0);
+const OFFSETS_PARTITION: PartitionIndex = PartitionIndex(0);
 
 /// The id of a topic in the fake cluster.
 pub(super) fn id_of(name: &str) -> Uuid {
@@ -68,7 +68,7 @@ impl Consumers {
             ..GroupConfig::default()
         };
         let mut coordinator = Coordinator::new(config, 7);
-        coordinator.elected(at(0), HERE, Offset::ZERO, Offset::ZERO, Offset::ZERO);
+        coordinator.elected(at(0), OFFSETS_PARTITION, Offset::ZERO, Offset::ZERO, Offset::ZERO);
         Self { coordinator, end: Offset::ZERO, asked: 0 }
     }
 

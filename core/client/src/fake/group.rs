@@ -58,7 +58,7 @@ pub(crate) struct Group {
     state: State,
     leader: String,
     members: SortedMap<String, Member>,
-    promised: BTreeSet<String>,
+    pending_ids: BTreeSet<String>,
     next_id: u32,
 }
 
@@ -75,7 +75,7 @@ impl Group {
             state: State::Empty,
             leader: String::new(),
             members: SortedMap::new(),
-            promised: BTreeSet::new(),
+            pending_ids: BTreeSet::new(),
             next_id: 0,
         }
     }
@@ -125,7 +125,7 @@ impl Group {
         request: Request,
     ) -> Served {
         let here = broker == self.coordinator;
-        let no = if here { ErrorCode::NONE } else { ErrorCode::NOT_COORDINATOR };
+        let coordinator_error = if here { ErrorCode::NONE } else { ErrorCode::NOT_COORDINATOR };
         let response = match request {
             Request::FindCoordinator(_) => {
                 let (node_id, port) = (BrokerId(self.coordinator), 9000 + self.coordinator);
@@ -136,25 +136,27 @@ impl Group {
                     ..Default::default()
                 })
             }
-            Request::JoinGroup(_) if !here => {
-                Response::JoinGroup(JoinGroupResponse { error_code: no, ..Default::default() })
-            }
+            Request::JoinGroup(_) if !here => Response::JoinGroup(JoinGroupResponse {
+                error_code: coordinator_error,
+                ..Default::default()
+            }),
             Request::JoinGroup(request) => match self.join(now, ticket, request) {
                 Some(refused) => Response::JoinGroup(refused),
                 None => return Served::Nothing,
             },
-            Request::SyncGroup(_) if !here => {
-                Response::SyncGroup(SyncGroupResponse { error_code: no, ..Default::default() })
-            }
+            Request::SyncGroup(_) if !here => Response::SyncGroup(SyncGroupResponse {
+                error_code: coordinator_error,
+                ..Default::default()
+            }),
             Request::SyncGroup(request) => match self.sync(now, ticket, request) {
                 Some(answer) => Response::SyncGroup(answer),
                 None => return Served::Nothing,
             },
             Request::Heartbeat(request) => {
                 let error_code = if here {
-                    self.beat(now, &request.member_id, request.generation_id)
+                    self.heartbeat(now, &request.member_id, request.generation_id)
                 } else {
-                    no
+                    coordinator_error
                 };
                 Response::Heartbeat(HeartbeatResponse { error_code, ..Default::default() })
             }
@@ -165,8 +167,8 @@ impl Group {
                 self.prepare(now);
                 Response::LeaveGroup(LeaveGroupResponse::default())
             }
-            Request::OffsetCommit(request) => self.commit(now, no, request),
-            Request::OffsetFetch(request) => self.fetch(no, request),
+            Request::OffsetCommit(request) => self.commit(now, coordinator_error, request),
+            Request::OffsetFetch(request) => self.fetch(coordinator_error, request),
             other => panic!("{} is not expected here", other.api().name()),
         };
         Served::Answer(response, 0)
@@ -192,10 +194,10 @@ impl Group {
                 let old = old.clone();
                 self.members.remove(&old);
             } else if request.group_instance_id.is_none() && ticket.header.version >= 4 {
-                self.promised.insert(id.clone());
+                self.pending_ids.insert(id.clone());
                 return refuse(ErrorCode::MEMBER_ID_REQUIRED, id);
             }
-        } else if !self.members.contains_key(&id) && !self.promised.remove(&id) {
+        } else if !self.members.contains_key(&id) && !self.pending_ids.remove(&id) {
             return refuse(ErrorCode::UNKNOWN_MEMBER_ID, id);
         }
         let member = self.members.entry(id).or_default();
@@ -244,12 +246,13 @@ impl Group {
         }
         self.generation += 1;
         self.state = State::Completing;
-        let speaks = |member: &Member, name: &str| member.protocols.iter().any(|(p, _)| p == name);
+        let supports =
+            |member: &Member, name: &str| member.protocols.iter().any(|(p, _)| p == name);
         let offered = &self.members[&self.leader].protocols;
         let protocol = offered
             .iter()
             .map(|(name, _)| name)
-            .find(|name| self.members.values().all(|m| speaks(m, name)))
+            .find(|name| self.members.values().all(|m| supports(m, name)))
             .cloned();
         let protocol = protocol.expect("the tests' members have a protocol in common");
         let metadata = |member: &Member| {
@@ -292,7 +295,7 @@ impl Group {
         }
     }
 
-    fn beat(&mut self, now: u64, id: &str, generation: i32) -> ErrorCode {
+    fn heartbeat(&mut self, now: u64, id: &str, generation: i32) -> ErrorCode {
         let error = self.check(now, id, generation);
         let rebalancing = matches!(self.state, State::Preparing { .. });
         if error == ErrorCode::NONE && rebalancing {
@@ -308,7 +311,7 @@ impl Group {
         ticket: &Ticket,
         request: SyncGroupRequest,
     ) -> Option<SyncGroupResponse> {
-        let error_code = self.beat(now, &request.member_id, request.generation_id);
+        let error_code = self.heartbeat(now, &request.member_id, request.generation_id);
         if error_code != ErrorCode::NONE {
             return Some(SyncGroupResponse { error_code, ..Default::default() });
         }
@@ -337,9 +340,14 @@ impl Group {
         None
     }
 
-    fn commit(&mut self, now: u64, no: ErrorCode, request: OffsetCommitRequest) -> Response {
+    fn commit(
+        &mut self,
+        now: u64,
+        coordinator_error: ErrorCode,
+        request: OffsetCommitRequest,
+    ) -> Response {
         let generation = request.generation_id_or_member_epoch;
-        let mut error_code = no;
+        let mut error_code = coordinator_error;
         if error_code == ErrorCode::NONE && generation >= 0 {
             error_code = self.check(now, &request.member_id, generation);
             if error_code == ErrorCode::NONE && self.state == State::Completing {
@@ -374,7 +382,7 @@ impl Group {
         })
     }
 
-    fn fetch(&self, no: ErrorCode, request: OffsetFetchRequest) -> Response {
+    fn fetch(&self, coordinator_error: ErrorCode, request: OffsetFetchRequest) -> Response {
         let topics = request.topics.into_iter().flatten().map(|topic| {
             let partitions = topic.partition_indexes.iter().map(|index| {
                 let part = TopicPartition::new(topic.name.clone(), index.0);
@@ -392,7 +400,7 @@ impl Group {
         });
         Response::OffsetFetch(OffsetFetchResponse {
             topics: topics.collect(),
-            error_code: no,
+            error_code: coordinator_error,
             ..Default::default()
         })
     }

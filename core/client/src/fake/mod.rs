@@ -45,7 +45,7 @@ pub(crate) struct Faults {
     /// The connection breaks before the broker receives the request.
     pub(crate) lost_request: u32,
     /// The connection breaks after the broker has handled the request.
-    pub(crate) lost_answer: u32,
+    pub(crate) lost_response: u32,
     /// The request is delayed by up to a second.
     pub(crate) slow: u32,
 }
@@ -70,7 +70,7 @@ enum Arrival {
         response: Response,
     },
     /// A request without a response has been written.
-    Left {
+    Written {
         wire: Wire,
         call: CallId,
     },
@@ -239,7 +239,7 @@ impl<M: Machine> World<M> {
                 let ticket = Ticket { wire: (machine, conn), call, header };
                 self.schedule(at, Arrival::Request { ticket, frame });
                 if !answered {
-                    self.schedule(self.at, Arrival::Left { wire: (machine, conn), call });
+                    self.schedule(self.at, Arrival::Written { wire: (machine, conn), call });
                 }
             }
         }
@@ -261,10 +261,10 @@ impl<M: Machine> World<M> {
             Arrival::Answer { wire, call, response } if self.conns.contains_key(&wire) => {
                 self.input(wire.0, Input::Answer { call, response: Box::new(response) });
             }
-            Arrival::Left { wire, call } if self.conns.contains_key(&wire) => {
+            Arrival::Written { wire, call } if self.conns.contains_key(&wire) => {
                 self.input(wire.0, Input::Written { call })
             }
-            Arrival::Connected(_) | Arrival::Answer { .. } | Arrival::Left { .. } => {}
+            Arrival::Connected(_) | Arrival::Answer { .. } | Arrival::Written { .. } => {}
             Arrival::Request { ticket, frame } => self.request(ticket, frame),
         }
     }
@@ -277,7 +277,7 @@ impl<M: Machine> World<M> {
         let (_, request) = decode_request(frame).expect("a request of a known version");
         self.seen.push((ticket.header.api.name(), ticket.header.version));
         let served = self.cluster.serve(self.at, broker, &ticket, request);
-        if self.chance(self.faults.lost_answer) {
+        if self.chance(self.faults.lost_response) {
             self.arrive(Arrival::Closed(ticket.wire));
         } else if let Served::Answer(response, after) = served {
             self.answer(&ticket, &response, after);

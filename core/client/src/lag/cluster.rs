@@ -18,7 +18,7 @@ use std::time::Duration;
 const MISSED_MAX: u32 = 3;
 
 /// How long the lag history of a removed group is kept.
-const GONE_KEPT_MS: i64 = 86_400_000;
+const REMOVED_HISTORY_MS: i64 = 86_400_000;
 
 /// The evaluation settings, with Burrow's names.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,7 +61,7 @@ pub struct Owner {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     settings: Settings,
-    pub(super) topics: SortedMap<Topic, Watched>,
+    pub(super) topics: SortedMap<Topic, TopicState>,
     groups: SortedMap<String, Group>,
     /// The last offsets of groups that the monitor removed but that still exist. Polling the same
     /// offset again does not count as a commit.
@@ -74,7 +74,7 @@ pub struct Cluster {
 
 /// The observed state of a topic.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Watched {
+pub(super) struct TopicState {
     pub(super) partitions: usize,
     pub(super) ends: SortedMap<PartitionIndex, Ends>,
 }
@@ -94,7 +94,7 @@ pub(super) struct Ends {
 /// The observed state of a group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
-    pub(super) parts: SortedMap<Topic, SortedMap<PartitionIndex, Consumed>>,
+    pub(super) parts: SortedMap<Topic, SortedMap<PartitionIndex, PartitionState>>,
     /// The time of the newest commit, or `None` before the first.
     pub(super) last_commit: Option<Timestamp>,
     /// How many consecutive polls did not list the group.
@@ -103,7 +103,7 @@ pub(super) struct Group {
 
 /// One group's state for one partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Consumed {
+pub(super) struct PartitionState {
     pub(super) window: Option<Window>,
     pub(super) owner: Option<Owner>,
     /// Whether commits are read from `__consumer_offsets`. Otherwise they are only polled.
@@ -115,7 +115,7 @@ pub(super) struct Consumed {
     pub(super) uncommitted_since: Option<Timestamp>,
 }
 
-impl Consumed {
+impl PartitionState {
     pub(super) fn commits(&self) -> &[Commit] {
         self.window.as_ref().map_or(&[], Window::commits)
     }
@@ -142,10 +142,10 @@ impl Cluster {
         for (topic, partitions) in
             topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?)))
         {
-            let watched = self.topics.entry(topic.clone()).or_default();
+            let topic_state = self.topics.entry(topic.clone()).or_default();
             // A recreated topic may have fewer partitions.
-            watched.partitions = partitions;
-            watched.ends.retain(|partition, _| is_within(*partition, partitions));
+            topic_state.partitions = partitions;
+            topic_state.ends.retain(|partition, _| is_within(*partition, partitions));
         }
         for group in self.groups.values_mut() {
             group.parts.retain(|topic, _| topics.contains_key(topic));
@@ -159,11 +159,11 @@ impl Cluster {
 
     /// Records a partition's end offset.
     pub fn saw_end(&mut self, now: Timestamp, part: &TopicPartition, end: Offset) {
-        let Some(watched) = self.topics.get_mut(&part.topic) else { return };
-        if end < Offset::ZERO || !is_within(part.partition, watched.partitions) {
+        let Some(topic_state) = self.topics.get_mut(&part.topic) else { return };
+        if end < Offset::ZERO || !is_within(part.partition, topic_state.partitions) {
             return;
         }
-        let ends = watched.ends.entry(part.partition).or_default();
+        let ends = topic_state.ends.entry(part.partition).or_default();
         if ends.recent.len() >= self.settings.intervals.max(1) {
             ends.recent.remove(0);
         }
@@ -178,7 +178,7 @@ impl Cluster {
         if let Some(ends) = self
             .topics
             .get_mut(&part.topic)
-            .and_then(|watched| watched.ends.get_mut(&part.partition))
+            .and_then(|topic_state| topic_state.ends.get_mut(&part.partition))
         {
             ends.log_end = Some(log_end);
         }
@@ -189,7 +189,7 @@ impl Cluster {
         if let Some(ends) = self
             .topics
             .get_mut(&part.topic)
-            .and_then(|watched| watched.ends.get_mut(&part.partition))
+            .and_then(|topic_state| topic_state.ends.get_mut(&part.partition))
         {
             ends.start = Some(start);
         }
@@ -207,7 +207,7 @@ impl Cluster {
         &self,
         group: &str,
         part: &TopicPartition,
-        consumed: &Consumed,
+        consumed: &PartitionState,
     ) -> Option<Offset> {
         let forgotten = || {
             self.forgotten
@@ -235,9 +235,9 @@ impl Cluster {
         part: &TopicPartition,
         new: NewCommit,
     ) {
-        let Some(watched) = self.topics.get(&part.topic) else { return };
+        let Some(topic_state) = self.topics.get(&part.topic) else { return };
         let Some(end) =
-            watched.ends.get(&part.partition).and_then(|ends| ends.recent.last()).copied()
+            topic_state.ends.get(&part.partition).and_then(|ends| ends.recent.last()).copied()
         else {
             return;
         };
@@ -249,7 +249,7 @@ impl Cluster {
         if !parts.contains_key(&part.partition) {
             // As in Burrow, a group that commits one partition of a topic is expected to commit
             // all.
-            for n in (0_i32..).take(watched.partitions) {
+            for n in (0_i32..).take(topic_state.partitions) {
                 parts.entry(PartitionIndex(n)).or_default();
             }
         }
@@ -265,23 +265,23 @@ impl Cluster {
     /// ignored.
     pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
-        group
-            .parts
-            .values_mut()
-            .flat_map(SortedMap::values_mut)
-            .for_each(|consumed| consumed.owner = None);
+        for consumed in group.parts.values_mut().flat_map(SortedMap::values_mut) {
+            consumed.owner = None;
+        }
         // Members that own nothing of a topic have unsubscribed from it. Without members, the group
         // may have crashed.
         let is_abandoned =
             |topic: &Topic| !owners.is_empty() && owners.keys().all(|part| part.topic != *topic);
         for (_, parts) in group.parts.iter_mut().filter(|(topic, _)| is_abandoned(topic)) {
-            parts.values_mut().for_each(|consumed| consumed.uncommitted_since = None);
+            for consumed in parts.values_mut() {
+                consumed.uncommitted_since = None;
+            }
         }
         for (part, owner) in owners {
             if self
                 .topics
                 .get(&part.topic)
-                .is_some_and(|watched| is_within(part.partition, watched.partitions))
+                .is_some_and(|topic_state| is_within(part.partition, topic_state.partitions))
             {
                 group
                     .parts
@@ -307,8 +307,8 @@ impl Cluster {
     /// Removes a group, or its state for one topic. Removing its last topic removes the group.
     pub fn forget_group(&mut self, name: &str, topic: Option<&str>) {
         let Some(group) = self.groups.get_mut(name) else { return };
-        let goes = |part: &TopicPartition| topic.is_none_or(|topic| *part.topic == *topic);
-        let offsets = group.committed().filter(|(part, _)| goes(part)).collect::<Vec<_>>();
+        let is_removed = |part: &TopicPartition| topic.is_none_or(|topic| *part.topic == *topic);
+        let offsets = group.committed().filter(|(part, _)| is_removed(part)).collect::<Vec<_>>();
         group.parts.retain(|of, _| topic.is_some_and(|topic| **of != *topic));
         if group.parts.is_empty() {
             self.groups.remove(name);
@@ -341,9 +341,11 @@ impl Cluster {
             })
             .map(|(name, group)| (name, self.total_lag(name, group)))
             .collect();
-        lags.into_iter().for_each(|(name, lag)| self.history.add(now, name, lag));
+        for (name, lag) in lags {
+            self.history.add(now, name, lag);
+        }
         let groups = &self.groups;
-        self.history.forget(Timestamp(now.0.saturating_sub(GONE_KEPT_MS)), |group| {
+        self.history.forget(Timestamp(now.0.saturating_sub(REMOVED_HISTORY_MS)), |group| {
             groups.contains_key(group)
         });
     }
@@ -460,7 +462,7 @@ impl Group {
     }
 
     /// The group's partitions, in order.
-    pub(super) fn parts(&self) -> impl Iterator<Item = (TopicPartition, &Consumed)> {
+    pub(super) fn parts(&self) -> impl Iterator<Item = (TopicPartition, &PartitionState)> {
         let part = |topic: &Topic, partition: &PartitionIndex| TopicPartition {
             topic: topic.clone(),
             partition: *partition,

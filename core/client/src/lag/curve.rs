@@ -50,13 +50,13 @@ impl Curve {
         let at = self.points.last().map_or(now, |newest| newest.at.max(now));
         let new = Point { at, end };
         if let [.., a, b] = self.points[..]
-            && bend(a, b, new) == 0
+            && triangle_area(a, b, new) == 0
         {
             self.points.pop();
         }
         self.points.push(new);
         if self.points.len() > POINTS_MAX {
-            self.leave_one_out();
+            self.remove_one_point();
         }
     }
 
@@ -84,22 +84,22 @@ impl Curve {
     pub(super) fn points(&self, most: usize) -> Vec<(Timestamp, Offset)> {
         let mut thinned = self.clone();
         while thinned.points.len() > most.max(2) {
-            thinned.leave_one_out();
+            thinned.remove_one_point();
         }
         thinned.points.iter().map(|point| (point.at, point.end)).collect()
     }
 
     /// Removes the inner point whose removal changes the curve least.
-    fn leave_one_out(&mut self) {
+    fn remove_one_point(&mut self) {
         let least = (1..self.points.len() - 1)
-            .min_by_key(|n| bend(self.points[n - 1], self.points[*n], self.points[n + 1]));
+            .min_by_key(|n| triangle_area(self.points[n - 1], self.points[*n], self.points[n + 1]));
         self.points.remove(least.expect("there are inner points"));
     }
 }
 
 /// Twice the area of the triangle of three points, which measures the change from removing the
 /// middle one (Visvalingam).
-fn bend(a: Point, b: Point, c: Point) -> u128 {
+fn triangle_area(a: Point, b: Point, c: Point) -> u128 {
     let across = i128::from(b.at.0 - a.at.0) * i128::from(c.end.since(a.end));
     let along = i128::from(c.at.0 - a.at.0) * i128::from(b.end.since(a.end));
     across.abs_diff(along)
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn from_before_the_first_end_it_is_at_least() {
+    fn lag_before_the_first_point_is_a_lower_bound() {
         let curve = curve(&[(10, 100), (20, 300)]);
         assert_eq!(lag(&curve, 99, 25), Some(TimeLag::AtLeast(Duration::from_secs(15))));
         assert_eq!(lag(&Curve::default(), 99, 25), None);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_cut_is_remembered_up_to_the_cut() {
+    fn truncation_drops_later_points() {
         let curve = curve(&[(0, 0), (10, 100), (20, 300), (30, 150), (40, 160)]);
         assert_eq!(lag(&curve, 160, 40), about(0));
         assert_eq!(lag(&curve, 100, 40), about(30));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_stands_still() {
+    fn time_does_not_decrease_when_the_clock_does() {
         let curve = curve(&[(100, 0), (110, 10), (50, 20), (120, 30)]);
         assert_eq!(lag(&curve, 10, 120), about(10));
         assert_eq!(lag(&curve, 29, 60), about(0), "never negative");

@@ -27,14 +27,14 @@ impl History {
         points.retain(|(at, _)| *at < now);
         points.push((now, lag));
         if points.len() > POINTS_MAX {
-            leave_one_out(points);
+            remove_one_point(points);
         }
     }
 
     /// Removes the histories that ended before `before`, unless the group still `exists`.
-    pub(super) fn forget(&mut self, before: Timestamp, is_there: impl Fn(&str) -> bool) {
+    pub(super) fn forget(&mut self, before: Timestamp, exists: impl Fn(&str) -> bool) {
         self.0.retain(|group, points| {
-            is_there(group) || points.last().is_some_and(|(at, _)| *at >= before)
+            exists(group) || points.last().is_some_and(|(at, _)| *at >= before)
         });
     }
 
@@ -57,7 +57,7 @@ impl History {
 }
 
 /// Removes the inner point whose neighbours are closest together, relative to its age.
-fn leave_one_out(points: &mut Vec<Point>) {
+fn remove_one_point(points: &mut Vec<Point>) {
     let newest = points[points.len() - 1].0.0;
     let gap = |at: &usize| {
         let (before, age) = (points[at - 1].0.0, newest - points[*at].0.0);
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_week_is_remembered_and_the_last_minutes_in_full() {
+    fn a_week_is_kept_and_the_last_minutes_at_full_resolution() {
         let mut history = History::default();
         let week = 604_800 / 10;
         (0..week).for_each(|n| history.add(Timestamp(n * 10_000), "g", 5));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_takes_what_it_said_along() {
+    fn a_clock_that_goes_back_drops_later_points() {
         let mut history = History::default();
         [(10, 1), (20, 2), (15, 3)]
             .iter()
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_is_forgotten_after_a_while() {
+    fn the_history_of_a_removed_group_expires() {
         let mut history = History::default();
         history.add(Timestamp(10), "there", 1);
         history.add(Timestamp(10), "gone", 1);

@@ -7,8 +7,8 @@
 
 mod cluster;
 mod curve;
+mod evaluate;
 mod history;
-mod judge;
 pub mod notify;
 mod past;
 mod polled;

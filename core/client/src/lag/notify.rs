@@ -57,9 +57,9 @@ struct Incident {
 
 /// One receiver's notification state for one group.
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
+struct GroupState {
     incident: Option<Incident>,
-    told: Option<Timestamp>,
+    notified_at: Option<Timestamp>,
     /// When the group was last reported as OK since its last incident. Separate from `notified_at`,
     /// so that such a report never delays an alert.
     reported_ok: Option<Timestamp>,
@@ -77,7 +77,7 @@ impl Rules {
 #[derive(Clone, Debug)]
 pub struct Notifier {
     rules: Rules,
-    groups: SortedMap<String, Known>,
+    groups: SortedMap<String, GroupState>,
     next: u64,
 }
 
@@ -91,60 +91,64 @@ impl Notifier {
 
     /// Records a group's status. Returns the notification that is due, if any.
     pub fn judged(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notice> {
-        let known = self.groups.entry(group.to_owned()).or_default();
-        if status > Status::Ok && known.incident.is_none() {
-            known.incident = Some(Incident { id: self.next, start: now, notices: 0 });
-            known.reported_ok = None;
+        let state = self.groups.entry(group.to_owned()).or_default();
+        if status > Status::Ok && state.incident.is_none() {
+            state.incident = Some(Incident { id: self.next, start: now, notices: 0 });
+            state.reported_ok = None;
             self.next = self.next.wrapping_add(1);
         }
         if status <= Status::Ok {
-            let Some(over) = known.incident.take() else {
-                let is_repeated = self.rules.send_once && known.reported_ok.is_some();
+            let Some(ended) = state.incident.take() else {
+                let is_repeated = self.rules.send_once && state.reported_ok.is_some();
                 if status < self.rules.threshold
                     || is_repeated
-                    || self.rules.is_too_soon(known.reported_ok, now)
+                    || self.rules.is_too_soon(state.reported_ok, now)
                 {
                     return None;
                 }
-                known.reported_ok = Some(now);
+                state.reported_ok = Some(now);
                 return Some(Notice { id: 0, start: now, is_close: false });
             };
             // Send a close notification only if the incident was notified.
-            let is_due = self.rules.send_close && over.notices > 0;
+            let is_due = self.rules.send_close && ended.notices > 0;
             if is_due {
-                known.told = None;
+                state.notified_at = None;
             }
-            return is_due.then_some(Notice { id: over.id, start: over.start, is_close: true });
+            return is_due.then_some(Notice { id: ended.id, start: ended.start, is_close: true });
         }
-        let incident = known.incident.as_mut()?;
+        let incident = state.incident.as_mut()?;
         let is_repeated = self.rules.send_once && incident.notices > 0;
-        if status < self.rules.threshold || is_repeated || self.rules.is_too_soon(known.told, now) {
+        if status < self.rules.threshold
+            || is_repeated
+            || self.rules.is_too_soon(state.notified_at, now)
+        {
             return None;
         }
         incident.notices += 1;
-        known.told = Some(now);
+        state.notified_at = Some(now);
         Some(Notice { id: incident.id, start: incident.start, is_close: false })
     }
 
     /// Records that a notification was not delivered, so it is due again at the group's next
     /// evaluation. An incident stays open until its close is delivered.
     pub fn untold(&mut self, group: &str, notice: &Notice) {
-        let Some(known) = self.groups.get_mut(group) else { return };
-        (known.told, known.reported_ok) = (None, None);
+        let Some(state) = self.groups.get_mut(group) else { return };
+        state.notified_at = None;
+        state.reported_ok = None;
         if notice.is_close {
-            known.incident.get_or_insert(Incident {
+            state.incident.get_or_insert(Incident {
                 id: notice.id,
                 start: notice.start,
                 notices: 1,
             });
-        } else if let Some(incident) = &mut known.incident {
+        } else if let Some(incident) = &mut state.incident {
             incident.notices = incident.notices.saturating_sub(1);
         }
     }
 
     /// Removes the groups that no longer exist.
-    pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
-        self.groups.retain(|group, _| is_there(group));
+    pub fn keep(&mut self, exists: impl Fn(&str) -> bool) {
+        self.groups.retain(|group, _| exists(group));
     }
 }
 
@@ -154,7 +158,7 @@ mod tests {
 
     /// The notifications for a group that is evaluated every 30 s: `!` an alert or a reminder, `.`
     /// none, `x` a close.
-    fn told(rules: Rules, statuses: &[Status]) -> String {
+    fn notifications(rules: Rules, statuses: &[Status]) -> String {
         let mut notifier = Notifier::new(rules, 1);
         let word = |notice: Option<Notice>| {
             notice.map_or('.', |notice| if notice.is_close { 'x' } else { '!' })
@@ -177,24 +181,24 @@ mod tests {
     ];
 
     #[test]
-    fn a_group_in_trouble_is_told_of_at_the_interval() {
-        assert_eq!(told(Rules::default(), &TROUBLE), ".!.!..!.");
+    fn an_incident_is_notified_at_the_send_interval() {
+        assert_eq!(notifications(Rules::default(), &TROUBLE), ".!.!..!.");
     }
 
     #[test]
-    fn the_threshold_holds_back_what_is_less_bad() {
+    fn statuses_below_the_threshold_are_not_notified() {
         assert_eq!(
-            told(Rules { threshold: Status::Err, ..Rules::default() }, &TROUBLE),
+            notifications(Rules { threshold: Status::Err, ..Rules::default() }, &TROUBLE),
             "..!.!.!."
         );
     }
 
     #[test]
-    fn the_end_is_told_of_if_the_beginning_was() {
+    fn a_close_is_sent_only_for_a_notified_incident() {
         let rules = Rules { send_close: true, ..Rules::default() };
-        assert_eq!(told(rules, &TROUBLE), ".!.!.x!x");
+        assert_eq!(notifications(rules, &TROUBLE), ".!.!.x!x");
         assert_eq!(
-            told(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]),
+            notifications(Rules { threshold: Status::Err, ..rules }, &[Status::Warn, Status::Ok]),
             ".."
         );
     }
@@ -202,12 +206,12 @@ mod tests {
     #[test]
     fn a_threshold_of_ok_reports_healthy_groups_without_delaying_alerts() {
         let rules = Rules { threshold: Status::Ok, ..Rules::default() };
-        assert_eq!(told(rules, &[Status::Ok; 5]), "!.!.!");
+        assert_eq!(notifications(rules, &[Status::Ok; 5]), "!.!.!");
         let statuses =
             [Status::Ok, Status::Err, Status::Err, Status::Ok, Status::Ok, Status::Ok, Status::Ok];
-        assert_eq!(told(Rules { send_close: true, ..rules }, &statuses), "!!.x!.!");
+        assert_eq!(notifications(Rules { send_close: true, ..rules }, &statuses), "!!.x!.!");
         assert_eq!(
-            told(Rules { send_close: true, send_once: true, ..rules }, &statuses),
+            notifications(Rules { send_close: true, send_once: true, ..rules }, &statuses),
             "!!.x!.."
         );
     }
@@ -237,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn once_is_once_an_incident() {
+    fn send_once_notifies_once_per_incident() {
         let rules = Rules { send_once: true, ..Rules::default() };
-        assert_eq!(told(rules, &TROUBLE), ".!....!.");
-        assert_eq!(told(Rules { send_close: true, ..rules }, &TROUBLE), ".!...x!x");
+        assert_eq!(notifications(rules, &TROUBLE), ".!....!.");
+        assert_eq!(notifications(Rules { send_close: true, ..rules }, &TROUBLE), ".!...x!x");
     }
 
     #[test]
-    fn incidents_are_told_apart_and_have_a_beginning() {
+    fn incidents_have_distinct_ids_and_a_start_time() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         let at = |second: i64| Timestamp(second * 1000);
         let notice = |id, start, is_close| Some(Notice { id, start: at(start), is_close });

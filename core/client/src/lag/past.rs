@@ -1,7 +1,7 @@
 //! The monitor state that must be saved across restarts: the history of log end offsets and of lag.
 //! Commits are read again instead.
 
-use super::cluster::{Cluster, Ends, Watched};
+use super::cluster::{Cluster, Ends, TopicState};
 use super::history::Point;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -24,9 +24,9 @@ impl Cluster {
     /// The history to save for a restart.
     #[must_use]
     pub fn past(&self) -> Past {
-        let ends = self.topics.iter().flat_map(|(topic, watched)| {
+        let ends = self.topics.iter().flat_map(|(topic, topic_state)| {
             let part = |partition| TopicPartition { topic: topic.clone(), partition };
-            watched
+            topic_state
                 .ends
                 .iter()
                 .map(move |(partition, ends)| (part(*partition), ends.curve.points(ENDS_MAX)))
@@ -44,13 +44,17 @@ impl Cluster {
     /// Restores a saved history. Call this before any observation. The first poll removes topics
     /// that were deleted in the meantime.
     pub fn recall(&mut self, past: Past) {
-        past.lags.into_iter().for_each(|(group, points)| self.history.recall(group, points));
+        for (group, points) in past.lags {
+            self.history.recall(group, points);
+        }
         for (part, points) in past.ends {
-            let watched: &mut Watched = self.topics.entry(part.topic).or_default();
+            let topic_state: &mut TopicState = self.topics.entry(part.topic).or_default();
             let Ok(number) = usize::try_from(part.partition.0) else { continue };
-            watched.partitions = watched.partitions.max(number.saturating_add(1));
-            let ends: &mut Ends = watched.ends.entry(part.partition).or_default();
-            points.into_iter().for_each(|(at, end)| ends.curve.add(at, end));
+            topic_state.partitions = topic_state.partitions.max(number.saturating_add(1));
+            let ends: &mut Ends = topic_state.ends.entry(part.partition).or_default();
+            for (at, end) in points {
+                ends.curve.add(at, end);
+            }
         }
     }
 }
@@ -62,7 +66,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_next_monitor_knows_how_old_a_record_is() {
+    fn time_lag_survives_a_restart() {
         let part = TopicPartition::new("words", 1);
         let topics = [("words".into(), Some(2))].into();
         let at = |second: i64| Timestamp(second * 1000);

@@ -6,7 +6,7 @@
 //! repeated commit while a live member owns the partition, so a stuck consumer shows as stalled.
 //! Otherwise it does not, so a missing consumer shows as stopped.
 
-use super::cluster::{Cluster, Consumed, Group, Owner};
+use super::cluster::{Cluster, Group, Owner, PartitionState};
 use super::window::NewCommit;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
@@ -83,11 +83,11 @@ impl Cluster {
             return;
         }
         // Polling may have returned this commit before it was read.
-        let told = self
+        let polled = self
             .group_mut(group)
             .and_then(|group| group.consumed_mut(part))
             .filter(|consumed| !consumed.is_read);
-        if let Some(window) = told.and_then(|consumed| consumed.window.as_mut()) {
+        if let Some(window) = polled.and_then(|consumed| consumed.window.as_mut()) {
             // An open transaction held it back, and polling has seen later commits since. It is not
             // a rewind.
             if window
@@ -97,14 +97,15 @@ impl Cluster {
             {
                 return;
             }
-            window.take_back(offset, at);
+            window.remove_newest_if(offset, at);
         }
         self.saw_commit(now, group, part, NewCommit { offset, order, at });
         if let Some(forgotten) = self.forgotten.get_mut(group) {
             forgotten.remove(part);
         }
         if let Some(consumed) = self.group_mut(group).and_then(|group| group.consumed_mut(part)) {
-            (consumed.is_read, consumed.unread) = (true, 0);
+            consumed.is_read = true;
+            consumed.unread = 0;
         }
     }
 
@@ -158,7 +159,7 @@ impl Cluster {
 }
 
 impl Group {
-    fn consumed_mut(&mut self, part: &TopicPartition) -> Option<&mut Consumed> {
+    fn consumed_mut(&mut self, part: &TopicPartition) -> Option<&mut PartitionState> {
         self.parts.get_mut(&part.topic)?.get_mut(&part.partition)
     }
 
@@ -178,11 +179,12 @@ impl Group {
             for (partition, consumed) in parts.iter_mut() {
                 let part = TopicPartition { topic: topic.clone(), partition: *partition };
                 if !offsets.contains_key(&part) {
-                    (consumed.window, consumed.is_read) = (None, false);
+                    consumed.window = None;
+                    consumed.is_read = false;
                 }
             }
         }
-        let is_used = |consumed: &Consumed| {
+        let is_used = |consumed: &PartitionState| {
             consumed.window.is_some()
                 || consumed.owner.is_some()
                 || consumed.uncommitted_since.is_some()

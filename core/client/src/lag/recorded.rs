@@ -60,7 +60,7 @@ fn shown(report: &PartitionReport) -> String {
 }
 
 /// Replays and checks one series, and returns its status.
-fn judged(line: &str) -> &'static str {
+fn evaluated(line: &str) -> &'static str {
     let [settings, events, expected] = line.split(" | ").collect::<Vec<_>>()[..] else {
         panic!("{line}")
     };
@@ -72,10 +72,10 @@ fn judged(line: &str) -> &'static str {
 }
 
 #[test]
-fn burrow_judges_alike() {
+fn results_match_burrow() {
     let mut count = SortedMap::<&str, u32>::new();
     for line in RECORDED.lines().filter(|line| !line.starts_with('#')) {
-        *count.entry(judged(line)).or_default() += 1;
+        *count.entry(evaluated(line)).or_default() += 1;
     }
     assert_eq!(count, ["OK", "REWIND", "STALL", "STOP", "WARN"].map(|name| (name, 20)).into());
 }

@@ -1,7 +1,7 @@
 //! The status report of a group: each partition's status, worst first, and the overall status.
 
-use super::cluster::{Cluster, Consumed, Group, Owner};
-use super::judge::judge;
+use super::cluster::{Cluster, Group, Owner, PartitionState};
+use super::evaluate::evaluate;
 use super::window::{Commit, Window};
 use super::{Status, TimeLag, lag};
 use klamm_protocol::collections::SharedSort as _;
@@ -108,7 +108,7 @@ impl Cluster {
     /// Evaluates a group that has committed. `None` for any other.
     #[must_use]
     pub fn report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
-        self.live_group(name, now).map(|group| self.judge_group(name, group, now))
+        self.live_group(name, now).map(|group| self.evaluate_group(name, group, now))
     }
 
     /// Evaluates a group that has never committed, from the partitions that its members own.
@@ -116,7 +116,7 @@ impl Cluster {
     pub fn silent_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.group(name)
             .filter(|group| group.last_commit.is_none())
-            .map(|group| self.judge_group(name, group, now))
+            .map(|group| self.evaluate_group(name, group, now))
     }
 
     /// Evaluates a group that has committed, or whose first commit is overdue. Burrow's API and the
@@ -136,26 +136,26 @@ impl Cluster {
         })
     }
 
-    fn judge_group(&self, name: &str, group: &Group, now: Timestamp) -> GroupReport {
+    fn evaluate_group(&self, name: &str, group: &Group, now: Timestamp) -> GroupReport {
         GroupReport::of(
             group
                 .parts()
-                .map(|(part, consumed)| self.judge_partition(name, part, consumed, now))
+                .map(|(part, consumed)| self.evaluate_partition(name, part, consumed, now))
                 .collect(),
         )
     }
 
-    fn judge_partition(
+    fn evaluate_partition(
         &self,
         group: &str,
         part: TopicPartition,
-        consumed: &Consumed,
+        consumed: &PartitionState,
         now: Timestamp,
     ) -> PartitionReport {
         let commits = consumed.commits();
         let complete = consumed.window.as_ref().map_or(0.0, Window::complete);
         let newest = commits.last().copied();
-        let is_judged = newest.is_some() && complete >= self.settings().minimum_complete;
+        let is_evaluated = newest.is_some() && complete >= self.settings().minimum_complete;
         let position = self.position(group, &part, consumed);
         let current_lag = self.lag_from(&part, position);
         let deleted =
@@ -166,13 +166,13 @@ impl Cluster {
             Some(since) if now.0.saturating_sub(since.0) < FIRST_COMMIT_MS => Status::Warn,
             Some(_) if consumed.owner.is_some() => Status::Stall,
             Some(_) => Status::Stop,
-            None if is_judged => judge(commits, self.recent_ends(&part), now, allowed_lag),
+            None if is_evaluated => evaluate(commits, self.recent_ends(&part), now, allowed_lag),
             None => Status::Ok,
         };
         PartitionReport {
             owner: consumed.owner.clone(),
             // Deleted records are not lag, but losing them must not close an alert.
-            status: if is_judged && deleted > allowed_lag {
+            status: if is_evaluated && deleted > allowed_lag {
                 status.max(Status::Warn)
             } else {
                 status

@@ -61,7 +61,7 @@ fn only(cluster: &Cluster, second: i64) -> PartitionReport {
 }
 
 #[test]
-fn a_group_is_its_partitions_and_the_worst_comes_first() {
+fn a_group_report_lists_the_worst_partition_first() {
     let mut cluster = cluster(&[100, 100, 100, 100]);
     for n in 1..=3 {
         cluster.saw_commit(at(n), GROUP, &words(0), commit(n, 100, n));
@@ -91,7 +91,7 @@ fn a_group_is_its_partitions_and_the_worst_comes_first() {
 }
 
 #[test]
-fn a_group_is_as_warned_of_as_its_partitions() {
+fn a_partition_warning_is_a_group_warning() {
     let mut cluster = cluster(&[100]);
     for n in 1..=3 {
         cluster.saw_end(at(n), &words(0), Offset(100 + 20 * n));
@@ -101,7 +101,7 @@ fn a_group_is_as_warned_of_as_its_partitions() {
 }
 
 #[test]
-fn below_the_minimum_of_its_window_a_partition_is_not_judged() {
+fn a_partition_below_minimum_complete_is_not_evaluated() {
     let settings = Settings { intervals: 4, minimum_complete: 0.5, ..Settings::default() };
     let mut cluster = cluster_with(settings, &[100]);
     cluster.saw_commit(at(1), GROUP, &words(0), commit(1, 10, 1));
@@ -122,7 +122,7 @@ fn commits_without_an_end_or_too_old_are_dropped() {
 }
 
 #[test]
-fn who_has_not_committed_for_long_is_forgotten() {
+fn a_group_without_recent_commits_expires() {
     let mut cluster = cluster(&[100]);
     cluster.saw_commit(at(5), GROUP, &words(0), commit(1, 10, 5));
     assert!(cluster.report(GROUP, at(604_805)).is_some());
@@ -134,7 +134,7 @@ fn who_has_not_committed_for_long_is_forgotten() {
 }
 
 #[test]
-fn who_was_forgotten_comes_back_when_he_commits_again_and_not_before() {
+fn a_removed_group_returns_only_with_a_new_commit() {
     let looked = |offset| [(words(0), Offset(offset))].into();
     let mut cluster = cluster(&[100]);
     cluster.saw_offsets(at(5), GROUP, &looked(10));
@@ -158,7 +158,7 @@ fn who_was_forgotten_comes_back_when_he_commits_again_and_not_before() {
 }
 
 #[test]
-fn a_commit_that_was_read_and_is_too_old_is_no_new_one_when_its_coordinator_tells_of_it() {
+fn an_expired_commit_from_the_log_is_not_new_when_polled() {
     let mut cluster = cluster(&[100]);
     cluster.read_commit(at(700_000), GROUP, &words(0), Offset(10), at(5));
     cluster.saw_offsets(at(700_001), GROUP, &[(words(0), Offset(10))].into());
@@ -168,7 +168,7 @@ fn a_commit_that_was_read_and_is_too_old_is_no_new_one_when_its_coordinator_tell
 }
 
 #[test]
-fn a_topic_that_is_gone_takes_its_commits_along() {
+fn deleting_a_topic_removes_its_commits() {
     let mut cluster = cluster(&[100, 100]);
     cluster.saw_commit(at(1), GROUP, &words(1), commit(1, 10, 1));
     cluster.saw_topics(&[("words".into(), Some(1))].into());
@@ -184,7 +184,7 @@ fn a_topic_that_is_gone_takes_its_commits_along() {
 }
 
 #[test]
-fn a_group_is_forgotten_whole_or_by_topic() {
+fn a_group_is_removed_entirely_or_by_topic() {
     let mut cluster = cluster(&[100]);
     cluster.saw_topics(&[("words".into(), Some(1)), ("deeds".into(), Some(1))].into());
     let deeds = TopicPartition::new("deeds", 0);
@@ -199,7 +199,7 @@ fn a_group_is_forgotten_whole_or_by_topic() {
 }
 
 #[test]
-fn a_group_that_three_looks_in_a_row_miss_is_forgotten() {
+fn a_group_missing_from_three_consecutive_polls_is_removed() {
     let mut cluster = cluster(&[100]);
     look(&mut cluster, 1, 100, 10);
     let (there, gone) = (
@@ -219,7 +219,7 @@ fn a_group_that_three_looks_in_a_row_miss_is_forgotten() {
 }
 
 #[test]
-fn a_look_is_taken_in_whole() {
+fn all_parts_of_a_poll_are_applied() {
     let mut cluster = Cluster::new(Settings::default());
     let group = GroupLook {
         owners: Some([(words(0), Owner::default())].into()),
@@ -246,7 +246,7 @@ fn a_look_is_taken_in_whole() {
 }
 
 #[test]
-fn a_group_is_not_judged_before_its_offsets_are_known() {
+fn a_group_is_not_evaluated_before_its_offsets_are_known() {
     let mut cluster = cluster(&[100]);
     own(&mut cluster);
     assert_eq!(
@@ -267,7 +267,7 @@ fn a_group_is_not_judged_before_its_offsets_are_known() {
 }
 
 /// A poll that finds no committed offset.
-fn look_without_commits(cluster: &mut Cluster, second: i64) -> (Status, u64) {
+fn poll_without_commits(cluster: &mut Cluster, second: i64) -> (Status, u64) {
     cluster.saw_offsets(at(second), GROUP, &[].into());
     let report = cluster.silent_report(GROUP, at(second)).expect("it exists");
     (report.worst(), report.total_lag)
@@ -279,16 +279,16 @@ fn a_member_that_never_commits_has_lag_and_stalls() {
         cluster_with(Settings { minimum_complete: 1.0, ..Settings::default() }, &[5000]);
     cluster.saw_start(&words(0), Offset(1000));
     own(&mut cluster);
-    assert_eq!(look_without_commits(&mut cluster, 1), (Status::Warn, 4000));
+    assert_eq!(poll_without_commits(&mut cluster, 1), (Status::Warn, 4000));
     assert_eq!(cluster.established_report(GROUP, at(1)), None);
-    assert_eq!(look_without_commits(&mut cluster, 61), (Status::Stall, 4000));
+    assert_eq!(poll_without_commits(&mut cluster, 61), (Status::Stall, 4000));
     assert_eq!(
         cluster.established_report(GROUP, at(61)).map(|report| report.status),
         Some(Status::Err)
     );
     disown(&mut cluster);
     assert_eq!(
-        look_without_commits(&mut cluster, 62),
+        poll_without_commits(&mut cluster, 62),
         (Status::Stop, 4000),
         "a crash does not end the incident"
     );
@@ -301,11 +301,11 @@ fn the_wait_for_a_first_commit_begins_with_the_first_record() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
     assert_eq!(
-        [1, 100].map(|second| look_without_commits(&mut cluster, second)),
+        [1, 100].map(|second| poll_without_commits(&mut cluster, second)),
         [(Status::Ok, 0); 2]
     );
     cluster.saw_end(at(110), &words(0), Offset(1));
-    assert_eq!(look_without_commits(&mut cluster, 110), (Status::Warn, 1));
+    assert_eq!(poll_without_commits(&mut cluster, 110), (Status::Warn, 1));
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn a_member_that_is_stuck_for_longer_than_groups_are_kept_stays_stalled() {
 }
 
 #[test]
-fn owners_are_those_of_now() {
+fn only_current_owners_are_reported() {
     let mut cluster = cluster(&[100]);
     own(&mut cluster);
     look(&mut cluster, 1, 100, 90);
@@ -351,7 +351,7 @@ fn owners_are_those_of_now() {
 }
 
 #[test]
-fn polled_who_keeps_up_is_well() {
+fn polled_consumer_that_keeps_up_is_ok() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
     for n in 1..=5 {
@@ -367,7 +367,7 @@ fn polled_who_keeps_up_is_well() {
 }
 
 #[test]
-fn polled_who_is_slow_is_warned_of() {
+fn polled_slow_consumer_is_a_warning() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
     for n in 1..=5 {
@@ -382,7 +382,7 @@ fn polled_who_is_slow_is_warned_of() {
 }
 
 #[test]
-fn polled_who_hangs_is_stalled_and_who_is_gone_is_stopped() {
+fn polled_stuck_consumer_is_stalled_and_missing_one_is_stopped() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
     for n in 1..=5 {
@@ -402,7 +402,7 @@ fn polled_who_hangs_is_stalled_and_who_is_gone_is_stopped() {
 }
 
 #[test]
-fn polled_who_goes_back_is_rewound() {
+fn polled_decreasing_offset_is_a_rewind() {
     let mut cluster = cluster(&[0]);
     own(&mut cluster);
     for (n, committed) in (1..).zip([100, 200, 50]) {
@@ -412,7 +412,7 @@ fn polled_who_goes_back_is_rewound() {
 }
 
 #[test]
-fn polled_who_is_gone_but_has_all_there_is_is_well() {
+fn polled_missing_consumer_without_lag_is_ok() {
     let mut cluster = cluster(&[0]);
     for n in 1..=5 {
         look(&mut cluster, n * 10, 100, 100);
@@ -441,7 +441,7 @@ fn commits_that_were_read_have_their_own_times() {
 }
 
 #[test]
-fn a_commit_that_is_told_and_then_read_counts_once() {
+fn a_commit_that_is_polled_and_then_read_counts_once() {
     let mut cluster = cluster(&[100]);
     look(&mut cluster, 5, 100, 10);
     cluster.read_commit(at(6), GROUP, &words(0), Offset(10), at(5));
@@ -451,7 +451,7 @@ fn a_commit_that_is_told_and_then_read_counts_once() {
 }
 
 #[test]
-fn where_commits_are_read_no_more_asking_must_do() {
+fn polling_takes_over_when_commits_are_no_longer_read() {
     let mut cluster = cluster(&[100]);
     cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));
     look(&mut cluster, 10, 100, 20);
@@ -470,7 +470,7 @@ fn where_commits_are_read_no_more_asking_must_do() {
 }
 
 #[test]
-fn how_far_a_group_was_behind_is_remembered() {
+fn lag_history_is_recorded() {
     let mut cluster = cluster(&[100, 50]);
     cluster.saw_offsets(at(1), GROUP, &[(words(0), Offset(40)), (words(1), Offset(50))].into());
     cluster.remember(at(1));
@@ -480,7 +480,7 @@ fn how_far_a_group_was_behind_is_remembered() {
 }
 
 #[test]
-fn polled_offsets_that_are_gone_are_forgotten() {
+fn offsets_missing_from_a_poll_are_removed() {
     let mut cluster = cluster(&[100, 100]);
     let both = [(words(0), Offset(5)), (words(1), Offset(5))];
     cluster.saw_offsets(at(1), GROUP, &both.into());
@@ -492,7 +492,7 @@ fn polled_offsets_that_are_gone_are_forgotten() {
 }
 
 #[test]
-fn an_offset_from_nowhere_does_no_harm() {
+fn an_invalid_offset_is_harmless() {
     let mut cluster = cluster(&[100]);
     for (order, (offset, second)) in
         (1..).zip([(i64::MIN, 1), (-1, 1), (i64::MAX, 1), (0, i64::MAX / 1000), (5, 2)])

@@ -43,7 +43,7 @@ pub(super) enum Place {
     /// It was backfilled among older commits.
     Earlier,
     /// It is a duplicate, or older than every commit in a full window.
-    Nowhere,
+    Ignored,
 }
 
 /// The latest commits of one partition.
@@ -64,7 +64,7 @@ impl Window {
     }
 
     /// Removes the newest commit if it has this offset and a timestamp of `since` or later.
-    pub(super) fn take_back(&mut self, offset: Offset, since: Timestamp) {
+    pub(super) fn remove_newest_if(&mut self, offset: Offset, since: Timestamp) {
         self.commits.pop_if(|newest| newest.offset == offset && newest.at >= since);
     }
 
@@ -85,9 +85,10 @@ impl Window {
     ) -> Place {
         let at = self.commits.partition_point(|commit| commit.order < new.order);
         let is_known = self.commits.get(at).is_some_and(|commit| commit.order == new.order);
-        let (is_newest, is_full) = (at == self.commits.len(), self.commits.len() == self.size);
+        let is_newest = at == self.commits.len();
+        let is_full = self.commits.len() == self.size;
         if is_known || (at == 0 && is_full) {
-            return Place::Nowhere;
+            return Place::Ignored;
         }
         let lag = is_newest.then(|| lag(end, new.offset));
         let mut commit =
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_leaves_a_full_window() {
+    fn a_full_window_evicts_the_oldest_commit() {
         let mut window = Window::new(3);
         for n in 1..=5 {
             assert_eq!(add(&mut window, commit(n, n * 10, n)), Place::Newest);
@@ -157,20 +158,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_filled_in_stands_in_order_and_has_no_lag() {
+    fn backfilled_commits_are_in_order_and_have_no_lag() {
         let mut window = Window::new(3);
         add(&mut window, commit(5, 50, 5));
         assert_eq!(add(&mut window, commit(3, 30, 3)), Place::Earlier);
         assert_eq!(add(&mut window, commit(4, 40, 4)), Place::Earlier);
         assert_eq!(offsets(&window), [30, 40, 50]);
         assert_eq!(window.commits()[0].lag, None);
-        assert_eq!(add(&mut window, commit(4, 41, 4)), Place::Nowhere, "it is known");
-        assert_eq!(add(&mut window, commit(2, 20, 2)), Place::Nowhere, "the window is full");
+        assert_eq!(add(&mut window, commit(4, 41, 4)), Place::Ignored, "it is known");
+        assert_eq!(add(&mut window, commit(2, 20, 2)), Place::Ignored, "the window is full");
         assert_eq!(offsets(&window), [30, 40, 50]);
     }
 
     #[test]
-    fn filling_in_a_full_window_drops_the_oldest() {
+    fn backfilling_a_full_window_drops_the_oldest() {
         let mut window = Window::new(3);
         for n in [1, 5, 9] {
             add(&mut window, commit(n, n, n));
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn who_commits_often_keeps_the_place_and_time_of_the_first() {
+    fn frequent_commits_keep_the_slot_and_time_of_the_first() {
         let mut window = Window::new(3);
         for (order, second) in [(1, 0), (2, 3), (3, 4), (4, 5), (5, 9)] {
             window.add(commit(order, order, second), Offset(10), Timestamp(0), NEAR);
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn filled_in_close_behind_the_oldest_of_a_full_window_takes_its_place_and_time() {
+    fn a_backfill_just_after_the_oldest_of_a_full_window_replaces_it() {
         let mut window = Window::new(3);
         for n in [0, 10, 20] {
             window.add(commit(n, n, n), Offset(10), Timestamp(0), NEAR);
@@ -220,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn in_whatever_order_commits_come_the_window_holds_the_last_ones_in_order(
+        fn the_window_holds_the_latest_commits_for_any_arrival_order(
             size in 1_usize..6,
             orders in vec(0_i64..30, 1..40),
         ) {

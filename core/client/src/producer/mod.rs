@@ -4,8 +4,8 @@
 //! With `idempotent` (the default), a record is written once however often it is retried, for the
 //! lifetime of the producer. So when sequence numbers must be reset, a record that may already be
 //! written fails with an indeterminate outcome. The producer never blocks: it rejects records when
-//! its buffer is full. See `queue.rs` for batching, `place.rs` for partitioning and `send.rs` for
-//! requests.
+//! its buffer is full. See `queue.rs` for batching, `partitioning.rs` for partitioning and
+//! `send.rs` for requests.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeSet, VecDeque};
@@ -23,14 +23,14 @@ use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::Payload;
 
-mod place;
+mod partitioning;
 mod queue;
 mod send;
 #[cfg(test)]
 mod tests;
 pub mod transactional;
 
-use place::Chooser;
+use partitioning::TopicPartitioner;
 pub use queue::Token;
 use queue::{BatchNo, Linger, Pending, Queue, Shape};
 
@@ -222,7 +222,7 @@ enum Identity {
 
 /// The context of a request in flight.
 #[derive(Clone, Debug)]
-enum Note {
+enum CallContext {
     Produce {
         broker: BrokerId,
         batches: Vec<(TopicPartition, BatchNo)>,
@@ -253,9 +253,9 @@ struct Flush {
 #[derive(Clone, Debug)]
 pub struct Producer {
     config: Config,
-    cluster: Cluster<Note>,
+    cluster: Cluster<CallContext>,
     queues: SortedMap<TopicPartition, Queue>,
-    topics: SortedMap<Topic, Chooser>,
+    topics: SortedMap<Topic, TopicPartitioner>,
     identity: Identity,
     scope: Option<Scope>,
     /// Bytes that count against the buffer.
@@ -265,7 +265,7 @@ pub struct Producer {
     stalled: SortedMap<BrokerId, Instant>,
     /// The last partition added to a request. The next request starts after it, so that none
     /// starves.
-    turn: Option<TopicPartition>,
+    last_sent: Option<TopicPartition>,
     flushes: VecDeque<Flush>,
     events: VecDeque<Event>,
     serial: u64,
@@ -297,7 +297,7 @@ impl Producer {
             buffered: 0,
             in_flight: SortedMap::new(),
             stalled: SortedMap::new(),
-            turn: None,
+            last_sent: None,
             flushes: VecDeque::new(),
             events: VecDeque::new(),
             serial: 0,
@@ -326,19 +326,18 @@ impl Producer {
             | Input::Closed { .. }
             | Input::Answer { .. }
             | Input::Written { .. } => {
-                self.cluster
-                    .absorb(now.at, input)
-                    .into_iter()
-                    .for_each(|outcome| self.on_outcome(now.at, outcome));
+                for outcome in self.cluster.handle_io(now.at, input) {
+                    self.on_outcome(now.at, outcome);
+                }
             }
         }
         self.drive(now);
     }
 
-    fn on_outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
+    fn on_outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
             Outcome::Answered { of, response } => self.answered(now, of, &response),
-            Outcome::Written { of } => self.left(of),
+            Outcome::Written { of } => self.on_written(of),
             Outcome::Lost { of } => self.lost(now, of),
         }
     }
@@ -379,32 +378,32 @@ impl Producer {
 
     fn linger(&self) -> Linger {
         // Do not linger when the buffer is full, because lingering batches keep it full.
-        let hurry = !self.flushes.is_empty() || self.room() < self.config.batch_size;
-        Linger(if hurry { Duration::ZERO } else { self.config.linger })
+        let is_urgent = !self.flushes.is_empty() || self.room() < self.config.batch_size;
+        Linger(if is_urgent { Duration::ZERO } else { self.config.linger })
     }
 
     /// Makes all progress that is possible now.
     fn drive(&mut self, now: Now) {
         self.cluster.begin(now.at);
-        self.place_waiting(now);
+        self.partition_waiting(now);
         self.expire(now.at);
-        self.ask_for_identity(now.at);
+        self.request_producer_id(now.at);
         // In a transaction, only the coordinator bumps the epoch.
         if self.scope.is_none() {
-            self.mend(now.at);
+            self.reset_sequences(now.at);
         }
         self.send(now.at);
-        self.tell_flushed();
+        self.complete_flushes();
         self.wake = self.next_deadline(now.at);
     }
 
     fn expire(&mut self, now: Instant) {
-        let mut late = Vec::new();
+        let mut expired = Vec::new();
         for (part, queue) in &mut self.queues {
-            late.extend(queue.expire(now).into_iter().map(|batch| (part.clone(), batch)));
+            expired.extend(queue.expire(now).into_iter().map(|batch| (part.clone(), batch)));
         }
-        for (part, batch) in late {
-            let maybe_written = batch.unsure;
+        for (part, batch) in expired {
+            let maybe_written = batch.maybe_written;
             self.settle(part, batch, Err(Failure { why: Why::TimedOut, maybe_written }));
         }
     }
@@ -414,11 +413,11 @@ impl Producer {
         self.events.push_back(Event::Settled { part, records: batch.tokens, outcome });
     }
 
-    fn tell_flushed(&mut self) {
+    fn complete_flushes(&mut self) {
         if self.flushes.is_empty() {
             return;
         }
-        let waiting = self.topics.values().filter_map(Chooser::oldest_waiting);
+        let waiting = self.topics.values().filter_map(TopicPartitioner::oldest_waiting);
         let oldest =
             self.queues.values().filter_map(Queue::oldest).chain(waiting).min().unwrap_or(u64::MAX);
         while let Some(flush) = self.flushes.front().filter(|flush| flush.before <= oldest) {
@@ -438,7 +437,7 @@ impl Producer {
         let waiting = self
             .topics
             .values()
-            .filter_map(Chooser::deadline)
+            .filter_map(TopicPartitioner::deadline)
             .map(|at| (at, "a record is given up"));
         let identity = match self.identity {
             Identity::Wanted { from, .. } if from > now => {
@@ -457,18 +456,18 @@ impl Producer {
         self.wake = None;
         for (part, mut queue) in std::mem::take(&mut self.queues) {
             for batch in queue.drain() {
-                let maybe_written = batch.unsure || batch.is_in_flight();
+                let maybe_written = batch.maybe_written || batch.is_in_flight();
                 self.settle(part.clone(), batch, Err(Failure { why: Why::Closed, maybe_written }));
             }
         }
-        for mut chooser in std::mem::take(&mut self.topics).into_values() {
-            for record in chooser.drain() {
+        for mut topic_partitioner in std::mem::take(&mut self.topics).into_values() {
+            for record in topic_partitioner.drain() {
                 self.reject(record.token, Why::Closed);
             }
         }
-        self.flushes
-            .drain(..)
-            .for_each(|flush| self.events.push_back(Event::Flushed { token: flush.token }));
+        for flush in self.flushes.drain(..) {
+            self.events.push_back(Event::Flushed { token: flush.token });
+        }
         self.cluster.close();
     }
 

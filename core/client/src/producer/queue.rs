@@ -32,7 +32,7 @@ pub struct Token(pub u64);
 pub(super) struct BatchNo(pub(super) u64);
 
 /// The producer id and epoch that sequences belong to. `None` without idempotence.
-pub(super) type Line = Option<(ProducerId, ProducerEpoch)>;
+pub(super) type IdAndEpoch = Option<(ProducerId, ProducerEpoch)>;
 
 #[derive(Clone, Debug)]
 enum Body {
@@ -43,7 +43,7 @@ enum Body {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// Not sent yet.
-    Fresh,
+    Unsent,
     InFlight(ConnId),
     /// Sent before, and may be retried at this instant or later.
     Retry(Instant),
@@ -60,7 +60,7 @@ pub(super) struct Pending {
     /// How many attempts have failed.
     pub(super) failures: u32,
     /// Whether an attempt had an indeterminate outcome, so the batch may have been written.
-    pub(super) unsure: bool,
+    pub(super) maybe_written: bool,
     /// When the delivery timeout expires.
     pub(super) deadline: Instant,
     opened: Instant,
@@ -68,7 +68,7 @@ pub(super) struct Pending {
     state: State,
     /// How many earlier batches got a sequence under this producer id and epoch. `None` until this
     /// one gets a sequence.
-    numbered: Option<usize>,
+    ordinal_in_epoch: Option<usize>,
 }
 
 /// The compression and size limit of batches.
@@ -85,7 +85,7 @@ pub(super) struct Shape {
 pub(super) struct Queue {
     batches: VecDeque<Pending>,
     /// The producer id and epoch that `next` belongs to.
-    line: Line,
+    id_and_epoch: IdAndEpoch,
     /// The next batch's first sequence.
     next: Sequence,
     /// How many batches got a sequence under this producer id and epoch.
@@ -93,25 +93,25 @@ pub(super) struct Queue {
     /// Whether a broker has acknowledged a batch under this producer id and epoch. Until then the
     /// broker accepts any first sequence, and could accept the second batch after rejecting the
     /// first. So only one batch may be in flight.
-    known: bool,
+    has_acknowledged: bool,
     /// A batch with a sequence failed, which may have left a gap. No more sequences are assigned in
     /// this epoch: a later batch might detect the gap only after an indeterminate attempt, and
     /// would then have to fail too.
-    torn: bool,
+    may_have_gap: bool,
     /// Whether the sequences have a gap that cannot be filled, and must restart in a new epoch.
-    broken: bool,
+    has_gap: bool,
 }
 
 impl Queue {
     pub(super) fn new() -> Self {
         Self {
             batches: VecDeque::new(),
-            line: None,
+            id_and_epoch: None,
             next: Sequence(0),
             count: 0,
-            known: false,
-            torn: false,
-            broken: false,
+            has_acknowledged: false,
+            may_have_gap: false,
+            has_gap: false,
         }
     }
 
@@ -149,18 +149,18 @@ impl Queue {
         if !self.has_room(shape, payload) {
             self.close_last();
             let body = Body::Open(BatchBuilder::new(shape.codec, shape.level));
-            let state = State::Fresh;
+            let state = State::Unsent;
             let batch = Pending {
                 no,
                 tokens: Vec::new(),
                 bytes: 0,
                 failures: 0,
-                unsure: false,
+                maybe_written: false,
                 deadline,
                 opened: now,
                 body,
                 state,
-                numbered: None,
+                ordinal_in_epoch: None,
             };
             self.batches.push_back(batch);
         }
@@ -204,18 +204,19 @@ impl Queue {
     pub(super) fn candidate(&self, now: Instant, linger: Linger, overlap: bool) -> Option<usize> {
         let at =
             self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight(_)))?;
-        let is_halted = self.broken || (self.torn && self.batches[at].numbered.is_none());
-        let may =
-            !is_halted && (at == 0 || (overlap && self.known && self.is_remembered_beside(at)));
+        let is_halted =
+            self.has_gap || (self.may_have_gap && self.batches[at].ordinal_in_epoch.is_none());
+        let may = !is_halted
+            && (at == 0 || (overlap && self.has_acknowledged && self.retains_oldest_batch(at)));
         (may && self.due(at, linger) <= now).then_some(at)
     }
 
     /// Whether a broker that accepts the batch at `at` still retains the oldest incomplete batch
     /// for deduplication. That batch's response may be lost, and a later retry would be rejected or
     /// written twice.
-    fn is_remembered_beside(&self, at: usize) -> bool {
-        let oldest = self.batches[0].numbered.unwrap_or(self.count);
-        let span = self.batches[at].numbered.unwrap_or(self.count) - oldest;
+    fn retains_oldest_batch(&self, at: usize) -> bool {
+        let oldest = self.batches[0].ordinal_in_epoch.unwrap_or(self.count);
+        let span = self.batches[at].ordinal_in_epoch.unwrap_or(self.count) - oldest;
         if span >= super::IN_FLIGHT_MAX {
             probe!(
                 "producer: a batch waits, since brokers would forget an older one that is in doubt"
@@ -245,11 +246,11 @@ impl Queue {
         let batch = &self.batches[at];
         match (batch.state, &batch.body) {
             (State::Retry(from), _) => from,
-            (State::Fresh, Body::Open(_)) if linger.0.is_zero() || at + 1 < self.batches.len() => {
+            (State::Unsent, Body::Open(_)) if linger.0.is_zero() || at + 1 < self.batches.len() => {
                 batch.opened
             }
-            (State::Fresh, Body::Open(_)) => batch.opened.after(linger.0),
-            (State::Fresh | State::InFlight(_), _) => batch.opened,
+            (State::Unsent, Body::Open(_)) => batch.opened.after(linger.0),
+            (State::Unsent | State::InFlight(_), _) => batch.opened,
         }
     }
 
@@ -263,23 +264,28 @@ impl Queue {
 
     /// The batches that were sent at least once, which are a short prefix of the queue.
     fn sent(&self) -> impl Iterator<Item = &Pending> {
-        self.batches.iter().take_while(|batch| batch.state != State::Fresh)
+        self.batches.iter().take_while(|batch| batch.state != State::Unsent)
     }
 
     /// Whether the batch at `at` has a sequence or may get one under `id_and_epoch`. It may not
     /// while others have sequences of a different producer id or epoch.
-    pub(super) fn may_number(&self, at: usize, line: Line) -> bool {
-        self.batches[at].numbered.is_some()
-            || self.line == line
-            || !self.batches.iter().any(|batch| batch.numbered.is_some())
+    pub(super) fn can_assign_sequence(&self, at: usize, id_and_epoch: IdAndEpoch) -> bool {
+        self.batches[at].ordinal_in_epoch.is_some()
+            || self.id_and_epoch == id_and_epoch
+            || !self.batches.iter().any(|batch| batch.ordinal_in_epoch.is_some())
     }
 
     /// Marks the batch at `at` as in flight on `conn`, and returns it.
-    pub(super) fn send(&mut self, at: usize, conn: ConnId, line: Line) -> (BatchNo, Batch) {
-        if self.batches[at].numbered.is_none() {
-            self.number(at, line);
+    pub(super) fn send(
+        &mut self,
+        at: usize,
+        conn: ConnId,
+        id_and_epoch: IdAndEpoch,
+    ) -> (BatchNo, Batch) {
+        if self.batches[at].ordinal_in_epoch.is_none() {
+            self.assign_sequence(at, id_and_epoch);
         }
-        let behind = self.batches[0].numbered.map_or(0, |oldest| self.count - oldest);
+        let behind = self.batches[0].ordinal_in_epoch.map_or(0, |oldest| self.count - oldest);
         assert!(
             behind <= BATCHES_REMEMBERED,
             "a broker may forget a batch that is not settled: {behind} were sent from it on"
@@ -289,14 +295,14 @@ impl Queue {
         (batch.no, batch.close())
     }
 
-    fn number(&mut self, at: usize, line: Line) {
-        let Some((id, epoch)) = line else { return };
-        if self.line != line {
+    fn assign_sequence(&mut self, at: usize, id_and_epoch: IdAndEpoch) {
+        let Some((id, epoch)) = id_and_epoch else { return };
+        if self.id_and_epoch != id_and_epoch {
             assert!(
-                !self.batches.iter().any(|batch| batch.numbered.is_some()),
+                !self.batches.iter().any(|batch| batch.ordinal_in_epoch.is_some()),
                 "two identities under way for one partition"
             );
-            self.line = line;
+            self.id_and_epoch = id_and_epoch;
             self.restart();
         }
         let sequence = self.next;
@@ -308,7 +314,9 @@ impl Queue {
 
     /// Sequences restart at zero with a new producer id or epoch (KIP-360).
     fn restart(&mut self) {
-        (self.known, self.torn, self.count) = (false, false, 0);
+        self.has_acknowledged = false;
+        self.may_have_gap = false;
+        self.count = 0;
         if !mutant!(EpochBumpKeepsSeq) {
             self.next = Sequence(0);
         }
@@ -327,19 +335,21 @@ impl Queue {
     /// Whether other batches got a sequence before the oldest incomplete one, under the same
     /// producer id and epoch.
     pub(super) fn has_predecessors(&self) -> bool {
-        self.batches.front().is_some_and(|batch| batch.numbered.is_some_and(|before| before > 0))
+        self.batches
+            .front()
+            .is_some_and(|batch| batch.ordinal_in_epoch.is_some_and(|before| before > 0))
     }
 
     /// Removes a batch that was written.
     pub(super) fn acknowledge(&mut self, no: BatchNo) -> Option<Pending> {
-        self.known = true;
+        self.has_acknowledged = true;
         self.remove(no)
     }
 
     /// Removes a batch that failed permanently.
-    pub(super) fn give_up(&mut self, no: BatchNo) -> Option<Pending> {
+    pub(super) fn fail_batch(&mut self, no: BatchNo) -> Option<Pending> {
         let batch = self.remove(no)?;
-        self.torn |= batch.numbered.is_some();
+        self.may_have_gap |= batch.ordinal_in_epoch.is_some();
         Some(batch)
     }
 
@@ -354,10 +364,10 @@ impl Queue {
     }
 
     /// Schedules a failed batch for retry at `at` or later.
-    pub(super) fn retry(&mut self, no: BatchNo, at: Instant, unsure: bool) {
+    pub(super) fn retry(&mut self, no: BatchNo, at: Instant, maybe_written: bool) {
         if let Some(batch) = self.batches.iter_mut().find(|batch| batch.no == no) {
             batch.failures += 1;
-            batch.unsure |= unsure;
+            batch.maybe_written |= maybe_written;
             batch.state = State::Retry(at);
         }
     }
@@ -371,45 +381,50 @@ impl Queue {
         {
             gone.extend(self.batches.remove(at));
         }
-        self.torn |= gone.iter().any(|batch| batch.numbered.is_some());
+        self.may_have_gap |= gone.iter().any(|batch| batch.ordinal_in_epoch.is_some());
         gone
     }
 
     /// Removes all batches, including those in flight.
     pub(super) fn drain(&mut self) -> Vec<Pending> {
-        self.torn |= self.batches.iter().any(|batch| batch.numbered.is_some());
+        self.may_have_gap |= self.batches.iter().any(|batch| batch.ordinal_in_epoch.is_some());
         std::mem::take(&mut self.batches).into()
     }
 
     /// Records a permanent sequence gap. Nothing is sent until `reset_sequences`.
-    pub(super) fn break_line(&mut self) {
-        self.broken = true;
+    pub(super) fn mark_sequence_gap(&mut self) {
+        self.has_gap = true;
     }
 
     /// Whether the queue needs a new epoch, and no batch of the old one is in flight.
-    pub(super) fn wants_mending(&self) -> bool {
-        (self.broken && !self.is_in_flight()) || (self.torn && self.sent().next().is_none())
+    pub(super) fn needs_sequence_reset(&self) -> bool {
+        (self.has_gap && !self.is_in_flight())
+            || (self.may_have_gap && self.sent().next().is_none())
     }
 
     /// The producer id and epoch of the current sequences.
-    pub(super) fn line(&self) -> Line {
-        self.line
+    pub(super) fn id_and_epoch(&self) -> IdAndEpoch {
+        self.id_and_epoch
     }
 
     /// Reassigns sequences from zero under `id_and_epoch`. Removes and returns the batches that may
     /// already be written, because no broker could deduplicate them under new sequences. The broker
     /// that reported the gap may be a stale leader, or its successor may have the batch.
-    pub(super) fn mend(&mut self, line: (ProducerId, ProducerEpoch)) -> VecDeque<Pending> {
-        assert!(self.wants_mending(), "mended while something is in flight");
+    pub(super) fn reset_sequences(
+        &mut self,
+        id_and_epoch: (ProducerId, ProducerEpoch),
+    ) -> VecDeque<Pending> {
+        assert!(self.needs_sequence_reset(), "mended while something is in flight");
         probe!("producer: sequences start anew under another epoch");
-        (self.broken, self.line) = (false, Some(line));
+        self.has_gap = false;
+        self.id_and_epoch = Some(id_and_epoch);
         self.restart();
         let in_doubt;
         (in_doubt, self.batches) =
-            std::mem::take(&mut self.batches).into_iter().partition(|batch| batch.unsure);
+            std::mem::take(&mut self.batches).into_iter().partition(|batch| batch.maybe_written);
         for at in 0..self.batches.len() {
-            if self.batches[at].numbered.take().is_some() {
-                self.number(at, Some(line));
+            if self.batches[at].ordinal_in_epoch.take().is_some() {
+                self.assign_sequence(at, Some(id_and_epoch));
             }
         }
         in_doubt
@@ -439,7 +454,7 @@ impl Pending {
     }
 
     fn identify(&mut self, identity: Identity, ordinal: usize) {
-        self.numbered = Some(ordinal);
+        self.ordinal_in_epoch = Some(ordinal);
         self.body = Body::Closed(match &mut self.body {
             Body::Closed(batch) => reidentify(batch, identity),
             Body::Open(builder) => {

@@ -3,8 +3,8 @@
 use klamm_protocol::collections::SortedMap;
 use std::time::Duration;
 
-use super::queue::{BatchNo, Line};
-use super::{Acks, Failure, IN_FLIGHT_MAX, Identity, Note, Producer, Why, Written};
+use super::queue::{BatchNo, IdAndEpoch};
+use super::{Acks, CallContext, Failure, IN_FLIGHT_MAX, Identity, Producer, Why, Written};
 use crate::links::Peer;
 use crate::versions::Versions;
 use klamm_protocol::address::Address;
@@ -28,7 +28,7 @@ type Chosen = (TopicPartition, BatchNo, Batch);
 
 impl Producer {
     /// The producer id and epoch for new sequences, or `Err` while waiting for one.
-    fn line(&self) -> Result<Line, ()> {
+    fn id_and_epoch(&self) -> Result<IdAndEpoch, ()> {
         match self.identity {
             Identity::NotNeeded => Ok(None),
             Identity::Held { id, epoch } => Ok(Some((id, epoch))),
@@ -36,12 +36,12 @@ impl Producer {
         }
     }
 
-    pub(super) fn ask_for_identity(&mut self, now: Instant) {
+    pub(super) fn request_producer_id(&mut self, now: Instant) {
         let Identity::Wanted { from, failures } = self.identity else { return };
         if from > now || (self.topics.is_empty() && self.queues.is_empty()) {
             return;
         }
-        let Some(peer) = self.cluster.anyone(now) else { return };
+        let Some(peer) = self.cluster.any_peer(now) else { return };
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::INIT_PRODUCER_ID) else {
             return;
         };
@@ -56,18 +56,18 @@ impl Producer {
             version,
             Request::InitProducerId(request),
             Duration::ZERO,
-            Note::InitProducerId,
+            CallContext::InitProducerId,
         );
         self.identity = Identity::Asked { failures };
     }
 
-    fn identified(&mut self, now: Instant, response: Option<&InitProducerIdResponse>) {
+    fn on_producer_id_response(&mut self, now: Instant, response: Option<&InitProducerIdResponse>) {
         let Identity::Asked { failures } = self.identity else { return };
         if response
             .is_some_and(|response| response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
         {
             // The user may write to no topic at all.
-            self.refuse(
+            self.fail_partitions(
                 &self.queues.keys().cloned().collect::<Vec<_>>(),
                 ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             );
@@ -84,23 +84,29 @@ impl Producer {
     }
 
     /// Gives partitions with a sequence gap a new epoch, with one bump for all of them (KIP-360).
-    pub(super) fn mend(&mut self, now: Instant) {
+    pub(super) fn reset_sequences(&mut self, now: Instant) {
         let Identity::Held { id, epoch } = self.identity else { return };
-        let broken = |current: Line| {
-            self.queues.values().any(|queue| queue.wants_mending() && queue.line() == current)
+        let has_gap = |current: IdAndEpoch| {
+            self.queues
+                .values()
+                .any(|queue| queue.needs_sequence_reset() && queue.id_and_epoch() == current)
         };
-        if broken(Some((id, epoch))) {
+        if has_gap(Some((id, epoch))) {
             let Some(next) = epoch.0.checked_add(1).filter(|next| *next < i16::MAX) else {
                 probe!("producer: epochs are used up, another id is asked for");
                 self.identity = Identity::Wanted { from: now, failures: 0 };
-                return self.ask_for_identity(now);
+                return self.request_producer_id(now);
             };
             self.identity = Identity::Held { id, epoch: ProducerEpoch(next) };
         }
         let Identity::Held { id, epoch } = self.identity else { return };
         let mut in_doubt = Vec::new();
-        for (part, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.wants_mending()) {
-            in_doubt.extend(queue.mend((id, epoch)).into_iter().map(|batch| (part.clone(), batch)));
+        for (part, queue) in
+            self.queues.iter_mut().filter(|(_, queue)| queue.needs_sequence_reset())
+        {
+            in_doubt.extend(
+                queue.reset_sequences((id, epoch)).into_iter().map(|batch| (part.clone(), batch)),
+            );
         }
         for (part, batch) in in_doubt {
             probe!("producer: a batch in doubt is given up behind a gap");
@@ -117,9 +123,9 @@ impl Producer {
 
     /// Sends all batches that are ready.
     pub(super) fn send(&mut self, now: Instant) {
-        let Ok(line) = self.line() else { return };
+        let Ok(id_and_epoch) = self.id_and_epoch() else { return };
         for (leader, parts) in self.sendable(now) {
-            if self.send_to(now, leader, &parts, line) {
+            if self.send_to(now, leader, &parts, id_and_epoch) {
                 self.stalled.remove(&leader);
             } else {
                 self.stalled.entry(leader).or_insert(now);
@@ -129,7 +135,8 @@ impl Producer {
 
     /// The partitions that have a batch due, by leader.
     fn sendable(&mut self, now: Instant) -> SortedMap<BrokerId, Vec<TopicPartition>> {
-        let (linger, overlap) = (self.linger(), self.config.idempotent);
+        let linger = self.linger();
+        let overlap = self.config.idempotent;
         let mut by_leader: SortedMap<BrokerId, Vec<TopicPartition>> = SortedMap::new();
         let mut leaderless = false;
         for (part, queue) in &self.queues {
@@ -155,7 +162,7 @@ impl Producer {
         now: Instant,
         leader: BrokerId,
         parts: &[TopicPartition],
-        line: Line,
+        id_and_epoch: IdAndEpoch,
     ) -> bool {
         let peer = Peer::Broker(leader);
         let api = if self.scope.as_ref().is_some_and(|scope| scope.is_v2) {
@@ -164,15 +171,15 @@ impl Producer {
             Versions::PRODUCE
         };
         let Some(version) = self.cluster.ready(now, peer, api) else { return false };
-        let speaks_codec =
+        let supports_codec =
             |version: &i16| self.config.compression != Compression::Zstd || *version >= 7;
-        let Some(version) = version.ok().filter(speaks_codec) else {
-            self.refuse(parts, ErrorCode::UNSUPPORTED_VERSION);
+        let Some(version) = version.ok().filter(supports_codec) else {
+            self.fail_partitions(parts, ErrorCode::UNSUPPORTED_VERSION);
             return false;
         };
         let conn = self.cluster.conn(peer).expect("a ready peer is connected");
         while self.in_flight.get(&leader).copied().unwrap_or(0) < IN_FLIGHT_MAX {
-            let chosen = self.fill(now, parts, conn, line);
+            let chosen = self.fill(now, parts, conn, id_and_epoch);
             if chosen.is_empty() {
                 return true;
             }
@@ -181,11 +188,11 @@ impl Producer {
         false
     }
 
-    fn refuse(&mut self, parts: &[TopicPartition], error: ErrorCode) {
+    fn fail_partitions(&mut self, parts: &[TopicPartition], error: ErrorCode) {
         for part in parts {
             let batches = self.queues.get_mut(part).map(|queue| queue.drain()).unwrap_or_default();
             for batch in batches {
-                let maybe_written = batch.unsure;
+                let maybe_written = batch.maybe_written;
                 self.settle(
                     part.clone(),
                     batch,
@@ -202,25 +209,29 @@ impl Producer {
         now: Instant,
         parts: &[TopicPartition],
         conn: ConnId,
-        line: Line,
+        id_and_epoch: IdAndEpoch,
     ) -> Vec<Chosen> {
-        let (linger, overlap) = (self.linger(), self.config.idempotent);
-        let from = self.turn.as_ref().map_or(0, |turn| parts.partition_point(|part| part <= turn));
+        let linger = self.linger();
+        let overlap = self.config.idempotent;
+        let from = self
+            .last_sent
+            .as_ref()
+            .map_or(0, |last_sent| parts.partition_point(|part| part <= last_sent));
         let mut chosen = Vec::new();
         let mut bytes = 0;
         for part in parts[from..].iter().chain(&parts[..from]) {
             let queue = self.queues.get_mut(part).expect("sendable partitions have a queue");
             let Some(at) = queue.candidate(now, linger, overlap) else { continue };
-            if !queue.is_bound_to(conn) || !queue.may_number(at, line) {
+            if !queue.is_bound_to(conn) || !queue.can_assign_sequence(at, id_and_epoch) {
                 continue;
             }
             bytes += queue.bytes_at(at);
             if bytes > self.config.max_request_size && !chosen.is_empty() {
                 break;
             }
-            let (no, batch) = queue.send(at, conn, line);
+            let (no, batch) = queue.send(at, conn, id_and_epoch);
             chosen.push((part.clone(), no, batch));
-            self.turn = Some(part.clone());
+            self.last_sent = Some(part.clone());
         }
         chosen
     }
@@ -229,19 +240,20 @@ impl Producer {
         let batches: Vec<(TopicPartition, BatchNo)> =
             chosen.iter().map(|(part, no, _)| (part.clone(), *no)).collect();
         let request = Request::Produce(self.request(chosen));
-        let (peer, of) = (Peer::Broker(leader), Note::Produce { broker: leader, batches });
+        let peer = Peer::Broker(leader);
+        let of = CallContext::Produce { broker: leader, batches };
         *self.in_flight.entry(leader).or_default() += 1;
         if self.config.acks == Acks::None {
-            self.cluster.send_unanswered(now, peer, version, request, of);
+            self.cluster.send_without_response(now, peer, version, request, of);
         } else {
             self.cluster.send(now, peer, version, request, Duration::ZERO, of);
         }
     }
 
     /// Completes an acks=0 request once it has been written to the socket.
-    pub(super) fn left(&mut self, of: Note) {
-        let Note::Produce { broker, batches } = of else { return };
-        self.landed(broker);
+    pub(super) fn on_written(&mut self, of: CallContext) {
+        let CallContext::Produce { broker, batches } = of else { return };
+        self.decrement_in_flight(broker);
         for (part, no) in batches {
             self.written(&part, no, Written { base: None, append_time: None });
         }
@@ -276,24 +288,24 @@ impl Producer {
         }
     }
 
-    pub(super) fn answered(&mut self, now: Instant, of: Note, response: &Response) {
+    pub(super) fn answered(&mut self, now: Instant, of: CallContext, response: &Response) {
         match (of, response) {
-            (Note::InitProducerId, Response::InitProducerId(response)) => {
-                self.identified(now, Some(response))
+            (CallContext::InitProducerId, Response::InitProducerId(response)) => {
+                self.on_producer_id_response(now, Some(response))
             }
-            (Note::Produce { broker, batches }, Response::Produce(response)) => {
-                self.produced(now, broker, batches, response)
+            (CallContext::Produce { broker, batches }, Response::Produce(response)) => {
+                self.on_produce_response(now, broker, batches, response)
             }
             (of, _) => self.lost(now, of),
         }
     }
 
-    pub(super) fn lost(&mut self, now: Instant, of: Note) {
+    pub(super) fn lost(&mut self, now: Instant, of: CallContext) {
         match of {
-            Note::InitProducerId => self.identified(now, None),
-            Note::Transaction(_) => {}
-            Note::Produce { broker, batches } => {
-                self.landed(broker);
+            CallContext::InitProducerId => self.on_producer_id_response(now, None),
+            CallContext::Transaction(_) => {}
+            CallContext::Produce { broker, batches } => {
+                self.decrement_in_flight(broker);
                 for (part, no) in batches {
                     if self.config.acks == Acks::None {
                         // With acks=0 there are no retries, and the request may have been written.
@@ -307,19 +319,19 @@ impl Producer {
         }
     }
 
-    fn landed(&mut self, broker: BrokerId) {
+    fn decrement_in_flight(&mut self, broker: BrokerId) {
         let count = self.in_flight.get_mut(&broker).expect("requests in flight are counted");
         *count -= 1;
     }
 
-    fn produced(
+    fn on_produce_response(
         &mut self,
         now: Instant,
         broker: BrokerId,
         batches: Vec<(TopicPartition, BatchNo)>,
         response: &ProduceResponse,
     ) {
-        self.landed(broker);
+        self.decrement_in_flight(broker);
         let mut answers: SortedMap<(&str, i32), &PartitionProduceResponse> = SortedMap::new();
         for topic in &response.responses {
             answers.extend(
@@ -331,19 +343,19 @@ impl Producer {
         }
         for (part, no) in batches {
             match answers.get(&(&*part.topic, part.partition.0)) {
-                Some(answer) if self.hears_of_leader(&part, answer, response) => {
+                Some(answer) if self.apply_leader_hint(&part, answer, response) => {
                     probe!("producer: a broker that leads no more names who does");
                     self.cluster.invalidate();
-                    self.retry_at(now, &part, no, is_unsure(answer.error_code));
+                    self.retry_at(now, &part, no, is_indeterminate(answer.error_code));
                 }
-                Some(answer) => self.judged(now, &part, no, answer),
+                Some(answer) => self.on_batch_response(now, &part, no, answer),
                 None => self.retry(now, &part, no, true),
             }
         }
     }
 
     /// Applies the current leader from an error response. Returns whether it was new.
-    fn hears_of_leader(
+    fn apply_leader_hint(
         &mut self,
         part: &TopicPartition,
         answer: &PartitionProduceResponse,
@@ -358,11 +370,15 @@ impl Producer {
         let at = at.and_then(|node| {
             Some(Address { host: node.host.clone(), port: u16::try_from(node.port).ok()? })
         });
-        self.cluster.told(part, (current_leader.leader_id, current_leader.leader_epoch), at)
+        self.cluster.update_leader(
+            part,
+            (current_leader.leader_id, current_leader.leader_epoch),
+            at,
+        )
     }
 
     /// Handles the response for one batch.
-    fn judged(
+    fn on_batch_response(
         &mut self,
         now: Instant,
         part: &TopicPartition,
@@ -390,7 +406,7 @@ impl Producer {
                 // No earlier batch can fill the gap, and later ones are rejected for the same
                 // reason.
                 probe!("producer: a gap in the sequences that nothing can close");
-                queue.break_line();
+                queue.mark_sequence_gap();
                 // Resetting the sequences removes the cause, so a backoff would only use up the
                 // delivery timeout. If even the first sequence is rejected, the cause is different.
                 if queue.has_predecessors() {
@@ -400,7 +416,7 @@ impl Producer {
         }
         if sequence || error.is_retriable() {
             self.cluster.invalidate();
-            return self.retry(now, part, no, is_unsure(error));
+            return self.retry(now, part, no, is_indeterminate(error));
         }
         self.failed(part, no, error);
     }
@@ -412,8 +428,8 @@ impl Producer {
     }
 
     fn failed(&mut self, part: &TopicPartition, no: BatchNo, error: ErrorCode) {
-        if let Some(batch) = self.queues.get_mut(part).and_then(|queue| queue.give_up(no)) {
-            let maybe_written = batch.unsure || is_unsure(error);
+        if let Some(batch) = self.queues.get_mut(part).and_then(|queue| queue.fail_batch(no)) {
+            let maybe_written = batch.maybe_written || is_indeterminate(error);
             self.settle(
                 part.clone(),
                 batch,
@@ -424,20 +440,20 @@ impl Producer {
             && error == ErrorCode::INVALID_PRODUCER_EPOCH
             && let Some(queue) = self.queues.get_mut(part)
         {
-            queue.break_line();
+            queue.mark_sequence_gap();
         }
     }
 
-    fn retry(&mut self, now: Instant, part: &TopicPartition, no: BatchNo, unsure: bool) {
+    fn retry(&mut self, now: Instant, part: &TopicPartition, no: BatchNo, maybe_written: bool) {
         let Some(queue) = self.queues.get(part) else { return };
         let backoff = self.config.common.retry_backoff;
         let wait = backoff.after(queue.failures(no) + 1, self.cluster.rng());
-        self.retry_at(now.after(wait), part, no, unsure);
+        self.retry_at(now.after(wait), part, no, maybe_written);
     }
 
-    fn retry_at(&mut self, at: Instant, part: &TopicPartition, no: BatchNo, unsure: bool) {
+    fn retry_at(&mut self, at: Instant, part: &TopicPartition, no: BatchNo, maybe_written: bool) {
         if let Some(queue) = self.queues.get_mut(part) {
-            queue.retry(no, at, unsure);
+            queue.retry(no, at, maybe_written);
         }
     }
 }
@@ -446,7 +462,7 @@ impl Producer {
 /// loses the partition while an appended batch awaits replication returns the same errors as one
 /// that never appended it: NOT_LEADER_OR_FOLLOWER, or UNKNOWN_TOPIC_OR_PARTITION if the topic is
 /// then deleted.
-fn is_unsure(error: ErrorCode) -> bool {
+fn is_indeterminate(error: ErrorCode) -> bool {
     matches!(
         error,
         ErrorCode::UNKNOWN_SERVER_ERROR

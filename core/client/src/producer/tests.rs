@@ -47,11 +47,11 @@ fn record(token: u64, topic: &str, partition: Option<i32>, value: &str) -> Comma
     })
 }
 
-type Told = SortedMap<u64, Result<(TopicPartition, Option<Offset>), (Why, bool)>>;
+type Outcomes = SortedMap<u64, Result<(TopicPartition, Option<Offset>), (Why, bool)>>;
 
 /// The reported outcome of each record. Asserts that none is reported twice.
-fn told(world: &World<Producer>) -> Told {
-    let mut told = Told::new();
+fn outcomes(world: &World<Producer>) -> Outcomes {
+    let mut outcomes = Outcomes::new();
     for (_, event) in &world.events {
         match event {
             Event::Settled { part, records, outcome } => {
@@ -59,16 +59,19 @@ fn told(world: &World<Producer>) -> Told {
                     let outcome = outcome
                         .map(|w| (part.clone(), w.base.map(|base| base.plus(i))))
                         .map_err(|f| (f.why, f.maybe_written));
-                    assert!(told.insert(token.0, outcome).is_none(), "{token:?} is told of twice");
+                    assert!(
+                        outcomes.insert(token.0, outcome).is_none(),
+                        "{token:?} is told of twice"
+                    );
                 }
             }
             Event::Rejected { record, why } => {
-                assert!(told.insert(record.0, Err((*why, false))).is_none())
+                assert!(outcomes.insert(record.0, Err((*why, false))).is_none())
             }
             Event::Flushed { .. } => {}
         }
     }
-    told
+    outcomes
 }
 
 fn flush(world: &mut World<Producer>, ms: u64) {
@@ -82,7 +85,7 @@ fn flushed(world: &World<Producer>) -> usize {
 }
 
 #[test]
-fn records_arrive_in_order_and_are_told_of() {
+fn records_arrive_in_order_and_are_reported() {
     let mut world = world(config(2), Fake::new(2, &[("t", 2)]));
     for i in 0..100 {
         world.app(record(i, "t", Some((i % 2) as i32), &i.to_string()));
@@ -93,10 +96,10 @@ fn records_arrive_in_order_and_are_told_of() {
             (0..100).filter(|i| i % 2 == partition).map(|i| i.to_string()).collect();
         assert_eq!(world.cluster.values("t", partition), expected);
     }
-    let told = told(&world);
+    let outcomes = outcomes(&world);
     for i in 0..100_u64 {
         assert_eq!(
-            told[&i],
+            outcomes[&i],
             Ok((TopicPartition::new("t", (i % 2) as i32), Some(Offset((i / 2) as i64))))
         );
     }
@@ -106,7 +109,7 @@ fn records_arrive_in_order_and_are_told_of() {
 }
 
 #[test]
-fn a_batch_lingers_for_company_but_not_longer() {
+fn a_batch_waits_for_the_linger_time_and_no_longer() {
     let mut config = config(1);
     config.linger = Duration::from_millis(50);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
@@ -116,7 +119,7 @@ fn a_batch_lingers_for_company_but_not_longer() {
     world.app(record(1, "t", None, "a"));
     world.run(40);
     world.app(record(2, "t", None, "b"));
-    assert!(world.run_until(100, |w| told(w).contains_key(&2)));
+    assert!(world.run_until(100, |w| outcomes(w).contains_key(&2)));
     assert_eq!((world.at - from) / MS, 50 + 2, "fifty to linger, and a round trip");
     assert_eq!(world.cluster.log("t", 0).batches.len(), 2);
 }
@@ -130,37 +133,37 @@ fn a_full_batch_does_not_linger() {
         world.app(record(i, "t", None, &"x".repeat(120)));
     }
     world.run(1000);
-    assert_eq!(told(&world).len(), 6, "two full batches went out, the third waits");
+    assert_eq!(outcomes(&world).len(), 6, "two full batches went out, the third waits");
 }
 
 #[test]
-fn a_lost_answer_is_no_duplicate() {
+fn a_lost_response_causes_no_duplicate() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    world.faults.lost_answer = 1000;
+    world.faults.lost_response = 1000;
     world.app(record(1, "t", None, "once"));
     world.run(20);
-    world.faults.lost_answer = 0;
+    world.faults.lost_response = 0;
     flush(&mut world, 5000);
     assert_eq!(world.cluster.values("t", 0), ["warm", "once"]);
-    assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), Some(Offset(1)))));
+    assert_eq!(outcomes(&world)[&1], Ok((TopicPartition::new("t", 0), Some(Offset(1)))));
 }
 
 /// A broker can recognize a duplicate after it has discarded the batch's offset.
 #[test]
-fn a_batch_that_is_called_a_duplicate_is_written_though_nobody_knows_where() {
+fn a_duplicate_sequence_counts_as_written_at_an_unknown_offset() {
     passes!("producer: written before, by a request whose answer was lost");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    world.faults.lost_answer = 1000;
+    world.faults.lost_response = 1000;
     world.app(record(1, "t", None, "once"));
     world.run(20);
-    world.faults.lost_answer = 0;
+    world.faults.lost_response = 0;
     world.cluster.refuse.push_back(ErrorCode::DUPLICATE_SEQUENCE_NUMBER);
     flush(&mut world, 5000);
-    assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), None)));
+    assert_eq!(outcomes(&world)[&1], Ok((TopicPartition::new("t", 0), None)));
     world.app(record(2, "t", None, "next"));
     flush(&mut world, 1000);
     assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
@@ -168,7 +171,7 @@ fn a_batch_that_is_called_a_duplicate_is_written_though_nobody_knows_where() {
 
 /// Another broker may now have the old address.
 #[test]
-fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds() {
+fn an_address_change_reconnects_even_if_the_old_connection_works() {
     passes!("client: a broker has moved to another address");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
@@ -187,7 +190,7 @@ fn a_broker_that_has_moved_is_connected_to_anew_though_its_old_connection_holds(
 
 /// KIP-951: the retry waits for neither a backoff nor a metadata refresh.
 #[test]
-fn a_leader_that_is_named_is_asked_at_once() {
+fn a_leader_hint_is_followed_immediately() {
     for names_leaders in [true, false] {
         let mut world = world(config(3), Fake::new(3, &[("t", 1)]));
         world.app(record(1, "t", None, "warm"));
@@ -205,7 +208,7 @@ fn a_leader_that_is_named_is_asked_at_once() {
 
 /// The metadata omits an offline broker while calls to it are still in flight.
 #[test]
-fn a_leader_that_is_named_at_another_address_than_known_is_looked_for_in_metadata() {
+fn a_leader_hint_with_a_different_address_triggers_a_metadata_refresh() {
     let mut world = world(config(2), Fake::new(2, &[("t", 2)]));
     for (token, partition) in [(1, 0), (2, 1)] {
         world.app(record(token, "t", Some(partition), "warm"));
@@ -222,13 +225,21 @@ fn a_leader_that_is_named_at_another_address_than_known_is_looked_for_in_metadat
         }],
         ..Default::default()
     };
-    cluster.learn_for_tests(&response);
+    cluster.apply_metadata_for_tests(&response);
     let moved = Address { host: "elsewhere".into(), port: 9002 };
     assert!(
-        !cluster.told(&part, (BrokerId(2), klamm_protocol::id::LeaderEpoch(7)), Some(moved)),
+        !cluster.update_leader(
+            &part,
+            (BrokerId(2), klamm_protocol::id::LeaderEpoch(7)),
+            Some(moved)
+        ),
         "an open connection is not given up for it"
     );
-    assert!(!cluster.told(&part, (BrokerId(-1), klamm_protocol::id::LeaderEpoch(8)), None));
+    assert!(!cluster.update_leader(
+        &part,
+        (BrokerId(-1), klamm_protocol::id::LeaderEpoch(8)),
+        None
+    ));
 }
 
 #[test]
@@ -260,8 +271,8 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
     }
     flush(&mut world, 10_000);
     assert_eq!(world.cluster.values("t", 0), ["warm", "1", "3", "4"]);
-    assert_eq!(told(&world)[&2], Err((Why::Refused(ErrorCode::MESSAGE_TOO_LARGE), false)));
-    assert_eq!(told(&world)[&4], Ok((TopicPartition::new("t", 0), Some(Offset(3)))));
+    assert_eq!(outcomes(&world)[&2], Err((Why::Refused(ErrorCode::MESSAGE_TOO_LARGE), false)));
+    assert_eq!(outcomes(&world)[&4], Ok((TopicPartition::new("t", 0), Some(Offset(3)))));
     let last = *world.cluster.log("t", 0).batches.last().unwrap().header();
     assert_eq!(
         (last.producer_epoch, last.base_sequence.0),
@@ -273,7 +284,7 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
 
 /// Seed 337609: a stale leader lacked the earlier batches, and the current leader had all of them.
 #[test]
-fn what_may_be_written_is_not_sent_again_under_another_epoch() {
+fn an_indeterminate_batch_is_not_retried_in_another_epoch() {
     passes!("producer: a batch in doubt is given up behind a gap");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
@@ -288,13 +299,13 @@ fn what_may_be_written_is_not_sent_again_under_another_epoch() {
     }
     assert_eq!(world.cluster.values("t", 0), ["warm", "once", "next"]);
     assert_eq!(
-        told(&world)[&1],
+        outcomes(&world)[&1],
         Err((Why::Refused(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER), true))
     );
 }
 
 #[test]
-fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
+fn a_record_does_not_fail_for_an_earlier_sequence_gap() {
     let mut config = config(1);
     config.delivery_timeout = Duration::from_secs(3);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
@@ -312,7 +323,7 @@ fn a_record_is_not_given_up_for_a_gap_that_was_there_before_it() {
 /// Seed 400962: the record got a sequence after the gap, and went to a broker that had just lost
 /// leadership.
 #[test]
-fn a_record_is_not_given_up_for_the_gap_that_a_refusal_has_left_before_it() {
+fn a_record_does_not_fail_for_the_gap_of_an_earlier_rejection() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.cluster.refuse.extend([
         ErrorCode::NONE,
@@ -350,7 +361,7 @@ fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
 }
 
 #[test]
-fn what_follows_a_gap_is_sent_again_at_once_unless_it_begins_its_epoch() {
+fn a_batch_after_a_gap_is_retried_immediately_unless_first_in_its_epoch() {
     let mut config = config(1);
     config.linger = Duration::ZERO;
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
@@ -359,7 +370,7 @@ fn what_follows_a_gap_is_sent_again_at_once_unless_it_begins_its_epoch() {
     world.cluster.refuse.extend([ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
     world.app(record(1, "t", None, "a"));
     world.run(50);
-    assert!(told(&world)[&1].is_ok(), "within less than a back-off");
+    assert!(outcomes(&world)[&1].is_ok(), "within less than a back-off");
     world.cluster.refuse.extend([ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER; 3]);
     world.app(record(2, "t", None, "b"));
     world.run(50);
@@ -381,7 +392,7 @@ fn a_record_joins_no_batch_that_has_used_half_of_its_time() {
     }
     let given_up = Err((Why::TimedOut, false));
     assert_eq!(
-        [1, 2, 3].map(|token| told(&world).remove(&token)),
+        [1, 2, 3].map(|token| outcomes(&world).remove(&token)),
         [Some(given_up.clone()), Some(given_up), None]
     );
 }
@@ -404,25 +415,25 @@ fn other_partitions_move_to_the_new_epoch_when_they_are_idle() {
     flush(&mut world, 1000);
     let last = *world.cluster.log("t", 1).batches.last().unwrap().header();
     assert_eq!((last.producer_epoch, last.base_sequence.0), (ProducerEpoch(1), 0));
-    assert!(told(&world)[&7].is_ok());
+    assert!(outcomes(&world)[&7].is_ok());
 }
 
 #[test]
-fn a_record_is_given_up_when_its_time_is_up() {
+fn a_record_fails_at_the_delivery_timeout() {
     let mut config = config(1);
     config.delivery_timeout = Duration::from_secs(3);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.cluster.down(1);
     world.app(record(1, "t", None, "a"));
     world.run(2900);
-    assert_eq!(told(&world).len(), 0);
+    assert_eq!(outcomes(&world).len(), 0);
     world.run(200);
-    assert_eq!(told(&world)[&1], Err((Why::TimedOut, false)));
+    assert_eq!(outcomes(&world)[&1], Err((Why::TimedOut, false)));
     assert_eq!(world.machines[0].outstanding(), 0);
     world.cluster.up(1);
     world.app(record(2, "t", None, "b"));
     flush(&mut world, 5000);
-    assert!(told(&world)[&2].is_ok());
+    assert!(outcomes(&world)[&2].is_ok());
 }
 
 #[test]
@@ -432,15 +443,15 @@ fn a_record_that_was_sent_and_never_answered_may_be_written() {
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    world.faults.lost_answer = 1000;
+    world.faults.lost_response = 1000;
     world.app(record(1, "t", None, "a"));
     world.run(5000);
-    assert_eq!(told(&world)[&1], Err((Why::TimedOut, true)));
+    assert_eq!(outcomes(&world)[&1], Err((Why::TimedOut, true)));
     assert_eq!(world.cluster.values("t", 0), ["warm", "a"]);
 }
 
 #[test]
-fn a_refusal_tells_nothing_of_an_attempt_before_it_that_may_be_written() {
+fn a_rejection_does_not_resolve_an_earlier_indeterminate_attempt() {
     for (before, maybe_written) in
         [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, true), (ErrorCode::NOT_ENOUGH_REPLICAS, false)]
     {
@@ -449,7 +460,7 @@ fn a_refusal_tells_nothing_of_an_attempt_before_it_that_may_be_written() {
         world.app(record(1, "t", None, "a"));
         flush(&mut world, 5000);
         assert_eq!(
-            told(&world)[&1],
+            outcomes(&world)[&1],
             Err((Why::Refused(ErrorCode::INVALID_TIMESTAMP), maybe_written)),
             "after {before:?}"
         );
@@ -457,7 +468,7 @@ fn a_refusal_tells_nothing_of_an_attempt_before_it_that_may_be_written() {
 }
 
 #[test]
-fn a_silent_broker_is_given_up_and_asked_again() {
+fn a_request_to_an_unresponsive_broker_times_out_and_is_retried() {
     let mut config = config(1);
     config.common.request_timeout = Duration::from_secs(1);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
@@ -481,12 +492,12 @@ fn buffer_size_and_record_size_are_bounded() {
     for i in 2..6 {
         world.app(record(i, "t", None, &"x".repeat(500)));
     }
-    let early = told(&world);
+    let early = outcomes(&world);
     assert_eq!(early[&1], Err((Why::TooLarge, false)));
     assert_eq!(early[&5], Err((Why::BufferFull, false)));
     flush(&mut world, 1000);
     assert_eq!(world.machines[0].room(), 2000);
-    assert!((2..5).all(|i| told(&world)[&i].is_ok()));
+    assert!((2..5).all(|i| outcomes(&world)[&i].is_ok()));
 }
 
 #[test]
@@ -497,23 +508,23 @@ fn unknown_topics_wait_and_impossible_ones_fail() {
     world.app(record(3, "t", Some(1), "c"));
     world.run(1000);
     assert_eq!(
-        told(&world),
-        Told::from([(2, Err((Why::Refused(ErrorCode::INVALID_TOPIC_EXCEPTION), false)))])
+        outcomes(&world),
+        Outcomes::from([(2, Err((Why::Refused(ErrorCode::INVALID_TOPIC_EXCEPTION), false)))])
     );
     world.cluster.grow("later");
     world.cluster.grow("t");
     flush(&mut world, 5000);
-    assert!(told(&world)[&1].is_ok() && told(&world)[&3].is_ok());
+    assert!(outcomes(&world)[&1].is_ok() && outcomes(&world)[&3].is_ok());
 }
 
 #[test]
-fn acks_zero_is_sent_once_and_told_at_once() {
+fn acks_zero_is_sent_once_and_reported_immediately() {
     let mut config = config(1);
     (config.acks, config.idempotent) = (Acks::None, false);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.app(record(1, "t", None, "a"));
     flush(&mut world, 1000);
-    assert_eq!(told(&world)[&1], Ok((TopicPartition::new("t", 0), None)));
+    assert_eq!(outcomes(&world)[&1], Ok((TopicPartition::new("t", 0), None)));
     world.run(10);
     assert_eq!(world.cluster.values("t", 0), ["a"]);
 }
@@ -535,7 +546,7 @@ fn no_more_than_five_requests_are_in_flight() {
 }
 
 #[test]
-fn nothing_is_sent_so_far_behind_a_batch_in_doubt_that_a_broker_forgets_it() {
+fn an_indeterminate_batch_stays_within_the_deduplication_window() {
     const NO: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
     const DOUBT: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND;
     let mut config = config(1);
@@ -552,11 +563,11 @@ fn nothing_is_sent_so_far_behind_a_batch_in_doubt_that_a_broker_forgets_it() {
     flush(&mut world, 10_000);
     let expected: Vec<String> = (0..30).map(|i| i.to_string()).collect();
     assert_eq!(world.cluster.values("t", 0), expected);
-    assert!(told(&world).values().all(Result::is_ok));
+    assert!(outcomes(&world).values().all(Result::is_ok));
 }
 
 #[test]
-fn an_old_broker_is_spoken_to_in_its_language() {
+fn an_old_broker_gets_versions_that_it_supports() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.cluster.highest.extend([
         (ApiKey::Produce, 3),
@@ -570,14 +581,14 @@ fn an_old_broker_is_spoken_to_in_its_language() {
 }
 
 #[test]
-fn closing_tells_of_everything_and_is_the_end() {
+fn closing_reports_all_records_and_is_final() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(1, "t", None, "a"));
     world.app(Command::Close);
-    assert_eq!(told(&world)[&1], Err((Why::Closed, false)));
+    assert_eq!(outcomes(&world)[&1], Err((Why::Closed, false)));
     assert_eq!(world.machines[0].deadline(), None);
     world.app(record(2, "t", None, "b"));
-    assert!(!told(&world).contains_key(&2));
+    assert!(!outcomes(&world).contains_key(&2));
 }
 
 #[test]
@@ -617,9 +628,9 @@ proptest! {
     /// Despite lost messages, an idempotent producer's records are written once, in order, at the
     /// reported offsets.
     #[test]
-    fn idempotent_records_stand_once_and_in_order(
+    fn idempotent_records_are_written_once_and_in_order(
         seed in any::<u64>(),
-        lost_request in 0..150u32, lost_answer in 0..150u32, slow in 0..200u32,
+        lost_request in 0..150u32, lost_response in 0..150u32, slow in 0..200u32,
         batch_size in prop::sample::select(vec![1usize, 100, 300, 16_384]),
         elections in prop::collection::vec((0..60u64, 1..4i32), 0..4),
         answers in prop::collection::vec(answer(), 0..60),
@@ -628,7 +639,7 @@ proptest! {
         let mut config = config(3);
         (config.batch_size, config.linger) = (batch_size, Duration::from_millis(2));
         let mut world = World::new(vec![Producer::new(config, seed)], Fake::new(3, &[("t", 2)]), seed);
-        world.faults = Faults { lost_request, lost_answer, slow };
+        world.faults = Faults { lost_request, lost_response, slow };
         world.cluster.refuse.extend(answers);
         world.cluster.names_leaders = names_leaders;
         for i in 0..60_u64 {
@@ -641,7 +652,7 @@ proptest! {
         world.run(1000);
         world.faults = Faults::default();
         flush(&mut world, 120_000);
-        let told = told(&world);
+        let outcomes = outcomes(&world);
         for partition in 0..2 {
             let values = world.cluster.values("t", partition);
             let mut last = None;
@@ -654,7 +665,7 @@ proptest! {
             prop_assert_eq!(unique.len(), values.len());
         }
         for i in 0..60 {
-            let (part, offset) = told[&i].clone().expect("nothing is refused for good here");
+            let (part, offset) = outcomes[&i].clone().expect("nothing is refused for good here");
             let values = world.cluster.values("t", part.partition.0);
             prop_assert_eq!(&values[usize::try_from(offset.unwrap().0).unwrap()], &i.to_string());
         }
@@ -662,11 +673,11 @@ proptest! {
 
     /// Without idempotence there may be duplicates, but a record never overtakes another.
     #[test]
-    fn plain_records_are_not_reordered(seed in any::<u64>(), lost_request in 0..100u32, lost_answer in 0..100u32) {
+    fn plain_records_are_not_reordered(seed in any::<u64>(), lost_request in 0..100u32, lost_response in 0..100u32) {
         let mut config = config(1);
         (config.idempotent, config.acks, config.batch_size, config.linger) = (false, Acks::Leader, 100, Duration::ZERO);
         let mut world = World::new(vec![Producer::new(config, seed)], Fake::new(1, &[("t", 1)]), seed);
-        world.faults = Faults { lost_request, lost_answer, slow: 100 };
+        world.faults = Faults { lost_request, lost_response, slow: 100 };
         for i in 0..40_u64 {
             world.app(record(i, "t", None, &format!("{i:02}")));
             world.run(i % 3);

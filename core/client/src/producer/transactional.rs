@@ -12,7 +12,7 @@ mod calls;
 
 pub(super) use calls::Call;
 
-use super::{Failure, Identity, NewRecord, Note, Producer, Scope, Token, Why};
+use super::{CallContext, Failure, Identity, NewRecord, Producer, Scope, Token, Why};
 use crate::links::Outcome;
 use crate::{Effect, GroupOffsets, Input};
 use klamm_protocol::error::ErrorCode;
@@ -199,11 +199,9 @@ impl TransactionalProducer {
             | Input::Answer { .. }
             | Input::Written { .. } => {
                 if self.fatal.is_none() {
-                    self.producer
-                        .cluster
-                        .absorb(now.at, input)
-                        .into_iter()
-                        .for_each(|outcome| self.on_outcome(now.at, outcome));
+                    for outcome in self.producer.cluster.handle_io(now.at, input) {
+                        self.on_outcome(now.at, outcome);
+                    }
                 }
             }
         }
@@ -258,20 +256,22 @@ impl TransactionalProducer {
             return self.events.push_back(Event::Ended(Err(TransactionError::Fatal(code))));
         }
         assert!(self.transaction.is_commit.is_none(), "the transaction is already ending");
-        (self.transaction.is_commit, self.transaction.offsets) =
-            (Some(is_commit), offsets.filter(|offsets| !offsets.offsets.is_empty()));
+        self.transaction.is_commit = Some(is_commit);
+        self.transaction.offsets = offsets.filter(|offsets| !offsets.offsets.is_empty());
         self.producer
             .flushes
             .push_back(super::Flush { token: Token(0), before: self.producer.serial });
     }
 
-    fn on_outcome(&mut self, now: Instant, outcome: Outcome<Note>) {
+    fn on_outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
             _ if self.fatal.is_some() => {}
-            Outcome::Answered { of: Note::Transaction(call), response } => {
+            Outcome::Answered { of: CallContext::Transaction(call), response } => {
                 self.on_response(now, call, Some(&response))
             }
-            Outcome::Lost { of: Note::Transaction(call) } => self.on_response(now, call, None),
+            Outcome::Lost { of: CallContext::Transaction(call) } => {
+                self.on_response(now, call, None)
+            }
             Outcome::Answered { .. } | Outcome::Written { .. } | Outcome::Lost { .. } => {
                 self.producer.on_outcome(now, outcome)
             }
@@ -304,7 +304,7 @@ impl TransactionalProducer {
     /// Forwards the outcomes of records. Once the transaction cannot be committed, the records that
     /// are not in flight fail.
     fn collect_records(&mut self) {
-        if self.producer.queues.values().any(super::Queue::wants_mending) {
+        if self.producer.queues.values().any(super::Queue::needs_sequence_reset) {
             self.transaction.failure = self
                 .transaction
                 .failure
@@ -314,7 +314,7 @@ impl TransactionalProducer {
         }
         self.transaction.failure = self.transaction.failure.or(self.first_failure());
         if self.transaction.is_aborting() {
-            self.give_up_records(
+            self.fail_records(
                 self.transaction.failure.unwrap_or(Why::Refused(ErrorCode::TRANSACTION_ABORTABLE)),
             );
         }
@@ -338,7 +338,7 @@ impl TransactionalProducer {
         })
     }
 
-    fn give_up_records(&mut self, why: Why) {
+    fn fail_records(&mut self, why: Why) {
         let queues = self.producer.queues.iter_mut();
         let batches: Vec<_> = queues
             .flat_map(|(part, queue)| {
@@ -346,11 +346,15 @@ impl TransactionalProducer {
             })
             .collect();
         for (part, batch) in batches {
-            let maybe_written = batch.unsure;
+            let maybe_written = batch.maybe_written;
             self.producer.settle(part, batch, Err(Failure { why, maybe_written }));
         }
-        for record in
-            self.producer.topics.values_mut().flat_map(super::Chooser::drain).collect::<Vec<_>>()
+        for record in self
+            .producer
+            .topics
+            .values_mut()
+            .flat_map(super::TopicPartitioner::drain)
+            .collect::<Vec<_>>()
         {
             self.producer.buffered -= record.bytes;
             self.producer.reject(record.token, why);
@@ -362,11 +366,11 @@ impl TransactionalProducer {
     fn finish(&mut self, next: Option<(ProducerId, ProducerEpoch)>) {
         let Transaction { is_commit, failure, needs_new_epoch, .. } =
             std::mem::take(&mut self.transaction);
-        self.events.push_back(Event::Ended(
-            failure
-                .filter(|_| is_commit == Some(true))
-                .map_or(Ok(()), |why| Err(TransactionError::Aborted(why))),
-        ));
+        let outcome = match failure {
+            Some(why) if is_commit == Some(true) => Err(TransactionError::Aborted(why)),
+            Some(_) | None => Ok(()),
+        };
+        self.events.push_back(Event::Ended(outcome));
         self.scope().added.clear();
         self.producer.flushes.clear();
         if let Some(next) = next {
@@ -380,7 +384,8 @@ impl TransactionalProducer {
     /// Sequence numbers restart in a new epoch. The queues that remain have not numbered any batch.
     fn adopt(&mut self, (id, epoch): (ProducerId, ProducerEpoch)) {
         self.producer.queues.retain(|_, queue| !queue.is_empty());
-        (self.current, self.producer.identity) = (Some((id, epoch)), Identity::Held { id, epoch });
+        self.current = Some((id, epoch));
+        self.producer.identity = Identity::Held { id, epoch };
     }
 
     fn fail(&mut self, code: ErrorCode, is_reported: bool) {

@@ -38,15 +38,13 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn new(rng: &mut Rng) -> Self {
-        let (id, (coordinator, assigned, due)) =
-            (Uuid(rng.random()).to_string(), Default::default());
         Self {
-            id,
+            id: Uuid(rng.random()).to_string(),
             epoch: JOIN,
-            coordinator,
-            assigned,
+            coordinator: None,
+            assigned: SortedSet::new(),
             is_in_flight: false,
-            due,
+            due: Instant::default(),
             failures: 0,
             unassigned_interval: FIRST_INTERVAL,
         }
@@ -80,13 +78,16 @@ impl ShareConsumer {
             return;
         }
         let (peer, api) = match self.membership.coordinator {
-            Some(id) if self.cluster.is_resting(now, Peer::Coordinator(id)) => {
+            Some(id) if self.cluster.is_in_backoff(now, Peer::Coordinator(id)) => {
                 self.on_membership_error(now, ErrorCode::COORDINATOR_NOT_AVAILABLE);
                 return self.drive_membership(now);
             }
             Some(id) => (Some(Peer::Coordinator(id)), Versions::SHARE_GROUP_HEARTBEAT),
-            None if leaves => return self.membership.epoch = LEAVE,
-            None => (self.cluster.anyone(now), Versions::FIND_COORDINATOR),
+            None if leaves => {
+                self.membership.epoch = LEAVE;
+                return;
+            }
+            None => (self.cluster.any_peer(now), Versions::FIND_COORDINATOR),
         };
         let Some((peer, version)) =
             peer.and_then(|peer| Some((peer, self.cluster.ready(now, peer, api)?)))
@@ -97,15 +98,17 @@ impl ShareConsumer {
             self.on_membership_error(now, ErrorCode::UNSUPPORTED_VERSION);
             return self.drive_membership(now);
         };
-        let (membership, group_id) = (&mut self.membership, self.config.group.clone());
+        let membership = &mut self.membership;
+        let group_id = self.config.group.clone();
         let request = if membership.coordinator.is_some() {
-            membership.epoch = if leaves { LEAVE } else { membership.epoch };
+            if leaves {
+                membership.epoch = LEAVE;
+            }
             // With the subscription, every response has the assignment.
-            let (member_id, subscribed_topic_names) =
-                (membership.id.clone(), Some(self.config.topics.clone()));
+            let subscribed_topic_names = Some(self.config.topics.clone());
             ShareGroupHeartbeatRequest {
                 group_id,
-                member_id,
+                member_id: membership.id.clone(),
                 member_epoch: membership.epoch,
                 rack_id: None,
                 subscribed_topic_names,
@@ -156,8 +159,9 @@ impl ShareConsumer {
             interval = interval.min(membership.unassigned_interval);
             membership.unassigned_interval = 2 * interval;
         }
-        (membership.epoch, membership.failures, membership.due) =
-            (response.member_epoch.max(JOIN), 0, now.after(interval));
+        membership.epoch = response.member_epoch.max(JOIN);
+        membership.failures = 0;
+        membership.due = now.after(interval);
     }
 
     fn on_membership_error(&mut self, now: Instant, error: ErrorCode) {
@@ -173,7 +177,7 @@ impl ShareConsumer {
             self.events.push_back(Event::Failed(error));
         }
         self.membership.failures += 1;
-        (self.membership.coordinator, self.membership.due) =
-            (None, self.backoff(now, self.membership.failures));
+        self.membership.coordinator = None;
+        self.membership.due = self.backoff(now, self.membership.failures);
     }
 }

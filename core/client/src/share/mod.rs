@@ -190,18 +190,19 @@ impl ShareConsumer {
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let mut cluster = Cluster::new(config.common.clone(), stream(seed, "share consumer"));
-        config.topics.iter().for_each(|topic| cluster.want(&Topic::from(topic.as_str())));
-        let (membership, (sessions, outcomes, buffered, events)) =
-            (Membership::new(cluster.rng()), Default::default());
+        for topic in &config.topics {
+            cluster.want(&Topic::from(topic.as_str()));
+        }
+        let membership = Membership::new(cluster.rng());
         Self {
             config,
             cluster,
             membership,
-            sessions,
-            outcomes,
-            buffered,
+            sessions: SortedMap::new(),
+            outcomes: SortedMap::new(),
+            buffered: VecDeque::new(),
             demand: None,
-            events,
+            events: VecDeque::new(),
             wake: None,
             closing_until: None,
             is_closed: false,
@@ -216,15 +217,15 @@ impl ShareConsumer {
             Input::App(Command::Acknowledge { token, acknowledgements }) => {
                 self.acknowledge(token, acknowledgements)
             }
-            Input::App(Command::Close) => drop(
-                self.closing_until.get_or_insert(now.after(self.config.common.request_timeout)),
-            ),
+            Input::App(Command::Close) => {
+                self.closing_until.get_or_insert(now.after(self.config.common.request_timeout));
+            }
             Input::Tick
             | Input::Connected { .. }
             | Input::Closed { .. }
             | Input::Answer { .. }
             | Input::Written { .. } => {
-                let outcomes = self.cluster.absorb(now, input);
+                let outcomes = self.cluster.handle_io(now, input);
                 self.on_outcomes(now, outcomes);
             }
         }
@@ -268,7 +269,8 @@ impl ShareConsumer {
             self.abandon_sessions();
             self.cluster.close();
             self.events.push_back(Event::Closed);
-            (self.is_closed, self.wake) = (true, None);
+            self.is_closed = true;
+            self.wake = None;
             return;
         }
         let own = self

@@ -31,8 +31,9 @@ pub(super) fn decode(data: &PartitionData, decompressed_max_bytes: usize) -> Acq
         (it.first_offset.0..=it.last_offset.0).map(|offset| (Offset(offset), it.delivery_count))
     });
     let mut remaining: SortedMap<Offset, i16> = offsets.take(OFFSETS_MAX).collect();
-    let (mut acquired, mut decoded_bytes, mut decoded_until) =
-        (Acquired::default(), 0, Offset::ZERO);
+    let mut acquired = Acquired::default();
+    let mut decoded_bytes = 0;
+    let mut decoded_until = Offset::ZERO;
     for batch in Batch::readable(&bytes).0 {
         let Ok(records) = Records::of(&batch, decompressed_max_bytes)
             .and_then(Iterator::collect::<Result<Vec<_>, _>>)
@@ -45,8 +46,8 @@ pub(super) fn decode(data: &PartitionData, decompressed_max_bytes: usize) -> Acq
             .extend(records.filter_map(|record| {
                 remaining.remove(&record.offset).map(|count| (record, count))
             }));
-        (decoded_bytes, decoded_until) =
-            (decoded_bytes + batch.header().bytes as usize, batch.header().next_offset());
+        decoded_bytes += batch.header().bytes as usize;
+        decoded_until = batch.header().next_offset();
     }
     // An offset is a gap only if the batches around it are known. Acknowledging it as one would
     // discard a record.

@@ -63,13 +63,15 @@ impl ShareConsumer {
         // Count one extra, so that the event is emitted only after the loop.
         self.outcomes.entry(token).or_default().0 += acknowledgements.len() + 1;
         for (receipt, kind) in acknowledgements {
-            let (key, session) =
-                ((receipt.partition, receipt.offset), self.sessions.get_mut(&receipt.broker));
+            let key = (receipt.partition, receipt.offset);
+            let session = self.sessions.get_mut(&receipt.broker);
             match session.filter(|session| session.epoch > OPEN) {
                 Some(session) if session.queued.contains_key(&key) => {
                     self.settle(token, Some((receipt, ErrorCode::INVALID_RECORD_STATE)))
                 }
-                Some(session) => drop(session.queued.insert(key, (kind as i8, Some(token)))),
+                Some(session) => {
+                    session.queued.insert(key, (kind as i8, Some(token)));
+                }
                 None => self.settle(token, Some((receipt, ErrorCode::SHARE_SESSION_NOT_FOUND))),
             }
         }
@@ -82,12 +84,10 @@ impl ShareConsumer {
             self.outcomes.get_mut(&token).expect("its command is in progress");
         failed.extend(failure);
         *remaining -= 1;
-        if *remaining == 0 {
-            self.events.extend(
-                self.outcomes
-                    .remove(&token)
-                    .map(|(_, failed)| Event::Acknowledged { token, failed }),
-            );
+        if *remaining == 0
+            && let Some((_, failed)) = self.outcomes.remove(&token)
+        {
+            self.events.push_back(Event::Acknowledged { token, failed });
         }
     }
 
@@ -140,7 +140,9 @@ impl ShareConsumer {
         let mut by_leader: SortedMap<BrokerId, SortedSet<PartitionId>> = SortedMap::new();
         for id in self.membership.assigned() {
             match self.name_of(*id).and_then(|part| self.cluster.metadata().leader(&part)) {
-                Some((leader, _)) => drop(by_leader.entry(leader).or_default().insert(*id)),
+                Some((leader, _)) => {
+                    by_leader.entry(leader).or_default().insert(*id);
+                }
                 None => self.cluster.invalidate(),
             }
         }
@@ -148,7 +150,7 @@ impl ShareConsumer {
     }
 
     fn name_of(&self, (topic, partition): PartitionId) -> Option<TopicPartition> {
-        Some(TopicPartition { topic: self.cluster.metadata().named(topic)?, partition })
+        Some(TopicPartition { topic: self.cluster.metadata().topic_name(topic)?, partition })
     }
 
     fn drive_session(
@@ -158,8 +160,9 @@ impl ShareConsumer {
         wanted: SortedSet<PartitionId>,
         max_records: usize,
     ) {
-        let (session, peer, is_closing) =
-            (&self.sessions[&broker], Peer::Broker(broker), self.closing_until.is_some());
+        let session = &self.sessions[&broker];
+        let peer = Peer::Broker(broker);
+        let is_closing = self.closing_until.is_some();
         let acknowledges = is_closing || !session.queued.is_empty();
         if session.in_flight.is_some()
             || (!acknowledges && (wanted.is_empty() || now < session.retry_at))
@@ -169,7 +172,9 @@ impl ShareConsumer {
         // A broker closes a session with its connection.
         if acknowledges && (session.epoch == OPEN || self.cluster.conn(peer).is_none()) {
             self.reset_session(now, broker, ErrorCode::SHARE_SESSION_NOT_FOUND);
-            self.sessions.retain(|other, _| *other != broker || !is_closing);
+            if is_closing {
+                self.sessions.remove(&broker);
+            }
             return;
         }
         let version = match self.cluster.ready(
@@ -283,7 +288,8 @@ impl ShareConsumer {
         let locked_until = sent.after(Duration::from_millis(
             response.acquisition_lock_timeout_ms.unsigned_abs().into(),
         ));
-        let (mut has_failed, had) = (false, self.buffered.len());
+        let mut has_failed = false;
+        let buffered_before = self.buffered.len();
         for (topic, data) in response
             .responses
             .iter()
@@ -292,16 +298,17 @@ impl ShareConsumer {
             let partition = (topic, data.partition_index);
             let Some(part) = self.name_of(partition).filter(|_| data.error_code.is_none()) else {
                 has_failed = true;
-                self.events.extend(
-                    (data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)
-                        .then_some(Event::Failed(data.error_code)),
-                );
+                if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
+                    self.events.push_back(Event::Failed(data.error_code));
+                }
                 self.cluster.invalidate();
                 continue;
             };
             let Acquired { records, others, corrupt } =
                 records::decode(data, self.config.decompressed_max_bytes);
-            self.events.extend(corrupt.map(|at| Event::Corrupt { part: part.clone(), at }));
+            if let Some(at) = corrupt {
+                self.events.push_back(Event::Corrupt { part: part.clone(), at });
+            }
             // A record whose lock expired can come back while its acknowledgement is queued, which
             // then applies to this delivery.
             let queued = &mut self.sessions.entry(broker).or_default().queued;
@@ -323,7 +330,7 @@ impl ShareConsumer {
                 queued.entry((partition, offset)).or_insert((kind, None));
             }
         }
-        if has_failed && self.buffered.len() == had {
+        if has_failed && self.buffered.len() == buffered_before {
             self.delay_fetch(now, broker);
         } else {
             self.sessions.entry(broker).or_default().failures = 0;
@@ -337,7 +344,9 @@ impl ShareConsumer {
         self.sessions.insert(broker, Session { failures, fetched_at, ..Session::default() });
         self.settle_all(broker, queued, &|_| error);
         self.buffered.retain(|delivery| delivery.receipt.broker != broker);
-        self.events.extend((!error.is_retriable()).then_some(Event::Failed(error)));
+        if !error.is_retriable() {
+            self.events.push_back(Event::Failed(error));
+        }
         self.delay_fetch(now, broker);
     }
 
@@ -345,7 +354,8 @@ impl ShareConsumer {
         let failures = self.sessions[&broker].failures.saturating_add(1);
         let retry_at = self.backoff(now, failures);
         let session = self.sessions.entry(broker).or_default();
-        (session.failures, session.retry_at) = (failures, retry_at);
+        session.failures = failures;
+        session.retry_at = retry_at;
     }
 
     /// Fails the acknowledgements that have no outcome when the consumer closes.
@@ -366,10 +376,9 @@ fn session_changes(
 ) -> ShareFetchRequest {
     let by_topic = |these: &SortedSet<PartitionId>, except: &SortedSet<PartitionId>| {
         let mut topics: SortedMap<Uuid, Vec<_>> = SortedMap::new();
-        these
-            .iter()
-            .filter(|id| !except.contains(*id))
-            .for_each(|(topic, index)| topics.entry(*topic).or_default().push(*index));
+        for (topic, index) in these.iter().filter(|id| !except.contains(*id)) {
+            topics.entry(*topic).or_default().push(*index);
+        }
         topics.into_iter()
     };
     let fetched =

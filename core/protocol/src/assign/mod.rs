@@ -110,7 +110,7 @@ fn in_order(members: &BTreeMap<MemberId, Member>) -> Vec<(&MemberId, &Member)> {
     ordered
 }
 
-fn nobody_has_anything(members: &BTreeMap<MemberId, Member>) -> Assignment {
+fn empty_assignment(members: &BTreeMap<MemberId, Member>) -> Assignment {
     members.keys().map(|id| (id.clone(), Vec::new())).collect()
 }
 

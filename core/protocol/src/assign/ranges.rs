@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Assignment, Member, MemberId, Topic, in_order, nobody_has_anything, partition};
+use super::{Assignment, Member, MemberId, Topic, empty_assignment, in_order, partition};
 
 /// For each topic, each subscriber gets `n / m` consecutive partitions, and the first `n mod m` get
 /// one more.
@@ -11,20 +11,20 @@ pub(super) fn range(
     members: &BTreeMap<MemberId, Member>,
 ) -> Assignment {
     let ordered = in_order(members);
-    let mut assignment = nobody_has_anything(members);
+    let mut assignment = empty_assignment(members);
     for (topic, count) in topics {
         let subscribers: Vec<&MemberId> =
             ordered.iter().filter(|(_, m)| m.topics.contains(topic)).map(|(id, _)| *id).collect();
-        let Ok(several) = u32::try_from(subscribers.len()) else { continue };
-        if several == 0 {
+        let Ok(subscriber_count) = u32::try_from(subscribers.len()) else { continue };
+        if subscriber_count == 0 {
             continue;
         }
-        let (each, extra) = (count / several, count % several);
+        let (each, extra) = (count / subscriber_count, count % subscriber_count);
         let mut from = 0;
         for (position, id) in (0..).zip(subscribers) {
             let until = from + each + u32::from(position < extra);
-            let mine = assignment.get_mut(id).expect("every member has an entry");
-            mine.extend((from..until).map(|number| partition(topic, number)));
+            let partitions = assignment.get_mut(id).expect("every member has an entry");
+            partitions.extend((from..until).map(|number| partition(topic, number)));
             from = until;
         }
     }
@@ -38,7 +38,7 @@ pub(super) fn round_robin(
     members: &BTreeMap<MemberId, Member>,
 ) -> Assignment {
     let ordered = in_order(members);
-    let mut assignment = nobody_has_anything(members);
+    let mut assignment = empty_assignment(members);
     let mut turn = 0;
     for (topic, count) in topics {
         if !members.values().any(|member| member.topics.contains(topic)) {

@@ -10,7 +10,7 @@ use super::{
 };
 
 /// A member's index in the order of ids.
-pub(super) type Who = usize;
+pub(super) type MemberIndex = usize;
 
 /// A partition as its topic's index in the order of names, and its number. Ordered as Kafka orders
 /// partitions.
@@ -29,11 +29,11 @@ pub(super) struct Problem {
     pub(super) disputed: SortedSet<Part>,
     /// Claims from generations before the newest. A partition that must move goes to this member if
     /// possible.
-    pub(super) previous: SortedMap<Part, Who>,
+    pub(super) previous: SortedMap<Part, MemberIndex>,
 }
 
 /// The complete assignment, before partitions are withheld.
-pub(super) struct Answer {
+pub(super) struct StickyAssignment {
     pub(super) assignment: Assignment,
     /// The partitions that change owner, and their new owners.
     transferring: SortedMap<TopicPartition, MemberId>,
@@ -43,13 +43,13 @@ pub(super) struct Answer {
 /// them.
 pub(super) struct Solution {
     pub(super) parts: Vec<Vec<Part>>,
-    pub(super) transferring: Option<SortedMap<Part, Who>>,
+    pub(super) transferring: Option<SortedMap<Part, MemberIndex>>,
 }
 
 pub(super) fn assign(
     topics: &BTreeMap<Topic, u32>,
     members: &BTreeMap<MemberId, Member>,
-) -> Answer {
+) -> StickyAssignment {
     let wanted: Vec<(&Topic, u32)> = topics
         .iter()
         .filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)))
@@ -57,7 +57,7 @@ pub(super) fn assign(
         .collect();
     let ids: Vec<&MemberId> = members.keys().collect();
     let problem = Problem::new(&wanted, members);
-    let solution = if all_want_the_same(members) {
+    let solution = if have_same_subscriptions(members) {
         sticky_equal::solve(&problem)
     } else {
         sticky_mixed::solve(&problem)
@@ -65,7 +65,7 @@ pub(super) fn assign(
     let transferring =
         solution.transferring.unwrap_or_else(|| problem.transferring(&solution.parts));
     let name = |(topic, number): Part| partition(wanted[topic].0, number);
-    Answer {
+    StickyAssignment {
         assignment: ids
             .iter()
             .zip(solution.parts)
@@ -78,7 +78,7 @@ pub(super) fn assign(
     }
 }
 
-fn all_want_the_same(members: &BTreeMap<MemberId, Member>) -> bool {
+fn have_same_subscriptions(members: &BTreeMap<MemberId, Member>) -> bool {
     let mut wanted = members.values().map(|member| &member.topics);
     let first = wanted.next();
     wanted.all(|topics| Some(topics) == first)
@@ -100,7 +100,7 @@ impl Problem {
             .values()
             .map(|member| (member.generation, member.owned.iter().filter_map(exists).collect()))
             .collect();
-        let (owned, disputed) = settle(&claims);
+        let (owned, disputed) = resolve_claims(&claims);
         let previous = older_claims(&claims);
         Self {
             counts: wanted.iter().map(|(_, count)| *count).collect(),
@@ -112,12 +112,14 @@ impl Problem {
     }
 
     /// The partitions that move away from a member with a valid claim, and the disputed ones.
-    fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, Who> {
-        let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, Who> {
+    fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, MemberIndex> {
+        let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, MemberIndex> {
             parts
                 .iter()
                 .enumerate()
-                .flat_map(|(who, parts)| parts.iter().map(move |part| (*part, who)))
+                .flat_map(|(member_index, parts)| {
+                    parts.iter().map(move |part| (*part, member_index))
+                })
                 .collect()
         };
         let (owners, mut moves) = (by_part(&self.owned), by_part(parts));
@@ -138,17 +140,17 @@ impl Problem {
 
 /// Gives each partition to the newest generation that claims it. Two claims of one generation
 /// cancel each other.
-fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
-    let mut owner: SortedMap<Part, Who> = SortedMap::new();
+fn resolve_claims(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
+    let mut owner: SortedMap<Part, MemberIndex> = SortedMap::new();
     let mut owned: Vec<Vec<Part>> = vec![Vec::new(); claims.len()];
     let mut disputed = SortedSet::new();
-    for (who, (generation, parts)) in claims.iter().enumerate() {
+    for (member_index, (generation, parts)) in claims.iter().enumerate() {
         for part in parts {
-            let Some(other) = owner.insert(*part, who) else {
-                owned[who].push(*part);
+            let Some(other) = owner.insert(*part, member_index) else {
+                owned[member_index].push(*part);
                 continue;
             };
-            if other == who {
+            if other == member_index {
                 continue;
             }
             let others = claims[other].0;
@@ -161,7 +163,7 @@ fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
             if *generation == others {
                 disputed.insert(*part);
             } else {
-                owned[who].push(*part);
+                owned[member_index].push(*part);
             }
         }
     }
@@ -169,23 +171,23 @@ fn settle(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Part>) {
 }
 
 /// For each partition, the member with its newest claim from before the group's newest generation.
-fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, Who> {
+fn older_claims(claims: &[(i32, Vec<Part>)]) -> SortedMap<Part, MemberIndex> {
     let newest = claims.iter().map(|(generation, _)| *generation).max().unwrap_or(-1);
-    let mut older: SortedMap<Part, (i32, Who)> = SortedMap::new();
-    for (who, (generation, parts)) in
+    let mut older: SortedMap<Part, (i32, MemberIndex)> = SortedMap::new();
+    for (member_index, (generation, parts)) in
         claims.iter().enumerate().filter(|(_, (generation, _))| *generation < newest)
     {
         for part in parts {
-            let seen = older.entry(*part).or_insert((*generation, who));
+            let seen = older.entry(*part).or_insert((*generation, member_index));
             if *generation > seen.0 {
-                *seen = (*generation, who);
+                *seen = (*generation, member_index);
             }
         }
     }
-    older.into_iter().map(|(part, (_, who))| (part, who)).collect()
+    older.into_iter().map(|(part, (_, member_index))| (part, member_index)).collect()
 }
 
-impl Answer {
+impl StickyAssignment {
     /// Removes the partitions that another member must revoke first. That member then rejoins, and
     /// the next rebalance assigns them (KIP-429).
     pub(super) fn withhold_moves(mut self) -> Assignment {

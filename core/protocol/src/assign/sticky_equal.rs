@@ -4,7 +4,7 @@
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use std::collections::VecDeque;
 
-use super::sticky::{Part, Problem, Solution, Who};
+use super::sticky::{MemberIndex, Part, Problem, Solution};
 use crate::probe;
 
 struct Builder<'a> {
@@ -17,10 +17,10 @@ struct Builder<'a> {
     extras_left: usize,
     parts: Vec<Vec<Part>>,
     /// The partitions that members owned beyond their quota, and their previous owners.
-    given_up: SortedMap<Part, Who>,
-    below_least: Vec<Who>,
-    at_least: VecDeque<Who>,
-    transferring: SortedMap<Part, Who>,
+    revoked: SortedMap<Part, MemberIndex>,
+    below_least: Vec<MemberIndex>,
+    at_least: VecDeque<MemberIndex>,
+    transferring: SortedMap<Part, MemberIndex>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
@@ -32,44 +32,44 @@ pub(super) fn solve(problem: &Problem) -> Solution {
         most: total.div_ceil(members),
         extras_left: total % members,
         parts: vec![Vec::new(); members],
-        given_up: SortedMap::new(),
+        revoked: SortedMap::new(),
         below_least: Vec::new(),
         at_least: VecDeque::new(),
         transferring: SortedMap::new(),
     };
-    for who in 0..members {
-        builder.keep(who);
+    for member_index in 0..members {
+        builder.keep(member_index);
     }
-    builder.deal();
+    builder.assign_remaining();
     Solution { parts: builder.parts, transferring: Some(builder.transferring) }
 }
 
 impl Builder<'_> {
     /// Retains one member's partitions up to its quota, preferring low partition numbers.
-    fn keep(&mut self, who: Who) {
-        let mut owned = self.problem.owned[who].clone();
+    fn keep(&mut self, member_index: MemberIndex) {
+        let mut owned = self.problem.owned[member_index].clone();
         owned.shared_sort_by_key(|(topic, number)| (*number, *topic));
         owned.retain(|part| !self.problem.disputed.contains(part));
         let share = if owned.len() < self.least {
-            self.below_least.push(who);
+            self.below_least.push(member_index);
             owned.len()
         } else if owned.len() >= self.most && self.extras_left > 0 {
             self.extras_left -= 1;
             self.most
         } else {
-            self.at_least.push_back(who);
+            self.at_least.push_back(member_index);
             self.least
         };
         for surplus in owned.drain(share..) {
             probe!("sticky: a member gives up what is beyond its share");
-            self.given_up.insert(surplus, who);
+            self.revoked.insert(surplus, member_index);
         }
-        self.parts[who] = owned;
+        self.parts[member_index] = owned;
     }
 
     /// Assigns the remaining partitions: round-robin to members below the minimum, then one each to
     /// members at it.
-    fn deal(&mut self) {
+    fn assign_remaining(&mut self) {
         if self.extras_left == 0 {
             self.at_least.clear();
         }
@@ -78,15 +78,16 @@ impl Builder<'_> {
             self.problem.all_parts().filter(|part| !kept.contains(part)).collect();
         let mut turn = 0;
         for part in rest {
-            let Some(who) = self.below_least.get(turn).copied() else {
-                let who = self.at_least.pop_front().expect("shares add up to all partitions");
-                self.give(part, who);
+            let Some(member_index) = self.below_least.get(turn).copied() else {
+                let member_index =
+                    self.at_least.pop_front().expect("shares add up to all partitions");
+                self.give(part, member_index);
                 continue;
             };
-            self.give(part, who);
-            if self.parts[who].len() == self.least {
+            self.give(part, member_index);
+            if self.parts[member_index].len() == self.least {
                 self.below_least.remove(turn);
-                self.at_least.push_back(who);
+                self.at_least.push_back(member_index);
             } else {
                 turn += 1;
             }
@@ -98,11 +99,12 @@ impl Builder<'_> {
         assert!(self.parts.iter().all(fair), "a share is outside {}..={}", self.least, self.most);
     }
 
-    fn give(&mut self, part: Part, who: Who) {
-        self.parts[who].push(part);
-        let from_another = self.given_up.get(&part).is_some_and(|giver| *giver != who);
+    fn give(&mut self, part: Part, member_index: MemberIndex) {
+        self.parts[member_index].push(part);
+        let from_another =
+            self.revoked.get(&part).is_some_and(|previous_owner| *previous_owner != member_index);
         if from_another || self.problem.disputed.contains(&part) {
-            self.transferring.insert(part, who);
+            self.transferring.insert(part, member_index);
         }
     }
 }

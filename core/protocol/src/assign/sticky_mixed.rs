@@ -4,21 +4,21 @@
 
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 
-use super::sticky::{Part, Problem, Solution, Who};
+use super::sticky::{MemberIndex, Part, Problem, Solution};
 use crate::probe;
 
 struct Builder<'a> {
     problem: &'a Problem,
     /// The subscribers of each topic, in order.
-    wanted_by: Vec<Vec<Who>>,
+    subscribers_by_topic: Vec<Vec<MemberIndex>>,
     parts: Vec<Vec<Part>>,
-    owner: SortedMap<Part, Who>,
+    owner: SortedMap<Part, MemberIndex>,
     /// The members that take part in balancing, least loaded first.
-    poorest: SortedSet<(usize, Who)>,
+    by_load: SortedSet<(usize, MemberIndex)>,
     moves: Moves,
     /// The last member and partition that showed an imbalance. They usually still do after a move,
     /// which saves a search of all partitions.
-    imbalance: Option<(Who, Part)>,
+    imbalance: Option<(MemberIndex, Part)>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
@@ -29,8 +29,10 @@ pub(super) fn solve(problem: &Problem) -> Solution {
         .into_iter()
         .filter(|part| !builder.owner.contains_key(part))
         .collect();
-    builder.poorest = (0..builder.parts.len()).map(|who| (builder.parts[who].len(), who)).collect();
-    let fresh = builder.poorest.last().is_some_and(|(richest, _)| *richest == 0);
+    builder.by_load = (0..builder.parts.len())
+        .map(|member_index| (builder.parts[member_index].len(), member_index))
+        .collect();
+    let fresh = builder.by_load.last().is_some_and(|(largest, _)| *largest == 0);
     builder.fill(&rest);
     builder.balance(rest, must_revoke, fresh);
     Solution { parts: builder.parts, transferring: None }
@@ -39,14 +41,16 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 impl<'a> Builder<'a> {
     fn new(problem: &'a Problem) -> Self {
         let subscribers = |topic: usize| {
-            (0..problem.wants.len()).filter(|who| problem.wants[*who].contains(&topic)).collect()
+            (0..problem.wants.len())
+                .filter(|member_index| problem.wants[*member_index].contains(&topic))
+                .collect()
         };
         Self {
             problem,
-            wanted_by: (0..problem.counts.len()).map(subscribers).collect(),
+            subscribers_by_topic: (0..problem.counts.len()).map(subscribers).collect(),
             parts: vec![Vec::new(); problem.wants.len()],
             owner: SortedMap::new(),
-            poorest: SortedSet::new(),
+            by_load: SortedSet::new(),
             moves: Moves::default(),
             imbalance: None,
         }
@@ -56,11 +60,11 @@ impl<'a> Builder<'a> {
     /// any partition must be revoked.
     fn keep(&mut self) -> bool {
         let mut must_revoke = false;
-        for (who, owned) in self.problem.owned.iter().enumerate() {
+        for (member_index, owned) in self.problem.owned.iter().enumerate() {
             for part in owned {
-                if self.problem.wants[who].contains(&part.0) {
-                    self.parts[who].push(*part);
-                    self.owner.insert(*part, who);
+                if self.problem.wants[member_index].contains(&part.0) {
+                    self.parts[member_index].push(*part);
+                    self.owner.insert(*part, member_index);
                 } else {
                     must_revoke = true;
                 }
@@ -72,40 +76,41 @@ impl<'a> Builder<'a> {
     /// All partitions, those of the topics with the fewest subscribers first.
     fn parts_scarcest_first(&self) -> Vec<Part> {
         let mut parts: Vec<Part> = self.problem.all_parts().collect();
-        parts.shared_sort_by_key(|part| (self.wanted_by[part.0].len(), *part));
+        parts.shared_sort_by_key(|part| (self.subscribers_by_topic[part.0].len(), *part));
         parts
     }
 
     /// Assigns each partition to the least loaded subscriber of its topic.
     fn fill(&mut self, rest: &[Part]) {
         for part in rest {
-            let who = self
-                .poorest_subscriber(part.0)
+            let member_index = self
+                .least_loaded_subscriber(part.0)
                 .expect("a topic in the problem is wanted by somebody");
-            self.poorest.remove(&(self.parts[who].len(), who));
-            self.parts[who].push(*part);
-            self.owner.insert(*part, who);
-            self.poorest.insert((self.parts[who].len(), who));
+            self.by_load.remove(&(self.parts[member_index].len(), member_index));
+            self.parts[member_index].push(*part);
+            self.owner.insert(*part, member_index);
+            self.by_load.insert((self.parts[member_index].len(), member_index));
         }
     }
 
-    fn poorest_subscriber(&self, topic: usize) -> Option<Who> {
-        self.poorest
+    fn least_loaded_subscriber(&self, topic: usize) -> Option<MemberIndex> {
+        self.by_load
             .iter()
-            .map(|(_, who)| *who)
-            .find(|who| self.problem.wants[*who].contains(&topic))
+            .map(|(_, member_index)| *member_index)
+            .find(|member_index| self.problem.wants[*member_index].contains(&topic))
     }
 
     /// Moves partitions to improve the balance, and reverts all moves if they did not.
     fn balance(&mut self, mut rest: Vec<Part>, must_revoke: bool, fresh: bool) {
-        let contested = |part: &Part| self.wanted_by[part.0].len() >= 2;
+        let contested = |part: &Part| self.subscribers_by_topic[part.0].len() >= 2;
         let movable: Vec<Part> =
             self.parts_scarcest_first().into_iter().filter(contested).collect();
         rest.retain(contested);
-        let fixed: Vec<Who> =
-            (0..self.parts.len()).filter(|who| !self.can_take_part(*who)).collect();
-        for who in fixed {
-            self.poorest.remove(&(self.parts[who].len(), who));
+        let fixed: Vec<MemberIndex> = (0..self.parts.len())
+            .filter(|member_index| !self.can_take_part(*member_index))
+            .collect();
+        for member_index in fixed {
+            self.by_load.remove(&(self.parts[member_index].len(), member_index));
         }
         let before = (self.parts.clone(), self.owner.clone(), self.score());
         // Move only newly assigned partitions first, so that no member loses one unnecessarily.
@@ -120,7 +125,7 @@ impl<'a> Builder<'a> {
 
     /// A substituted move may worsen the balance. Like Kafka's, this assignor does not rely on the
     /// other moves to compensate.
-    fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, Who>, usize)) {
+    fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, MemberIndex>, usize)) {
         if self.score() >= before.2 {
             probe!("sticky: moves that did not improve the balance are taken back");
             (self.parts, self.owner, _) = before;
@@ -128,18 +133,23 @@ impl<'a> Builder<'a> {
     }
 
     /// Whether balancing can add a partition to this member or remove one from it.
-    fn can_take_part(&self, who: Who) -> bool {
-        self.parts[who].len() < self.could_have(who)
-            || self.parts[who].iter().any(|part| self.wanted_by[part.0].len() >= 2)
+    fn can_take_part(&self, member_index: MemberIndex) -> bool {
+        self.parts[member_index].len() < self.could_have(member_index)
+            || self.parts[member_index]
+                .iter()
+                .any(|part| self.subscribers_by_topic[part.0].len() >= 2)
     }
 
-    fn could_have(&self, who: Who) -> usize {
-        self.problem.wants[who].iter().map(|topic| self.problem.counts[*topic] as usize).sum()
+    fn could_have(&self, member_index: MemberIndex) -> usize {
+        self.problem.wants[member_index]
+            .iter()
+            .map(|topic| self.problem.counts[*topic] as usize)
+            .sum()
     }
 
     /// The sum of the size differences of all pairs of participating members. Lower is better.
     fn score(&self) -> usize {
-        let sizes: Vec<usize> = self.poorest.iter().map(|(size, _)| *size).collect();
+        let sizes: Vec<usize> = self.by_load.iter().map(|(size, _)| *size).collect();
         // In ascending order the i-th is the larger in i pairs, the smaller in the others.
         let larger: usize = sizes.iter().enumerate().map(|(i, size)| i * size).sum();
         let smaller: usize = sizes.iter().rev().enumerate().map(|(i, size)| i * size).sum();
@@ -172,56 +182,61 @@ impl<'a> Builder<'a> {
 
     /// A member with at least two partitions fewer than the owner: the owner in an older generation
     /// if possible, else the least loaded subscriber.
-    fn better_owner(&self, part: Part) -> Option<Who> {
-        let rich = self.parts[self.owner[&part]].len();
+    fn better_owner(&self, part: Part) -> Option<MemberIndex> {
+        let owner_load = self.parts[self.owner[&part]].len();
         // Kafka does not check that the previous owner still subscribes to the topic, and so
         // sometimes assigns a partition to a non-subscriber.
-        let may = |who: Who| {
-            self.poorest.contains(&(self.parts[who].len(), who))
-                && self.problem.wants[who].contains(&part.0)
+        let may = |member_index: MemberIndex| {
+            self.by_load.contains(&(self.parts[member_index].len(), member_index))
+                && self.problem.wants[member_index].contains(&part.0)
         };
-        let previous = self.problem.previous.get(&part).copied().filter(|who| may(*who));
-        let poorer = |who: &Who| rich > self.parts[*who].len() + 1;
-        previous.filter(poorer).or_else(|| self.poorest_subscriber(part.0).filter(poorer))
+        let previous =
+            self.problem.previous.get(&part).copied().filter(|member_index| may(*member_index));
+        let is_less_loaded =
+            |member_index: &MemberIndex| owner_load > self.parts[*member_index].len() + 1;
+        previous
+            .filter(is_less_loaded)
+            .or_else(|| self.least_loaded_subscriber(part.0).filter(is_less_loaded))
     }
 
-    fn move_part(&mut self, part: Part, to: Who) {
+    fn move_part(&mut self, part: Part, to: MemberIndex) {
         let part = self.moves.instead_of(part, self.owner[&part], to);
         let from = self.owner.insert(part, to).expect("every part has an owner while balancing");
-        for who in [from, to] {
-            self.poorest.remove(&(self.parts[who].len(), who));
+        for member_index in [from, to] {
+            self.by_load.remove(&(self.parts[member_index].len(), member_index));
         }
         self.moves.record(part, from, to);
         self.parts[from].retain(|other| *other != part);
         self.parts[to].push(part);
-        for who in [from, to] {
-            self.poorest.insert((self.parts[who].len(), who));
+        for member_index in [from, to] {
+            self.by_load.insert((self.parts[member_index].len(), member_index));
         }
     }
 
     /// Whether no member could take a partition from one that has at least two more.
     fn is_balanced(&mut self) -> bool {
-        let (Some((min, _)), Some((max, _))) = (self.poorest.first(), self.poorest.last()) else {
+        let (Some((min, _)), Some((max, _))) = (self.by_load.first(), self.by_load.last()) else {
             return true;
         };
         if *min + 1 >= *max {
             return true;
         }
-        let gains = |(who, part): &(Who, Part)| {
-            self.parts[*who].len() + 1 < self.parts[self.owner[part]].len()
+        let gains = |(member_index, part): &(MemberIndex, Part)| {
+            self.parts[*member_index].len() + 1 < self.parts[self.owner[part]].len()
         };
         // Search from the last partition, because moves start with the first.
         let problem = self.problem;
-        let wanted = |who: Who| {
-            let topics = problem.wants[who].iter().rev();
+        let wanted = |member_index: MemberIndex| {
+            let topics = problem.wants[member_index].iter().rev();
             topics.flat_map(move |topic| {
-                (0..problem.counts[*topic]).rev().map(move |number| (who, (*topic, number)))
+                (0..problem.counts[*topic])
+                    .rev()
+                    .map(move |number| (member_index, (*topic, number)))
             })
         };
-        let found = self
-            .imbalance
-            .filter(gains)
-            .or_else(|| self.poorest.iter().flat_map(|(_, who)| wanted(*who)).find(gains));
+        let found = self.imbalance.filter(gains).or_else(|| {
+            self.by_load.iter().flat_map(|(_, member_index)| wanted(*member_index)).find(gains)
+        });
         self.imbalance = found;
         found.is_none()
     }
@@ -231,14 +246,14 @@ impl<'a> Builder<'a> {
 /// undoes one of the same topic instead of adding another.
 #[derive(Default)]
 struct Moves {
-    of: SortedMap<Part, (Who, Who)>,
-    between: SortedMap<(usize, Who, Who), SortedSet<Part>>,
+    of: SortedMap<Part, (MemberIndex, MemberIndex)>,
+    between: SortedMap<(usize, MemberIndex, MemberIndex), SortedSet<Part>>,
 }
 
 impl Moves {
     /// The partition to move instead, if one of the same topic previously moved in the opposite
     /// direction.
-    fn instead_of(&self, part: Part, from: Who, to: Who) -> Part {
+    fn instead_of(&self, part: Part, from: MemberIndex, to: MemberIndex) -> Part {
         let origin = self.of.get(&part).map_or(from, |(origin, _)| *origin);
         self.between
             .get(&(part.0, to, origin))
@@ -247,7 +262,7 @@ impl Moves {
             .unwrap_or(part)
     }
 
-    fn record(&mut self, part: Part, from: Who, to: Who) {
+    fn record(&mut self, part: Part, from: MemberIndex, to: MemberIndex) {
         let origin = match self.of.remove(&part) {
             None => from,
             Some((origin, at)) => {
@@ -287,15 +302,16 @@ mod tests {
         };
         let mut builder = Builder::new(&problem);
         builder.keep();
-        builder.poorest = (0..2).map(|who| (builder.parts[who].len(), who)).collect();
+        builder.by_load =
+            (0..2).map(|member_index| (builder.parts[member_index].len(), member_index)).collect();
         let before = (builder.parts.clone(), builder.owner.clone(), builder.score());
         builder.move_part((0, 0), 1);
         builder.keep_if_better(before);
-        [0, 1].map(|who| builder.parts[who].len())
+        [0, 1].map(|member_index| builder.parts[member_index].len())
     }
 
     #[test]
-    fn moves_stay_only_if_the_balance_is_better_for_them() {
+    fn moves_are_kept_only_if_they_improve_the_balance() {
         passes!("sticky: moves that did not improve the balance are taken back");
         assert_eq!((after_a_move(4), after_a_move(2)), ([3, 1], [2, 2]));
     }

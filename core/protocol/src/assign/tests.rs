@@ -142,7 +142,7 @@ fn the_newest_generation_keeps_a_doubly_claimed_partition() {
 }
 
 #[test]
-fn nobody_and_nothing_are_no_trouble() {
+fn empty_groups_and_topics_are_handled() {
     for assignor in Assignor::ALL {
         assert!(assignor.assign(&topics(&[("t0", 3)]), &BTreeMap::new()).is_empty());
         expect(
@@ -164,7 +164,7 @@ fn nobody_and_nothing_are_no_trouble() {
 /// sticky assignors. The order of a sticky member's list depends on Java hash maps, and is not
 /// compared.
 #[test]
-fn kafka_assigns_the_same() {
+fn assignments_match_kafka() {
     let mut cases = 0;
     for case in include_str!("kafka.txt").split("\n\n") {
         let mut lines = case.lines().map(|line| line.split(' ').collect::<Vec<_>>());
@@ -264,7 +264,7 @@ fn after(
 
 proptest! {
     #[test]
-    fn all_is_assigned_once_to_those_who_want_it((topics, members) in a_group()) {
+    fn every_partition_is_assigned_once_to_a_subscriber((topics, members) in a_group()) {
         for assignor in Assignor::ALL {
             check_complete(&topics, &members, &assignor.assign(&topics, &members));
         }
@@ -281,7 +281,7 @@ proptest! {
     }
 
     #[test]
-    fn a_leaver_moves_only_what_it_had((topics, members) in a_group(), leaver in 0..6usize) {
+    fn a_leave_moves_only_the_partitions_of_that_member((topics, members) in a_group(), leaver in 0..6usize) {
         prop_assume!(members.len() > 1 && members.values().all(|m| m.topics == members["m0"].topics));
         let first = Assignor::Sticky.assign(&topics, &members);
         let mut next = after(&members, &first, 1);
@@ -310,7 +310,7 @@ proptest! {
     /// For any generations and claims, no partition ever has two owners, and enough rebalances give
     /// a complete, balanced assignment.
     #[test]
-    fn cooperative_rebalances_come_to_rest((topics, members) in a_group(), claims in prop::collection::vec((0..6usize, 0..4usize, 0..8i32, 0..4i32), 0..20)) {
+    fn cooperative_rebalances_converge((topics, members) in a_group(), claims in prop::collection::vec((0..6usize, 0..4usize, 0..8i32, 0..4i32), 0..20)) {
         let mut group = members.clone();
         for (who, topic, number, generation) in claims {
             let member = group.get_mut(&format!("m{}", who % members.len())).unwrap();

@@ -1,7 +1,7 @@
 //! The transactional producer's requests to its coordinator and to the group's. One is in flight at
 //! a time, and the state decides which.
 
-use super::super::{Note, Why};
+use super::super::{CallContext, Why};
 use super::TransactionalProducer;
 use crate::GroupOffsets;
 use crate::links::Peer;
@@ -71,7 +71,10 @@ impl TransactionalProducer {
         if self.retries.is_in_flight {
             return;
         }
-        let Some(step) = self.next_step() else { return self.retries = Retries::default() };
+        let Some(step) = self.next_step() else {
+            self.retries = Retries::default();
+            return;
+        };
         if matches!(step, Step::End { .. }) && !self.transaction.has_begun {
             self.finish(None);
             return self.call_coordinator(now);
@@ -90,7 +93,7 @@ impl TransactionalProducer {
             Some(Ok(version)) => version,
             Some(Err(_)) => return self.fail(ErrorCode::UNSUPPORTED_VERSION, true),
             None if matches!(peer, Peer::Coordinator(_))
-                && self.producer.cluster.is_resting(now, peer) =>
+                && self.producer.cluster.is_in_backoff(now, peer) =>
             {
                 return self.retry(now, &step, ErrorCode::NOT_COORDINATOR);
             }
@@ -113,12 +116,13 @@ impl TransactionalProducer {
             version,
             request,
             Duration::ZERO,
-            Note::Transaction(Call { step }),
+            CallContext::Transaction(Call { step }),
         );
     }
 
     fn next_step(&self) -> Option<Step> {
-        let (transaction, scope) = (&self.transaction, self.producer.scope.as_ref()?);
+        let transaction = &self.transaction;
+        let scope = self.producer.scope.as_ref()?;
         if !self.is_initialized() {
             return Some(Step::Init);
         }
@@ -164,7 +168,7 @@ impl TransactionalProducer {
             Some(broker) => Some((step, Peer::Coordinator(broker))),
             None => Some((
                 group.cloned().map_or(Step::FindCoordinator, Step::FindGroupCoordinator),
-                self.producer.cluster.anyone(now)?,
+                self.producer.cluster.any_peer(now)?,
             )),
         }
     }
@@ -197,18 +201,14 @@ impl TransactionalProducer {
             Step::FindGroupCoordinator(group) => {
                 FindCoordinatorRequest { key: group.clone(), ..Default::default() }.into()
             }
-            Step::Init => {
-                let (transactional_id, transaction_timeout_ms) =
-                    (Some(transactional_id), self.timeout_ms);
-                InitProducerIdRequest {
-                    transactional_id,
-                    transaction_timeout_ms,
-                    producer_id,
-                    producer_epoch,
-                    ..Default::default()
-                }
-                .into()
+            Step::Init => InitProducerIdRequest {
+                transactional_id: Some(transactional_id),
+                transaction_timeout_ms: self.timeout_ms,
+                producer_id,
+                producer_epoch,
+                ..Default::default()
             }
+            .into(),
             Step::AddPartitions(parts) => {
                 let topic = |parts: &[TopicPartition]| AddPartitionsToTxnTopic {
                     name: parts[0].topic.to_string(),
@@ -274,10 +274,14 @@ impl TransactionalProducer {
         let is_v2 = self.scope().is_v2;
         match (step, code) {
             (Step::Init, ErrorCode::NONE) => {
-                self.events.extend(self.current.is_none().then_some(super::Event::Ready));
+                if self.current.is_none() {
+                    self.events.push_back(super::Event::Ready);
+                }
                 // In the original protocol, the first partition has yet to be added.
                 self.transaction.has_begun &= is_v2;
-                identity.into_iter().for_each(|identity| self.adopt(identity));
+                if let Some(identity) = identity {
+                    self.adopt(identity);
+                }
             }
             (Step::AddPartitions(parts), ErrorCode::NONE) => self.scope().added.extend(parts),
             (Step::AddGroup, ErrorCode::NONE) => self.transaction.is_group_added = true,
@@ -307,25 +311,23 @@ impl TransactionalProducer {
     }
 
     fn on_found(&mut self, now: Instant, step: Step, found: &FindCoordinatorResponse) {
-        let (broker, address): (BrokerId, _) = (
-            found.node_id,
-            Address { host: found.host.clone(), port: u16::try_from(found.port).unwrap_or(0) },
-        );
+        let broker: BrokerId = found.node_id;
+        let address =
+            Address { host: found.host.clone(), port: u16::try_from(found.port).unwrap_or(0) };
         if let Step::FindGroupCoordinator(group) = step {
             self.group_coordinator = Some((group, broker));
         } else {
             self.coordinator = Some(broker);
         }
-        self.producer
-            .cluster
-            .set_address(now, Peer::Coordinator(broker), address)
-            .into_iter()
-            .for_each(|lost| self.on_outcome(now, lost));
+        for lost in self.producer.cluster.set_address(now, Peer::Coordinator(broker), address) {
+            self.on_outcome(now, lost);
+        }
     }
 
     fn retry(&mut self, now: Instant, step: &Step, code: ErrorCode) {
         if code == ErrorCode::CONCURRENT_TRANSACTIONS {
-            return self.retries.not_before = now.after(CONCURRENT_BACKOFF);
+            self.retries.not_before = now.after(CONCURRENT_BACKOFF);
+            return;
         }
         if *step == Step::CommitOffsets {
             self.group_coordinator = None;

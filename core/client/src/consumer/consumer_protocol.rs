@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::group::Ask;
+use super::group::GroupCall;
 use super::member::{Member, Phase, Verdict};
 use super::{Consumer, Event, Protocol};
 use crate::links::Peer;
@@ -36,21 +36,21 @@ use klamm_protocol::wire::api::consumer_group_heartbeat::{
 /// Special values of the member epoch.
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
-const LEAVE_FOR_A_WHILE: i32 = -2;
+const LEAVE_STATIC: i32 = -2;
 
 /// Partitions by topic id.
 type Parts = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
 /// The state that the member last sent to the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Told {
+struct Reported {
     topics: BTreeSet<Topic>,
     owned: Parts,
 }
 
 /// The member state that is specific to this protocol.
 #[derive(Clone, Debug)]
-pub(super) struct Modern {
+pub(super) struct ConsumerProtocol {
     rng: Rng,
     rack: Option<String>,
     assignor: Option<String>,
@@ -59,12 +59,12 @@ pub(super) struct Modern {
     /// The ids of the topics with owned partitions.
     ids: SortedMap<Topic, Uuid>,
     /// `None` if the next heartbeat must be a full one.
-    told: Option<Told>,
+    reported: Option<Reported>,
     /// Incremented when a membership ends, which invalidates its requests and commits.
-    life: u32,
+    membership_id: u32,
 }
 
-impl Modern {
+impl ConsumerProtocol {
     pub(super) fn of(protocol: &Protocol, rack: &str, seed: u64) -> Option<Self> {
         let Protocol::Consumer { assignor } = protocol else { return None };
         let rack = Some(rack.to_owned()).filter(|rack| !rack.is_empty());
@@ -75,8 +75,8 @@ impl Modern {
             assignor: assignor.clone(),
             target: None,
             ids: SortedMap::new(),
-            told: None,
-            life: 0,
+            reported: None,
+            membership_id: 0,
         })
     }
 
@@ -87,9 +87,10 @@ impl Modern {
 
     /// Clears the state of a membership that has ended.
     pub(super) fn end(&mut self) {
-        (self.target, self.told) = (None, None);
+        self.target = None;
+        self.reported = None;
         self.ids.clear();
-        self.life += 1;
+        self.membership_id += 1;
     }
 
     fn by_id(&self, owned: &BTreeSet<TopicPartition>) -> Parts {
@@ -104,7 +105,7 @@ impl Modern {
 /// One step of reconciliation, as the application sees it.
 #[derive(Debug, Default)]
 struct Step {
-    given_up: BTreeSet<TopicPartition>,
+    revoked: BTreeSet<TopicPartition>,
     added: BTreeSet<TopicPartition>,
     /// Whether the target has a topic id that is missing from the metadata.
     is_partial: bool,
@@ -112,37 +113,42 @@ struct Step {
 
 impl Member {
     /// The number of the current membership. In the classic protocol, the generation.
-    pub(super) fn life(&self) -> u32 {
-        self.modern
+    pub(super) fn membership_id(&self) -> u32 {
+        self.consumer_protocol
             .as_ref()
-            .map_or(u32::try_from(self.generation).unwrap_or(0), |modern| modern.life)
+            .map_or(u32::try_from(self.generation).unwrap_or(0), |consumer_protocol| {
+                consumer_protocol.membership_id
+            })
     }
 
     /// Whether there are changes to send to the coordinator. `is_settled` means that no commit is
     /// pending for a revoked partition.
-    fn has_news(&self, is_settled: bool) -> bool {
-        let Some(modern) = &self.modern else { return false };
-        let Some(told) = &modern.told else { return is_settled };
-        told.topics != self.topics || (is_settled && told.owned != modern.by_id(&self.owned))
+    fn has_changes(&self, is_settled: bool) -> bool {
+        let Some(consumer_protocol) = &self.consumer_protocol else { return false };
+        let Some(reported) = &consumer_protocol.reported else { return is_settled };
+        reported.topics != self.topics
+            || (is_settled && reported.owned != consumer_protocol.by_id(&self.owned))
     }
 
     /// Builds a heartbeat with the changes since the last one. It is a full heartbeat when joining,
     /// or if the last one failed.
-    pub(super) fn beat(&mut self, is_settled: bool) -> ConsumerGroupHeartbeatRequest {
-        let (joins, topics) = (!self.is_in(), self.topics.clone());
-        let modern = self.modern.as_mut().expect("only such a member speaks so");
-        let owned = modern.by_id(&self.owned);
-        let before = modern.told.take().filter(|_| !joins);
+    pub(super) fn consumer_heartbeat(&mut self, is_settled: bool) -> ConsumerGroupHeartbeatRequest {
+        let joins = !self.is_member();
+        let topics = self.topics.clone();
+        let consumer_protocol =
+            self.consumer_protocol.as_mut().expect("only such a member speaks so");
+        let owned = consumer_protocol.by_id(&self.owned);
+        let before = consumer_protocol.reported.take().filter(|_| !joins);
         let is_full = before.is_none();
-        let tells_topics = before.as_ref().is_none_or(|told| told.topics != topics);
+        let sends_topics = before.as_ref().is_none_or(|reported| reported.topics != topics);
         // A joining member must report an empty assignment, even if commits are pending for its
         // previous partitions.
-        let tells_owned =
-            joins || (is_settled && before.as_ref().is_none_or(|told| told.owned != owned));
-        modern.told = match before {
-            Some(before) if !tells_owned => Some(Told { topics, owned: before.owned }),
-            Some(_) => Some(Told { topics, owned: owned.clone() }),
-            None => tells_owned.then(|| Told { topics, owned: owned.clone() }),
+        let sends_owned =
+            joins || (is_settled && before.as_ref().is_none_or(|reported| reported.owned != owned));
+        consumer_protocol.reported = match before {
+            Some(before) if !sends_owned => Some(Reported { topics, owned: before.owned }),
+            Some(_) => Some(Reported { topics, owned: owned.clone() }),
+            None => sends_owned.then(|| Reported { topics, owned: owned.clone() }),
         };
         let listed = |owned: Parts| {
             owned.into_iter().map(|(topic_id, partitions)| TopicPartitions {
@@ -156,15 +162,15 @@ impl Member {
             member_id: self.id.clone(),
             member_epoch: if joins { JOIN } else { self.generation },
             instance_id: self.config.instance.clone(),
-            rack_id: modern.rack.clone().filter(|_| is_full),
+            rack_id: consumer_protocol.rack.clone().filter(|_| is_full),
             rebalance_timeout_ms: if is_full { poll_ms } else { -1 },
-            subscribed_topic_names: tells_topics
+            subscribed_topic_names: sends_topics
                 .then(|| self.topics.iter().map(ToString::to_string).collect()),
             subscribed_topic_regex: None,
-            server_assignor: modern.assignor.clone().filter(|_| is_full),
-            topic_partitions: tells_owned.then(|| listed(owned).collect()),
+            server_assignor: consumer_protocol.assignor.clone().filter(|_| is_full),
+            topic_partitions: sends_owned.then(|| listed(owned).collect()),
         };
-        self.beating = true;
+        self.is_heartbeat_in_flight = true;
         if joins {
             self.phase = Phase::Joining;
         }
@@ -173,11 +179,11 @@ impl Member {
 
     /// Builds the heartbeat that leaves the group. A static member leaves temporarily, and keeps
     /// its partitions until its session expires.
-    pub(super) fn farewell(&self) -> Option<ConsumerGroupHeartbeatRequest> {
-        self.is_in().then(|| ConsumerGroupHeartbeatRequest {
+    pub(super) fn leave_heartbeat(&self) -> Option<ConsumerGroupHeartbeatRequest> {
+        self.is_member().then(|| ConsumerGroupHeartbeatRequest {
             group_id: self.config.id.clone(),
             member_id: self.id.clone(),
-            member_epoch: if self.config.instance.is_some() { LEAVE_FOR_A_WHILE } else { LEAVE },
+            member_epoch: if self.config.instance.is_some() { LEAVE_STATIC } else { LEAVE },
             instance_id: self.config.instance.clone(),
             ..Default::default()
         })
@@ -185,29 +191,35 @@ impl Member {
 
     /// Handles a leave request without a response. A dynamic member takes a new id, so that a
     /// delayed request cannot remove it after it rejoins.
-    pub(super) fn left_unheard(&mut self) {
-        if let Some(modern) = self.modern.as_mut().filter(|_| self.config.instance.is_none()) {
+    pub(super) fn on_leave_unconfirmed(&mut self) {
+        if let Some(consumer_protocol) =
+            self.consumer_protocol.as_mut().filter(|_| self.config.instance.is_none())
+        {
             probe!("member: it left without an answer, and comes back under a new id");
-            self.id = modern.new_id();
+            self.id = consumer_protocol.new_id();
         }
     }
 
     /// Handles the response to a heartbeat sent in `membership`, or `None` if it was lost.
-    pub(super) fn heard(
+    pub(super) fn on_consumer_heartbeat_response(
         &mut self,
         now: Instant,
         pause: Instant,
-        life: u32,
+        membership_id: u32,
         response: Option<&ConsumerGroupHeartbeatResponse>,
     ) -> Verdict {
-        let Some(modern) = self.modern.as_mut().filter(|modern| modern.life == life) else {
-            return Verdict::Fine;
+        let Some(consumer_protocol) = self
+            .consumer_protocol
+            .as_mut()
+            .filter(|consumer_protocol| consumer_protocol.membership_id == membership_id)
+        else {
+            return Verdict::Continue;
         };
-        self.beating = false;
+        self.is_heartbeat_in_flight = false;
         let response = match response {
             Some(response) if response.error_code == ErrorCode::NONE => response,
             refused => {
-                return self.spurned(
+                return self.on_consumer_heartbeat_error(
                     now,
                     pause,
                     refused.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code),
@@ -219,7 +231,7 @@ impl Member {
             self.phase = Phase::Stable;
             // If the coordinator already knew the member, it may have treated the join's empty
             // assignment as stale. Report it again.
-            modern.told = None;
+            consumer_protocol.reported = None;
         }
         self.generation = response.member_epoch;
         self.heartbeat_at = now.after(Duration::from_millis(
@@ -228,29 +240,34 @@ impl Member {
         if let Some(assignment) = &response.assignment {
             let parts =
                 assignment.topic_partitions.iter().filter(|topic| !topic.partitions.is_empty());
-            modern.target = Some(
+            consumer_protocol.target = Some(
                 parts
                     .map(|topic| (topic.topic_id, topic.partitions.iter().copied().collect()))
                     .collect(),
             );
         }
-        Verdict::Fine
+        Verdict::Continue
     }
 
-    fn spurned(&mut self, now: Instant, pause: Instant, error: ErrorCode) -> Verdict {
+    fn on_consumer_heartbeat_error(
+        &mut self,
+        now: Instant,
+        pause: Instant,
+        error: ErrorCode,
+    ) -> Verdict {
         self.failures += 1;
         self.heartbeat_at = pause;
-        let was_in = self.is_in();
-        if let Some(modern) = &mut self.modern {
-            modern.told = None;
+        let was_member = self.is_member();
+        if let Some(consumer_protocol) = &mut self.consumer_protocol {
+            consumer_protocol.reported = None;
         }
         if matches!(self.phase, Phase::Joining) {
             self.phase = Phase::Unjoined { from: pause };
         }
         match error {
-            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Verdict::Fine,
+            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Verdict::Continue,
             // On a join, this error means that the group is of another type.
-            ErrorCode::GROUP_ID_NOT_FOUND if !was_in => {
+            ErrorCode::GROUP_ID_NOT_FOUND if !was_member => {
                 self.end_membership();
                 self.phase = Phase::Out;
                 Verdict::Refused(error)
@@ -260,10 +277,10 @@ impl Member {
             | ErrorCode::GROUP_ID_NOT_FOUND => {
                 probe!("member: fenced, it gives everything up and joins anew");
                 self.end_membership();
-                self.rejoin(if was_in { now } else { pause });
-                Verdict::ThrownOut
+                self.rejoin(if was_member { now } else { pause });
+                Verdict::Fenced
             }
-            _ if error.is_retriable() => Verdict::Lookup,
+            _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
                 self.end_membership();
                 self.phase = Phase::Out;
@@ -275,17 +292,21 @@ impl Member {
     /// Ends the membership locally, whether or not the coordinator has ended it.
     pub(super) fn end_membership(&mut self) {
         self.generation = -1;
-        if let Some(modern) = &mut self.modern {
-            modern.end();
+        if let Some(consumer_protocol) = &mut self.consumer_protocol {
+            consumer_protocol.end();
         }
     }
 
     /// Moves toward the target assignment, for the topics whose names are known.
     fn step(&mut self, name: impl Fn(Uuid) -> Option<Topic>) -> Option<Step> {
-        let modern = self.modern.as_mut()?;
-        let target = modern.target.as_ref()?;
+        let consumer_protocol = self.consumer_protocol.as_mut()?;
+        let target = consumer_protocol.target.as_ref()?;
         let known = |id: &Uuid| {
-            modern.ids.iter().find(|(_, of)| *of == id).map(|(topic, _)| Topic::clone(topic))
+            consumer_protocol
+                .ids
+                .iter()
+                .find(|(_, of)| *of == id)
+                .map(|(topic, _)| Topic::clone(topic))
         };
         let mut wanted: SortedMap<TopicPartition, Uuid> = SortedMap::new();
         let mut is_partial = false;
@@ -301,21 +322,21 @@ impl Member {
         }
         // A recreated topic is a different topic.
         let stays = |part: &TopicPartition| {
-            wanted.get(part).is_some_and(|id| modern.ids.get(&part.topic) == Some(id))
+            wanted.get(part).is_some_and(|id| consumer_protocol.ids.get(&part.topic) == Some(id))
         };
-        let given_up: BTreeSet<TopicPartition> =
+        let revoked: BTreeSet<TopicPartition> =
             self.owned.iter().filter(|part| !stays(part)).cloned().collect();
         let added = wanted
             .keys()
-            .filter(|part| !self.owned.contains(part) || given_up.contains(part))
+            .filter(|part| !self.owned.contains(part) || revoked.contains(part))
             .cloned()
             .collect();
         self.owned = wanted.keys().cloned().collect();
-        modern.ids = wanted.into_iter().map(|(part, id)| (part.topic, id)).collect();
+        consumer_protocol.ids = wanted.into_iter().map(|(part, id)| (part.topic, id)).collect();
         if !is_partial {
-            modern.target = None;
+            consumer_protocol.target = None;
         }
-        Some(Step { given_up, added, is_partial })
+        Some(Step { revoked, added, is_partial })
     }
 }
 
@@ -327,17 +348,18 @@ impl Consumer {
             return;
         }
         let metadata = self.cluster.metadata();
-        let Some(Step { given_up, added, is_partial }) = group.member.step(|id| metadata.named(id))
+        let Some(Step { revoked, added, is_partial }) =
+            group.member.step(|id| metadata.topic_name(id))
         else {
             return;
         };
         if is_partial {
             self.cluster.invalidate();
         }
-        if !given_up.is_empty() {
-            self.commit_automatically(now);
+        if !revoked.is_empty() {
+            self.auto_commit(now);
         }
-        self.drop_parts(given_up, |parts| Event::Revoked { parts });
+        self.drop_parts(revoked, |parts| Event::Revoked { parts });
         for part in &added {
             self.add_part(part.clone());
         }
@@ -347,22 +369,23 @@ impl Consumer {
     }
 
     /// Sends a heartbeat to join, to report changes, or when the interval has passed.
-    pub(super) fn beat_modern(&mut self, now: Instant, peer: Peer) {
+    pub(super) fn send_consumer_heartbeat(&mut self, now: Instant, peer: Peer) {
         let Some(group) = &self.group else { return };
-        let (member, is_settled) = (&group.member, group.is_settled());
+        let member = &group.member;
+        let is_settled = group.is_settled();
         let is_due = match member.phase {
             // The member cannot take on an assignment while the application is processing records.
-            Phase::Unjoined { from } => from <= now && self.busy.is_none(),
+            Phase::Unjoined { from } => from <= now && self.processing_since.is_none(),
             Phase::Stable => {
-                !member.beating
+                !member.is_heartbeat_in_flight
                     && (member.heartbeat_at <= now
-                        || (member.failures() == 0 && member.has_news(is_settled)))
+                        || (member.failures() == 0 && member.has_changes(is_settled)))
             }
             Phase::Out
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing
-            | Phase::Given { .. }
+            | Phase::Assigned { .. }
             | Phase::Leaving { .. } => false,
         };
         if !is_due {
@@ -371,12 +394,13 @@ impl Consumer {
         let api = Versions::CONSUMER_GROUP_HEARTBEAT;
         if matches!(self.cluster.ready(now, peer, api), Some(Err(_))) {
             let Some(group) = &mut self.group else { return };
-            let verdict = group.member.spurned(now, now, ErrorCode::UNSUPPORTED_VERSION);
-            return self.judge(now, verdict);
+            let verdict =
+                group.member.on_consumer_heartbeat_error(now, now, ErrorCode::UNSUPPORTED_VERSION);
+            return self.apply_verdict(now, verdict);
         }
-        let ask = Ask::Beat { life: member.life() };
-        self.tell(now, peer, api, ask, Duration::ZERO, |group| {
-            Request::ConsumerGroupHeartbeat(group.member.beat(is_settled))
+        let call = GroupCall::ConsumerHeartbeat { membership_id: member.membership_id() };
+        self.send_group_request(now, peer, api, call, Duration::ZERO, |group| {
+            Request::ConsumerGroupHeartbeat(group.member.consumer_heartbeat(is_settled))
         });
     }
 }

@@ -7,7 +7,7 @@ use klamm_protocol::time::Timestamp;
 
 /// Evaluates a partition from its commits, which must not be empty, and its recent end offsets,
 /// newest last. As in Burrow, `now` is rounded down to whole seconds.
-pub(super) fn judge(
+pub(super) fn evaluate(
     commits: &[Commit],
     ends: &[Offset],
     now: Timestamp,
@@ -73,38 +73,42 @@ mod tests {
     }
 
     /// Evaluates at `now` seconds, with the given end offsets.
-    fn judged(
+    fn evaluated(
         offsets_and_lags: &[(i64, Option<u64>)],
         ends: &[i64],
         now: i64,
         allowed_lag: u64,
     ) -> Status {
         let ends = ends.iter().map(|end| Offset(*end)).collect::<Vec<_>>();
-        judge(&commits(offsets_and_lags), &ends, Timestamp(now * 1000), allowed_lag)
+        evaluate(&commits(offsets_and_lags), &ends, Timestamp(now * 1000), allowed_lag)
     }
 
     #[test]
-    fn who_has_no_lag_now_is_well_whatever_the_window_says() {
-        assert_eq!(judged(&[(10, Some(5)), (10, Some(5))], &[10], 9999, 0), Status::Ok);
+    fn no_current_lag_is_ok_regardless_of_the_window() {
+        assert_eq!(evaluated(&[(10, Some(5)), (10, Some(5))], &[10], 9999, 0), Status::Ok);
         assert_eq!(
-            judged(&[(10, Some(5)), (10, Some(5))], &[9], 9999, 0),
+            evaluated(&[(10, Some(5)), (10, Some(5))], &[9], 9999, 0),
             Status::Ok,
             "the commit is ahead of the end that is known"
         );
     }
 
     #[test]
-    fn lag_that_is_allowed_is_none() {
-        assert_eq!(judged(&[(10, Some(3)), (10, Some(3))], &[13], 250, 3), Status::Ok);
-        assert_eq!(judged(&[(10, Some(4)), (10, Some(4))], &[14], 250, 3), Status::Stall);
+    fn allowed_lag_counts_as_none() {
+        assert_eq!(evaluated(&[(10, Some(3)), (10, Some(3))], &[13], 250, 3), Status::Ok);
+        assert_eq!(evaluated(&[(10, Some(4)), (10, Some(4))], &[14], 250, 3), Status::Stall);
     }
 
     #[test]
     fn stopped_once_the_last_commit_is_longer_ago_than_the_window_is_wide() {
         let window = [(10, Some(5)), (20, Some(0)), (30, Some(0))];
-        assert_eq!(judged(&window, &[40], 500, 0), Status::Ok, "as long ago as the window is wide");
         assert_eq!(
-            judged(&window, &[40], 501, 0),
+            evaluated(&window, &[40], 500, 0),
+            Status::Ok,
+            "as long ago as the window is wide"
+        );
+        assert_eq!(
+            evaluated(&window, &[40], 501, 0),
             Status::Stop,
             "longer, and lag of zero in the window does not help"
         );
@@ -113,7 +117,7 @@ mod tests {
     #[test]
     fn time_counts_in_whole_seconds() {
         let stopped = |now| {
-            judge(
+            evaluate(
                 &commits(&[(10, Some(5)), (20, Some(0)), (30, Some(0))]),
                 &[Offset(40)],
                 Timestamp(now),
@@ -125,17 +129,17 @@ mod tests {
     }
 
     #[test]
-    fn who_had_all_there_was_a_moment_ago_has_not_stopped() {
+    fn a_recently_caught_up_consumer_is_not_stopped() {
         let window = [(10, Some(0)), (20, Some(0)), (30, Some(0))];
-        assert_eq!(judged(&window, &[30, 31], 9999, 0), Status::Ok);
-        assert_eq!(judged(&window, &[31, 31], 9999, 0), Status::Stop);
+        assert_eq!(evaluated(&window, &[30, 31], 9999, 0), Status::Ok);
+        assert_eq!(evaluated(&window, &[31, 31], 9999, 0), Status::Stop);
     }
 
     #[test]
     fn one_commit_is_a_window_without_width() {
-        assert_eq!(judged(&[(10, Some(5))], &[15], 101, 0), Status::Stop);
+        assert_eq!(evaluated(&[(10, Some(5))], &[15], 101, 0), Status::Stop);
         assert_eq!(
-            judged(&[(10, Some(5))], &[15], 100, 0),
+            evaluated(&[(10, Some(5))], &[15], 100, 0),
             Status::Stall,
             "in the second of the commit itself"
         );
@@ -144,21 +148,21 @@ mod tests {
     #[test]
     fn rewound_until_a_commit_reaches_where_it_was() {
         let lag = Some(50);
-        assert_eq!(judged(&[(30, lag), (10, lag), (20, lag)], &[99], 350, 0), Status::Rewind);
-        assert_eq!(judged(&[(30, lag), (10, lag), (30, Some(40))], &[99], 350, 0), Status::Ok);
+        assert_eq!(evaluated(&[(30, lag), (10, lag), (20, lag)], &[99], 350, 0), Status::Rewind);
+        assert_eq!(evaluated(&[(30, lag), (10, lag), (30, Some(40))], &[99], 350, 0), Status::Ok);
         assert_eq!(
-            judged(&[(30, Some(0)), (10, lag)], &[99], 250, 0),
+            evaluated(&[(30, Some(0)), (10, lag)], &[99], 250, 0),
             Status::Rewind,
             "no lag before the fall does not help"
         );
     }
 
     #[test]
-    fn the_first_fall_counts() {
+    fn only_the_first_rewind_counts() {
         let lag = Some(50);
         // The consumer recovered from the first rewind, and the second is ignored.
         assert_eq!(
-            judged(&[(30, lag), (10, lag), (40, lag), (20, lag)], &[99], 450, 0),
+            evaluated(&[(30, lag), (10, lag), (40, lag), (20, lag)], &[99], 450, 0),
             Status::Warn
         );
     }
@@ -166,11 +170,11 @@ mod tests {
     #[test]
     fn any_commit_without_lag_is_enough() {
         assert_eq!(
-            judged(&[(10, Some(0)), (20, Some(50)), (30, Some(90))], &[120], 350, 0),
+            evaluated(&[(10, Some(0)), (20, Some(50)), (30, Some(90))], &[120], 350, 0),
             Status::Ok
         );
         assert_eq!(
-            judged(&[(10, Some(3)), (20, Some(50)), (30, Some(90))], &[120], 350, 3),
+            evaluated(&[(10, Some(3)), (20, Some(50)), (30, Some(90))], &[120], 350, 3),
             Status::Ok
         );
     }
@@ -178,41 +182,48 @@ mod tests {
     #[test]
     fn stalled_when_all_offsets_are_equal() {
         assert_eq!(
-            judged(&[(10, Some(5)), (10, Some(4)), (10, Some(6))], &[20], 350, 0),
+            evaluated(&[(10, Some(5)), (10, Some(4)), (10, Some(6))], &[20], 350, 0),
             Status::Stall
         );
         assert_eq!(
-            judged(&[(9, Some(5)), (10, Some(6)), (10, Some(7))], &[20], 350, 0),
+            evaluated(&[(9, Some(5)), (10, Some(6)), (10, Some(7))], &[20], 350, 0),
             Status::Warn
         );
     }
 
     #[test]
-    fn warned_of_when_lag_never_falls() {
+    fn warns_when_lag_never_decreases() {
         assert_eq!(
-            judged(&[(10, Some(5)), (20, Some(5)), (30, Some(6))], &[40], 350, 0),
+            evaluated(&[(10, Some(5)), (20, Some(5)), (30, Some(6))], &[40], 350, 0),
             Status::Warn
         );
         assert_eq!(
-            judged(&[(10, Some(5)), (20, Some(7)), (30, Some(6))], &[40], 350, 0),
+            evaluated(&[(10, Some(5)), (20, Some(7)), (30, Some(6))], &[40], 350, 0),
             Status::Ok,
             "it fell once"
         );
     }
 
     #[test]
-    fn lag_that_is_not_known_says_nothing() {
+    fn unknown_lag_is_ignored() {
         assert_eq!(
-            judged(&[(10, Some(5)), (20, None), (30, Some(6))], &[40], 350, 0),
+            evaluated(&[(10, Some(5)), (20, None), (30, Some(6))], &[40], 350, 0),
             Status::Warn
         );
-        assert_eq!(judged(&[(10, None), (20, None)], &[40], 250, 0), Status::Warn, "none is known");
-        assert_eq!(judged(&[(10, Some(6)), (20, None), (30, Some(5))], &[40], 350, 0), Status::Ok);
+        assert_eq!(
+            evaluated(&[(10, None), (20, None)], &[40], 250, 0),
+            Status::Warn,
+            "none is known"
+        );
+        assert_eq!(
+            evaluated(&[(10, Some(6)), (20, None), (30, Some(5))], &[40], 350, 0),
+            Status::Ok
+        );
     }
 
     #[test]
     fn without_an_end_there_is_no_lag() {
-        assert_eq!(judged(&[(10, Some(5)), (10, Some(5))], &[], 9999, 0), Status::Ok);
+        assert_eq!(evaluated(&[(10, Some(5)), (10, Some(5))], &[], 9999, 0), Status::Ok);
     }
 
     fn series() -> impl Strategy<Value = Vec<(i64, Option<u64>)>> {
@@ -222,21 +233,21 @@ mod tests {
     proptest! {
         #[test]
         fn time_alone_turns_any_verdict_into_stop_and_nothing_else(series in series(), ends in vec(0_i64..30, 1..5), late in 0_i64..3000) {
-            let (early, later) = (judged(&series, &ends, 100 * series.len() as i64, 0), judged(&series, &ends, 1000 + late, 0));
+            let (early, later) = (evaluated(&series, &ends, 100 * series.len() as i64, 0), evaluated(&series, &ends, 1000 + late, 0));
             prop_assert!(later == early || later == Status::Stop, "{early:?} became {later:?}");
         }
 
         #[test]
-        fn who_goes_forward_and_commits_is_never_stopped_stalled_or_rewound(steps in vec((1_i64..9, 1_u64..9), 2..8), ahead in 1_i64..99) {
+        fn an_advancing_consumer_is_never_stopped_stalled_or_rewound(steps in vec((1_i64..9, 1_u64..9), 2..8), ahead in 1_i64..99) {
             let mut offset = 0;
             let series = steps.iter().map(|(step, lag)| { offset += step; (offset, Some(*lag)) }).collect::<Vec<_>>();
-            let verdict = judged(&series, &[offset + ahead], 100 * series.len() as i64, 0);
+            let verdict = evaluated(&series, &[offset + ahead], 100 * series.len() as i64, 0);
             prop_assert!(verdict <= Status::Warn, "{verdict:?}");
         }
 
         #[test]
-        fn more_lag_allowed_never_makes_it_worse_but_for_stop(series in series(), ends in vec(0_i64..30, 1..5), now in 0_i64..2000, allowed in 0_u64..6) {
-            let (strict, lax) = (judged(&series, &ends, now, allowed), judged(&series, &ends, now, allowed + 1));
+        fn more_allowed_lag_never_worsens_the_status_except_for_stop(series in series(), ends in vec(0_i64..30, 1..5), now in 0_i64..2000, allowed in 0_u64..6) {
+            let (strict, lax) = (evaluated(&series, &ends, now, allowed), evaluated(&series, &ends, now, allowed + 1));
             prop_assert!(lax == strict || lax == Status::Ok, "{strict:?} became {lax:?}");
         }
     }

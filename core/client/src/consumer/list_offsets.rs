@@ -3,7 +3,7 @@
 use klamm_protocol::collections::SortedMap;
 use std::time::Duration;
 
-use super::{Consumer, Isolation, Note, Place, Target};
+use super::{CallContext, Consumer, Isolation, Position, Target};
 use crate::links::Peer;
 use crate::versions::Versions;
 use klamm_protocol::error::ErrorCode;
@@ -17,12 +17,14 @@ use klamm_protocol::wire::api::list_offsets::{
 use klamm_protocol::{Request, Response};
 
 impl Consumer {
-    pub(super) fn search(&mut self, now: Instant) {
+    pub(super) fn list_offsets(&mut self, now: Instant) {
         let mut by_leader: SortedMap<BrokerId, SortedMap<TopicPartition, (Target, LeaderEpoch)>> =
             SortedMap::new();
         let mut leaderless = false;
         for (part, state) in &self.parts {
-            let Place::Search { target, asked: false, from, .. } = state.place else { continue };
+            let Position::Lookup { target, asked: false, from, .. } = state.position else {
+                continue;
+            };
             if from > now {
                 continue;
             }
@@ -37,11 +39,11 @@ impl Consumer {
             self.cluster.invalidate();
         }
         for (leader, wanted) in by_leader {
-            self.search_at(now, leader, &wanted);
+            self.list_offsets_from(now, leader, &wanted);
         }
     }
 
-    fn search_at(
+    fn list_offsets_from(
         &mut self,
         now: Instant,
         leader: BrokerId,
@@ -69,8 +71,8 @@ impl Consumer {
                 timestamp,
             };
             topics.last_mut().expect("one was just pushed").partitions.push(partition);
-            if let Some(Place::Search { asked, .. }) =
-                self.parts.get_mut(part).map(|state| &mut state.place)
+            if let Some(Position::Lookup { asked, .. }) =
+                self.parts.get_mut(part).map(|state| &mut state.position)
             {
                 *asked = true;
             }
@@ -89,11 +91,11 @@ impl Consumer {
             version,
             Request::ListOffsets(request),
             Duration::ZERO,
-            Note::Search { asked },
+            CallContext::Lookup { asked },
         );
     }
 
-    pub(super) fn found(
+    pub(super) fn on_list_offsets_response(
         &mut self,
         now: Instant,
         asked: &SortedMap<TopicPartition, Target>,
@@ -115,11 +117,11 @@ impl Consumer {
                 .get(part)
                 .filter(|answer| answer.error_code == ErrorCode::NONE)
                 .map(|answer| answer.offset);
-            self.found_one(now, part, *target, answer);
+            self.on_listed_offset(now, part, *target, answer);
         }
     }
 
-    fn found_one(
+    fn on_listed_offset(
         &mut self,
         now: Instant,
         part: &TopicPartition,
@@ -128,21 +130,24 @@ impl Consumer {
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         // The application may have issued another seek in the meantime.
-        let Place::Search { target, failures, .. } = state.place else { return };
+        let Position::Lookup { target, failures, .. } = state.position else { return };
         if target != asked {
             return;
         }
         match (answer, target) {
-            (Some(offset), _) if offset >= Offset::ZERO => state.go(Place::At { next: offset }),
+            (Some(offset), _) if offset >= Offset::ZERO => {
+                state.seek(Position::At { next: offset })
+            }
             (Some(_), Target::At(_)) => {
                 probe!("consumer: no record is as young as the time sought");
-                state.go(super::place(Target::Latest));
+                state.seek(super::position_for(Target::Latest));
             }
             (Some(_) | None, _) => {
                 let from = now.after(
                     self.config.common.retry_backoff.after(failures + 1, self.cluster.rng()),
                 );
-                state.place = Place::Search { target, asked: false, from, failures: failures + 1 };
+                state.position =
+                    Position::Lookup { target, asked: false, from, failures: failures + 1 };
                 self.cluster.invalidate();
             }
         }

@@ -15,7 +15,7 @@ use klamm_protocol::{mutant, probe};
 
 /// One topic's partitioner, and the records that are waiting for its metadata.
 #[derive(Clone, Debug)]
-pub(super) struct Chooser {
+pub(super) struct TopicPartitioner {
     rule: Rule,
     waiting: VecDeque<Waiting>,
 }
@@ -40,7 +40,7 @@ pub(super) struct Waiting {
     pub(super) bytes: usize,
 }
 
-impl Chooser {
+impl TopicPartitioner {
     fn new(partitioner: Partitioner, batch_size: usize) -> Self {
         let rule = match partitioner {
             Partitioner::BuiltIn => {
@@ -113,36 +113,38 @@ impl Producer {
             bytes,
         };
         self.cluster.want(&record.topic);
-        let queue_up =
-            self.topics.get(&record.topic).is_some_and(|chooser| !chooser.waiting.is_empty());
-        if queue_up {
+        let has_waiting = self
+            .topics
+            .get(&record.topic)
+            .is_some_and(|topic_partitioner| !topic_partitioner.waiting.is_empty());
+        if has_waiting {
             self.wait(&record.topic, waiting);
             return false;
         }
-        match self.place(now.at, &record.topic, waiting) {
+        match self.enqueue(now.at, &record.topic, waiting) {
             Ok(opened) => opened,
-            Err(unplaced) => {
-                self.wait(&record.topic, *unplaced);
+            Err(waiting_record) => {
+                self.wait(&record.topic, *waiting_record);
                 true
             }
         }
     }
 
-    fn chooser(&mut self, topic: &Topic) -> &mut Chooser {
+    fn topic_partitioner(&mut self, topic: &Topic) -> &mut TopicPartitioner {
         let (partitioner, batch_size) = (self.config.partitioner, self.config.batch_size);
         self.topics
             .entry(Topic::clone(topic))
-            .or_insert_with(|| Chooser::new(partitioner, batch_size))
+            .or_insert_with(|| TopicPartitioner::new(partitioner, batch_size))
     }
 
     fn wait(&mut self, topic: &Topic, record: Waiting) {
         self.buffered += record.bytes;
-        self.chooser(topic).waiting.push_back(record);
+        self.topic_partitioner(topic).waiting.push_back(record);
     }
 
     /// Partitions the waiting records whose metadata has arrived, and fails those that timed out or
     /// whose topic has a fatal error.
-    pub(super) fn place_waiting(&mut self, now: Now) {
+    pub(super) fn partition_waiting(&mut self, now: Now) {
         let waiting: Vec<Topic> = self
             .topics
             .iter()
@@ -151,23 +153,23 @@ impl Producer {
             .collect();
         for topic in waiting {
             let fatal =
-                self.cluster.metadata().trouble(&topic).filter(|error| !error.is_retriable());
-            let late = self
+                self.cluster.metadata().topic_error(&topic).filter(|error| !error.is_retriable());
+            let expired = self
                 .topics
                 .get(&topic)
-                .and_then(Chooser::deadline)
+                .and_then(TopicPartitioner::deadline)
                 .is_some_and(|deadline| deadline <= now.at);
-            if fatal.is_none() && !late && self.cluster.metadata().topic(&topic).is_none() {
+            if fatal.is_none() && !expired && self.cluster.metadata().topic(&topic).is_none() {
                 continue;
             }
-            for record in self.chooser(&topic).drain() {
+            for record in self.topic_partitioner(&topic).drain() {
                 self.buffered -= record.bytes;
                 if let Some(error) = fatal {
                     self.reject(record.token, Why::Refused(error));
                 } else if record.deadline <= now.at {
                     self.reject(record.token, Why::TimedOut);
-                } else if let Err(unplaced) = self.place(now.at, &topic, record) {
-                    self.wait(&topic, *unplaced);
+                } else if let Err(waiting_record) = self.enqueue(now.at, &topic, record) {
+                    self.wait(&topic, *waiting_record);
                 }
             }
         }
@@ -175,7 +177,7 @@ impl Producer {
 
     /// Appends a record to its partition's queue. Returns whether a batch may be sent now, or the
     /// record if its partition is unknown.
-    fn place(
+    fn enqueue(
         &mut self,
         now: Instant,
         topic: &Topic,
@@ -215,10 +217,9 @@ impl Producer {
 
     /// The record's partition, if the topic is known and the partition exists.
     fn choose(&mut self, topic: &Topic, record: &Waiting, shape: Shape) -> Option<PartitionIndex> {
-        let chooser = self
-            .topics
-            .entry(Topic::clone(topic))
-            .or_insert_with(|| Chooser::new(self.config.partitioner, self.config.batch_size));
+        let topic_partitioner = self.topics.entry(Topic::clone(topic)).or_insert_with(|| {
+            TopicPartitioner::new(self.config.partitioner, self.config.batch_size)
+        });
         let (metadata, rng) = self.cluster.metadata_and_rng();
         let info = metadata.topic(topic)?;
         let partitions = Partitions {
@@ -228,15 +229,15 @@ impl Producer {
         if let Some(named) = record.partition {
             return (named.0 >= 0 && named.0.unsigned_abs() < partitions.count).then_some(named);
         }
-        let chosen = chooser.choose(record.payload.key.as_deref(), partitions, rng);
-        let Rule::UniformSticky(rule) = &mut chooser.rule else { return Some(chosen) };
+        let chosen = topic_partitioner.choose(record.payload.key.as_deref(), partitions, rng);
+        let Rule::UniformSticky(rule) = &mut topic_partitioner.rule else { return Some(chosen) };
         // KIP-480: switch partitions if this record would open a batch behind another.
         let part = TopicPartition { topic: Topic::clone(topic), partition: chosen };
-        let moves_on = self
+        let switches = self
             .queues
             .get(&part)
             .is_some_and(|queue| !queue.is_empty() && !queue.has_room(shape, &record.payload));
-        Some(if moves_on { rule.new_batch(chosen, partitions, rng) } else { chosen })
+        Some(if switches { rule.new_batch(chosen, partitions, rng) } else { chosen })
     }
 
     /// Reports appended bytes to the built-in partitioner.
@@ -247,7 +248,8 @@ impl Producer {
         bytes: usize,
         shape: Shape,
     ) {
-        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else {
+        let Some(TopicPartitioner { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic)
+        else {
             return;
         };
         let (metadata, rng) = self.cluster.metadata_and_rng();
@@ -264,7 +266,8 @@ impl Producer {
 
     /// Reports the topic's queue lengths and unavailable brokers to the built-in partitioner.
     fn observe(&mut self, now: Instant, topic: &Topic) {
-        let Some(Chooser { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic) else {
+        let Some(TopicPartitioner { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic)
+        else {
             return;
         };
         let Some(info) = self.cluster.metadata().topic(topic) else { return };
