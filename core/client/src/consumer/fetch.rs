@@ -146,21 +146,10 @@ impl Consumer {
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-            if state.position != (Position::At { next: from }) {
-                return;
+            if state.position == (Position::At { next: from }) {
+                self.on_out_of_range(now, part);
             }
-            // A follower may lag or be re-replicating. Only the leader knows the range of the log.
-            if self.clear_preferred_replica(part) {
-                probe!("consumer: a follower does not hold the position, its leader is asked");
-                return;
-            }
-            let Some(state) = self.parts.get_mut(part) else { return };
-            if state.has_records() {
-                // Deliver the buffered records first, then fetch again.
-                return self.back_off(now, part);
-            }
-            probe!("consumer: the position is outside of the log");
-            return self.reset(part);
+            return;
         }
         if data.error_code == ErrorCode::CORRUPT_MESSAGE
             && state.position == (Position::At { next: from })
@@ -168,27 +157,8 @@ impl Consumer {
         {
             return self.corrupt(part);
         }
-        let denied = Event::Refused { error: ErrorCode::TOPIC_AUTHORIZATION_FAILED };
-        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
-            && !self.events.contains(&denied)
-        {
-            self.events.push_back(denied);
-        }
         if data.error_code != ErrorCode::NONE {
-            // The leader or its epoch changed, or the broker has a fault. Retry after a backoff, or
-            // immediately if the response names the new leader (KIP-951).
-            self.cluster.invalidate();
-            self.clear_preferred_replica(part);
-            let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
-            let has_leader_changed = matches!(
-                data.error_code,
-                ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
-            );
-            if has_leader_changed && self.cluster.update_leader(part, leader, None) {
-                probe!("consumer: a broker that leads no more names who does");
-                return;
-            }
-            return self.back_off(now, part);
+            return self.on_fetch_error(now, part, data);
         }
         if data.preferred_read_replica.0 >= 0 {
             probe!("consumer: a replica nearby is read from");
@@ -221,6 +191,44 @@ impl Consumer {
             (true, _) => self.corrupt(part),
             (false, _) => state.fetched(from, batches, aborted),
         }
+    }
+
+    fn on_out_of_range(&mut self, now: Instant, part: &TopicPartition) {
+        // A follower may lag or be re-replicating. Only the leader knows the range of the log.
+        if self.clear_preferred_replica(part) {
+            probe!("consumer: a follower does not hold the position, its leader is asked");
+            return;
+        }
+        let Some(state) = self.parts.get_mut(part) else { return };
+        if state.has_records() {
+            // Deliver the buffered records first, then fetch again.
+            return self.back_off(now, part);
+        }
+        probe!("consumer: the position is outside of the log");
+        self.reset(part);
+    }
+
+    fn on_fetch_error(&mut self, now: Instant, part: &TopicPartition, data: &PartitionData) {
+        let denied = Event::Refused { error: ErrorCode::TOPIC_AUTHORIZATION_FAILED };
+        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
+            && !self.events.contains(&denied)
+        {
+            self.events.push_back(denied);
+        }
+        // The leader or its epoch changed, or the broker has a fault. Retry after a backoff, or
+        // immediately if the response names the new leader (KIP-951).
+        self.cluster.invalidate();
+        self.clear_preferred_replica(part);
+        let leader = (data.current_leader.leader_id, data.current_leader.leader_epoch);
+        let has_leader_changed = matches!(
+            data.error_code,
+            ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
+        );
+        if has_leader_changed && self.cluster.update_leader(part, leader, None) {
+            probe!("consumer: a broker that leads no more names who does");
+            return;
+        }
+        self.back_off(now, part);
     }
 
     /// Clears the preferred read replica. Returns whether there was one.

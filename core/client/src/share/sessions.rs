@@ -52,6 +52,30 @@ impl Session {
     pub(super) fn retry_at(&self) -> Instant {
         self.retry_at
     }
+
+    /// Records a fetch of `wanted`, and builds its request without the group, member and epoch.
+    fn start_fetch(
+        &mut self,
+        now: Instant,
+        config: &super::Config,
+        wanted: SortedSet<PartitionId>,
+        max_records: usize,
+    ) -> ShareFetchRequest {
+        self.fetched_at = now;
+        self.requested = max_records;
+        let changes = session_changes(&self.partitions, &wanted);
+        self.partitions = wanted;
+        let max_records = max_records.try_into().unwrap_or(i32::MAX);
+        ShareFetchRequest {
+            max_wait_ms: config.fetch_max_wait.as_millis().try_into().unwrap_or(i32::MAX),
+            min_bytes: 1,
+            max_bytes: config.fetch_max_bytes,
+            max_records,
+            batch_size: max_records,
+            share_acquire_mode: RECORD_LIMIT,
+            ..changes
+        }
+    }
 }
 
 impl ShareConsumer {
@@ -177,20 +201,17 @@ impl ShareConsumer {
             }
             return;
         }
-        let version = match self.cluster.ready(
-            now,
-            peer,
-            if acknowledges { Versions::SHARE_ACKNOWLEDGE } else { Versions::SHARE_FETCH },
-        ) {
+        let api = if acknowledges { Versions::SHARE_ACKNOWLEDGE } else { Versions::SHARE_FETCH };
+        let version = match self.cluster.ready(now, peer, api) {
             Some(Ok(version)) => version,
             Some(Err(_)) => return self.reset_session(now, broker, ErrorCode::UNSUPPORTED_VERSION),
             None => return,
         };
         let session = self.sessions.get_mut(&broker).expect("it was found");
-        let (group_id, member_id) =
-            (Some(self.config.group.clone()), Some(self.membership.id().to_owned()));
-        let (share_session_epoch, acks) =
-            (if is_closing { CLOSE } else { session.epoch }, std::mem::take(&mut session.queued));
+        let group_id = Some(self.config.group.clone());
+        let member_id = Some(self.membership.id().to_owned());
+        let share_session_epoch = if is_closing { CLOSE } else { session.epoch };
+        let acks = std::mem::take(&mut session.queued);
         let request: Request = if acknowledges {
             ShareAcknowledgeRequest {
                 group_id,
@@ -201,28 +222,8 @@ impl ShareConsumer {
             }
             .into()
         } else {
-            (session.fetched_at, session.requested) = (now, max_records);
-            let max_records = max_records.try_into().unwrap_or(i32::MAX);
-            let max_wait_ms = self.config.fetch_max_wait.as_millis().try_into().unwrap_or(i32::MAX);
-            let (max_bytes, changes) =
-                (self.config.fetch_max_bytes, session_changes(&session.partitions, &wanted));
-            session.partitions = wanted;
-            let changes = ShareFetchRequest {
-                max_wait_ms,
-                min_bytes: 1,
-                max_bytes,
-                max_records,
-                batch_size: max_records,
-                ..changes
-            };
-            ShareFetchRequest {
-                group_id,
-                member_id,
-                share_session_epoch,
-                share_acquire_mode: RECORD_LIMIT,
-                ..changes
-            }
-            .into()
+            let fetch = session.start_fetch(now, &self.config, wanted, max_records);
+            ShareFetchRequest { group_id, member_id, share_session_epoch, ..fetch }.into()
         };
         session.epoch = if is_closing { CLOSE } else { session.epoch.checked_add(1).unwrap_or(1) };
         session.in_flight = Some((now, acks));
