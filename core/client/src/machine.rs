@@ -6,7 +6,11 @@
 //! type and `E` its event type.
 //!
 //! ```text
-//! loop { machine.handle_input(now, input);  while let Some(effect) = machine.poll_effect() { … }  wait for an input, or until machine.deadline() }
+//! loop {
+//!     machine.handle_input(now, input);
+//!     while let Some(effect) = machine.poll_effect() { … }
+//!     wait for an input, or until machine.deadline()
+//! }
 //! ```
 
 use klamm_protocol::address::Address;

@@ -5,11 +5,11 @@
 //! or a commit is in flight.
 //!
 //! ```text
-//!            subscribe              JoinGroup           leader: metadata of all topics        SyncGroup
-//!   Out ────────────────► Unjoined ───────────► Joining ──────────────────────► Leading ────────────────► Syncing
-//!    ▲                       ▲ ▲                                                                             │
-//!    │ left                  │ └── a rebalance, or partitions to revoke ── Stable ◄── applied ── Given ◄─────┘
-//!   Leaving                  └── fenced: all partitions are lost
+//!      subscribe         JoinGroup             leader: metadata of all topics, SyncGroup
+//! Out ───────► Unjoined ───────────► Joining ───► Leading ─────────────────────────► Syncing
+//!  ▲             ▲ ▲                                                                    │
+//!  │ left        │ └── a rebalance, or partitions to revoke ── Stable ◄── Assigned ◄────┘
+//! Leaving        └── fenced: all partitions are lost
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
