@@ -165,7 +165,7 @@ def measure_idle(cluster: Cluster, count: int, seconds: float) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.prog = ".ci/bench/shares"
+    parser.prog = "jepsen/bench/shares"
     parser.add_argument("klamm", type=harness.binary, help="an optimized build")
     parser.add_argument("--warmup", type=float, default=50, help="seconds of load before Kafka is measured (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=3, help="of each measurement (default: %(default)s)")

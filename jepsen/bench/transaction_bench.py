@@ -18,7 +18,7 @@ import transactions
 from harness import Body, CheckError, Cluster, retry
 from records import batch
 
-KAFKA = Path(__file__).resolve().parents[1] / "kafka/node"
+KAFKA = Path(__file__).resolve().parents[1] / "system/kafka/node"
 PRODUCERS = (1, 32)
 TOPIC = "bench"
 CONNECTIONS = 100
@@ -92,7 +92,7 @@ def measure_memory(cluster: Cluster, count: int) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.prog = ".ci/bench/transactions"
+    parser.prog = "jepsen/bench/transactions"
     parser.add_argument("klamm", type=harness.binary, help="an optimized build")
     parser.add_argument("--warmup", type=float, default=75, help="seconds of load before Kafka is measured (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=5, help="of each measurement (default: %(default)s)")

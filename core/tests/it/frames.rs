@@ -1,5 +1,5 @@
-//! What real clients and the real broker said to each other, recorded by `.ci/capture.py`: each
-//! frame is read, and written again to the same bytes.
+//! What real clients and the real broker said to each other, recorded by
+//! `jepsen/system/capture.py`: each frame is read, and written again to the same bytes.
 //!
 //! A file per client holds one request and one response of each API and version it was seen to use,
 //! as `Api version request|response hex`.

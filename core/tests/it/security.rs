@@ -1,5 +1,5 @@
-//! What the recorded answers of Kafka in `.ci/authorization` cannot show: ACLs and quotas over
-//! time, limits, and nodes of an older release.
+//! What the recorded answers of Kafka in `jepsen/system/authorization` cannot show: ACLs and quotas
+//! over time, limits, and nodes of an older release.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT, NODE};

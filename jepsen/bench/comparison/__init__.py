@@ -1,1 +1,1 @@
-"""The side-by-side benchmark behind .ci/bench/compare."""
+"""The side-by-side benchmark behind jepsen/bench/compare."""

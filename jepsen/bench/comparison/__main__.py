@@ -44,7 +44,7 @@ PORTS_PER_PEER = 10
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(".ci/bench/compare", None, __doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser("jepsen/bench/compare", None, __doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("klamm", nargs="?", type=harness.binary, metavar="KLAMM", help="a release build")
     add("--report", type=Path, metavar="OUT", help="print the tables and draw the plot of earlier results, without measuring")

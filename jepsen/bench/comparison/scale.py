@@ -16,7 +16,7 @@ from .peers import Peer
 from .results import Figures, Results, progress
 
 NODES = 3
-# Well within the limits on one request, of klamm (docs/LIMITS.md) and of Kafka.
+# Well within the limits on one request, of klamm (docs/reference/limits.md) and of Kafka.
 TOPICS_PER_REQUEST = 2000
 WRITTEN_TOPICS = 1000
 CREATE_LIMIT_SECONDS, FAILOVER_LIMIT_SECONDS, RESTART_LIMIT_SECONDS = 180, 60, 120

@@ -190,8 +190,9 @@ impl Run {
         }
         if self.target == Target::Kafka {
             let hint = "--target kafka needs a checkout of klamm: pass the path of its \
-                        .ci/kafka/node with --klamm PATH";
-            return named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
+                        jepsen/system/kafka/node with --klamm PATH";
+            return named(&workspace().join("jepsen/system/kafka/node"))
+                .map_err(|_| hint.to_owned());
         }
         let me = env::current_exe()
             .map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
@@ -235,9 +236,10 @@ impl Run {
 
     /// The second program, if nodes switch between two.
     pub(super) fn other_program(&self) -> Result<Option<PathBuf>, String> {
-        let hint = "--target mixed needs a checkout of klamm: pass the path of its .ci/kafka/node \
-                    with --upgrade-to PATH";
-        let kafka = || named(&workspace().join(".ci/kafka/node")).map_err(|_| hint.to_owned());
+        let hint = "--target mixed needs a checkout of klamm: pass the path of its \
+                    jepsen/system/kafka/node with --upgrade-to PATH";
+        let kafka =
+            || named(&workspace().join("jepsen/system/kafka/node")).map_err(|_| hint.to_owned());
         self.upgrade_to
             .as_deref()
             .map(named)

@@ -5,7 +5,7 @@
   compare --kafka   does the same with Apache Kafka, which shows that the answers are reproducible
 
 A comparison fails on a difference that deviations.txt does not list, and on a listed deviation that no longer occurs.
-It reads the message schemas from Kafka's cached jars (see .ci/kafka/env), but does not run Java.
+It reads the message schemas from Kafka's cached jars (see jepsen/system/kafka/env), but does not run Java.
 """
 
 import argparse
@@ -31,7 +31,7 @@ HERE = Path(__file__).resolve().parent
 KAFKA = HERE.parent / "kafka" / "node"
 RECORDED = HERE / "kafka-4.3.1.jsonl"
 DEVIATIONS = HERE / "deviations.txt"
-SERVED_APIS = HERE.parent.parent / "docs" / "reference" / "apis.md"
+SERVED_APIS = HERE.parents[2] / "docs" / "reference" / "apis.md"
 PROBES = semantics.PROBES + matrix.PROBES
 # Answers by probe and case.
 Answers = dict[tuple[str, str], object]
@@ -139,7 +139,9 @@ def compare(recorded: Answers, found: Answers, patterns: list[str], is_complete:
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(".ci/authorization/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        "jepsen/system/authorization/run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     commands = parser.add_subparsers(dest="command", required=True)
     recording, comparing = commands.add_parser("record"), commands.add_parser("compare")
     recording.set_defaults(kafka=True, only=[])

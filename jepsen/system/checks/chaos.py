@@ -1,4 +1,7 @@
-"""Runs both versions of the example in docs/CHAOS.md against `klamm dev --chaos`. Only the buggy one may find a duplicate."""
+"""Runs both versions of the example in docs/testing/applications.md against `klamm dev --chaos`.
+
+Only the buggy one may find a duplicate.
+"""
 
 import contextlib
 import re
@@ -9,7 +12,7 @@ from pathlib import Path
 
 from harness import CheckError, arguments, binary, require, retry, workspace
 
-EXAMPLE = Path(__file__).parents[2] / "node/examples/duplicate_orders.py"
+EXAMPLE = Path(__file__).parents[3] / "node/examples/duplicate_orders.py"
 SEED = 8
 # Long enough for this seed's schedule to move leaders and coordinators, and to lose responses.
 FIXED_SECONDS = 12

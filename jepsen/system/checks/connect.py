@@ -59,7 +59,7 @@ def create_connector(worker: Application, port: int, file: Path) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or .ci/kafka/node")
+    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or jepsen/system/kafka/node")
     args = parser.parse_args()
     rest_port, lines = args.port + 50, list[str]()
 

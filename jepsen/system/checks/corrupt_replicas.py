@@ -1,4 +1,4 @@
-"""Corrupts both replicas of a partition in different batches, and merges them as docs/RECOVERY.md describes.
+"""Corrupts both replicas of a partition in different batches, and merges them as docs/guide/recover.md describes.
 
 The follower is re-replicated and stops at the leader's corrupt batch, of which only its replaced segments have an intact copy. After
 `klamm repair --from`, both replicas must have every acknowledged record and be in sync, and the replaced segments must be deleted.

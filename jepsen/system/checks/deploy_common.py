@@ -8,7 +8,7 @@ from pathlib import Path
 
 from harness import CheckError
 
-DEPLOY = Path(__file__).resolve().parents[2] / "node" / "deploy"
+DEPLOY = Path(__file__).resolve().parents[3] / "node" / "deploy"
 Command = Sequence[str | Path]
 
 

@@ -25,7 +25,7 @@ def setting(unit: Path, key: str) -> str:
 
 
 def check_files(share: Path, zsh: str) -> None:
-    names = ["man/man1/klamm.1.gz", "man/man1/klamm-serve.1.gz", "man/man1/klamm-topic.1.gz", "doc/klamm/docs/INSTALL.md"]
+    names = ["man/man1/klamm.1.gz", "man/man1/klamm-serve.1.gz", "man/man1/klamm-topic.1.gz", "doc/klamm/docs/reference/config.md"]
     names += ["bash-completion/completions/klamm", f"zsh/{zsh}/_klamm", "fish/vendor_completions.d/klamm.fish", "klamm/alerts.yml"]
     for name in names:
         expect((share / name).is_file() and (share / name).stat().st_size > 0, f"{share / name} is missing or empty")

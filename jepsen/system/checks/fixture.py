@@ -186,7 +186,7 @@ def without_owner(entry: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def journal_entries(path: Path) -> Iterator[tuple[Path, int, int]]:
-    """The segment, start and end of each entry in a journal file that was used only once (docs/adr/0014)."""
+    """The segment, start and end of each entry in a journal file that was used only once (docs/internals/formats.md)."""
     data, at = path.read_bytes(), 0
     while data[at + 4 : at + 5] == b"\x01":
         frame_end = at + 17 + int.from_bytes(data[at + 13 : at + 17], "big")

@@ -212,7 +212,9 @@ def binary(text: str) -> Path:
 
 def arguments(description: str | None) -> argparse.ArgumentParser:
     name = Path(sys.argv[0]).stem
-    parser = argparse.ArgumentParser(f".ci/checks/run {name}", None, description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        f"jepsen/system/checks/run {name}", None, description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--port", type=int, default=21000, help="the nodes use loopback ports PORT+1 to PORT+199 (default: %(default)s)")
     return parser
 

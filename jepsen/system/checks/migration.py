@@ -139,7 +139,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--kill", action="store_true", help="stop the nodes with SIGKILL instead of SIGTERM")
     parser.add_argument("--static-quorum", action="store_true", help="use controller.quorum.voters instead of a dynamic quorum")
     parser.add_argument("--separate-controllers", action="store_true", help="run three brokers and three controllers")
-    parser.add_argument("--kafka-version", metavar="VERSION", help="use this release instead of that of .ci/kafka/pom.xml")
+    parser.add_argument("--kafka-version", metavar="VERSION", help="use this release instead of that of jepsen/system/kafka/pom.xml")
     parser.add_argument("--share-and-streams", action="store_true", help="also run a share group and a streams group (Kafka 4.2 or later)")
     args = parser.parse_args()
     if args.share_and_streams and args.kafka_version and tuple(map(int, args.kafka_version.split(".")[:2])) < FIRST_KAFKA_VERSION:

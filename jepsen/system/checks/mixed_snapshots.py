@@ -282,7 +282,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--static-quorum", action="store_true", help="use controller.quorum.voters instead of a dynamic quorum")
     parser.add_argument("--metadata-dir", action="store_true", help="set metadata.log.dir to a folder outside log.dirs")
     parser.add_argument("--hang", action="store_true", help="also freeze a klamm broker's disk under each controller; needs root")
-    parser.add_argument("--kafka-version", metavar="VERSION", help="use this release instead of that of .ci/kafka/pom.xml")
+    parser.add_argument("--kafka-version", metavar="VERSION", help="use this release instead of that of jepsen/system/kafka/pom.xml")
     return parser.parse_args()
 
 

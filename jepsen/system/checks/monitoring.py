@@ -19,7 +19,7 @@ from deploy_common import DEPLOY, background, expect, get, lines, produce, run
 from harness import Cluster, require, retry
 
 RULES = DEPLOY / "prometheus"
-# Where .ci/clients/install unpacks Prometheus.
+# Where jepsen/system/clients/install unpacks Prometheus.
 TOOLS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci/prometheus/usr/bin"
 HTTP, PROMETHEUS = 50, 99
 SELECTOR = re.compile(r"\w+\{[^}]*\}")

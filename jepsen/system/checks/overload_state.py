@@ -1,4 +1,4 @@
-"""Overload phases that create groups, members and producer ids until the default limits of docs/LIMITS.md reject them."""
+"""Overload phases that create groups, members and producer ids until the default limits of docs/reference/limits.md reject them."""
 
 import itertools
 from collections.abc import Sequence

@@ -12,13 +12,13 @@ from pathlib import Path
 import harness
 from harness import CheckError, Cluster
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 CONDITION = re.compile(r"log directory \S+ is (stalled|slow)")
 MOVED = re.compile(r"ISR shrank|removing it from|fenced broker|no longer the active controller")
 
 
 def producer(cluster: Cluster, topic: str, size: int, batch: int, output: Path, acks: str = "all") -> subprocess.Popen[bytes]:
-    command: list[str | Path] = [ROOT / ".ci/clients/jvm", "org.apache.kafka.tools.ProducerPerformance", "--topic", topic]
+    command: list[str | Path] = [ROOT / "jepsen/system/clients/jvm", "org.apache.kafka.tools.ProducerPerformance", "--topic", topic]
     command += ["--bootstrap-server", cluster.bootstrap, "--num-records", str(10**12), "--throughput", "-1", "--payload-file", output]
     command += ["--command-property", f"acks={acks}", f"batch.size={batch}"]
     output.write_text("x" * size)

@@ -168,7 +168,7 @@ def main() -> None:
     parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: the latest release, built once)")
     parser.add_argument("new", type=harness.binary)
     args = parser.parse_args()
-    old = args.old or Path(upgrade.build(".ci/baseline", "binary"))
+    old = args.old or Path(upgrade.build("jepsen/system/baseline", "binary"))
 
     with harness.workspace() as folder, Secured(old, folder, args.port) as cluster:
         prepare(cluster)

@@ -1,7 +1,7 @@
 """Measures the cost of security on one node of Kafka and of klamm, with SASL_SSL, PLAIN and ACLs. It needs an idle machine.
 
   throughput   A franz-go client writes 1 KiB records with acks=all to six partitions, and reads them back. Kafka is warmed up first.
-               The last peer is minimal.c of .ci/bench/compare, with TLS, checksums and a file for each partition.
+               The last peer is minimal.c of jepsen/bench/compare, with TLS, checksums and a file for each partition.
   acls         The same load on klamm with two ACLs and with many, in full batches and with one record per batch.
   connections  The growth of a new node's resident memory with idle, authenticated TLS connections.
   quotas       The rates that a producer and a consumer achieve under producer_byte_rate and consumer_byte_rate.

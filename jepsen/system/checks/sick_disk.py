@@ -23,7 +23,7 @@ import acked
 import harness
 from harness import CheckError, Cluster, require, retry
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PARTITIONS = 12
 # Their hashes select all three partitions of the internal topics.
 NAMES = ("a", "b", "c")
@@ -100,7 +100,7 @@ class Java(threading.Thread):
         self.acked: dict[int, list[int]] = defaultdict(list)
         config = folder / "java.properties"
         config.write_text("retries=2147483647\nenable.idempotence=true\n")
-        command: list[str | Path] = [ROOT / ".ci/clients/jvm", "org.apache.kafka.tools.VerifiableProducer", "--topic", "java"]
+        command: list[str | Path] = [ROOT / "jepsen/system/clients/jvm", "org.apache.kafka.tools.VerifiableProducer", "--topic", "java"]
         command += ["--bootstrap-server", bootstrap, "--throughput", "1000", "--repeating-keys", "100", "--command-config", config]
         with (folder / "java.log").open("ab") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)

@@ -196,7 +196,7 @@ def check_tool(application: WordCount, java: Launcher) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or .ci/kafka/node")
+    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or jepsen/system/kafka/node")
     parser.add_argument("--kills", type=int, default=20, help="of instances and nodes together (default: %(default)s)")
     parser.add_argument("--protocol", choices=("classic", "streams"), default="classic", help="group.protocol (default: %(default)s)")
     parser.add_argument("--original-protocol", action="store_true", help="lower transaction.version to 0 first")

@@ -116,7 +116,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--static-quorum", action="store_true", help="use controller.quorum.voters instead of a dynamic quorum")
     parser.add_argument("--separate-controllers", action="store_true", help="run three brokers and three controllers")
     parser.add_argument("--metadata-dir", action="store_true", help="set metadata.log.dir to a folder outside log.dirs")
-    parser.add_argument("--kafka-version", type=kafka_3_9, metavar="3.9.N", help="use this release instead of that of .ci/kafka/pom.xml")
+    parser.add_argument(
+        "--kafka-version", type=kafka_3_9, metavar="3.9.N", help="use this release instead of that of jepsen/system/kafka/pom.xml"
+    )
     return parser.parse_args()
 
 

@@ -247,7 +247,7 @@ class Benchmarks:
 
 
 def manifest(sequence: int, count: int) -> bytes:
-    """A manifest in the format of docs/adr/0024, with segments of one offset each. Their objects need not exist."""
+    """A manifest in the format of docs/internals/formats.md, with segments of one offset each. Their objects need not exist."""
     now = int(time.time() * 1000)
     entries = b"".join(MANIFEST_ENTRY.pack(offset, offset + 1, sequence, offset, 16 << 20, 400, now, 0, 0) for offset in range(count))
     content = MANIFEST_HEADER.pack(b"KLM1", sequence, sequence, 0, 0, 0, count, 0, 0) + entries

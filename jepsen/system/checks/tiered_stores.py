@@ -135,7 +135,7 @@ class Server(Store):
     def __enter__(self) -> Self:
         if self.name != Seaweed.name:
             expect(subprocess.run([INSTALL, self.name]).returncode == 0, f"cannot install {self.name}")
-        expect(self.program.exists(), f"{self.program} is missing: install micromamba, with which .ci/clients/install gets it")
+        expect(self.program.exists(), f"{self.program} is missing: install micromamba, with which jepsen/system/clients/install gets it")
         self.start()
         try:
             retry("creating the bucket", self.create_bucket)

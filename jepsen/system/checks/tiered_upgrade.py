@@ -37,7 +37,7 @@ def main() -> None:
     parser = harness.arguments(__doc__)
     parser.add_argument("new", type=harness.binary)
     args = parser.parse_args()
-    old = Path(upgrade.build(".ci/baseline", "binary", "1a180d84"))
+    old = Path(upgrade.build("jepsen/system/baseline", "binary", "1a180d84"))
 
     with harness.workspace() as folder:
         bucket, unmounted = folder / "bucket", folder / "unmounted"

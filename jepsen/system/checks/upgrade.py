@@ -23,7 +23,7 @@ import harness
 import transactions
 from harness import CheckError, Cluster, require, retry
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 TOPIC = "events"
 TOPICS = {TOPIC: len(harness.SPREAD)}
 COORDINATOR_NOT_AVAILABLE = 15
@@ -145,7 +145,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="of load between two restarts (default: %(default)s)")
     parser.add_argument("--kill", action="store_true", help="stop the old nodes with SIGKILL instead of SIGTERM")
     args = parser.parse_args()
-    old = args.old or Path(build(".ci/baseline", "binary", "945bcb1"))
+    old = args.old or Path(build("jepsen/system/baseline", "binary", "945bcb1"))
     new = args.new or current_binary()
 
     with harness.workspace() as folder, Cluster(old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:

@@ -238,8 +238,8 @@ def check_files(cluster: Cluster) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.prog = ".ci/clients/transactions"
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or .ci/kafka/node")
+    parser.prog = "jepsen/system/clients/transactions"
+    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or jepsen/system/kafka/node")
     args = parser.parse_args()
     settings = {**SETTINGS, "internal.topic.protection.enable": "false"}
     with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, settings) as cluster:

@@ -61,7 +61,7 @@ class Schemas:
 
 
 def kafka_jars():
-    """The jars fetched by .ci/kafka/env that hold schemas: of the clients' messages, and of the coordinators' records."""
+    """The jars fetched by jepsen/system/kafka/env that hold schemas: of the clients' messages, and of the coordinators' records."""
     import os
 
     # Other releases in the cache give some fields other names, so only the release of pom.xml will do.
@@ -70,7 +70,7 @@ def kafka_jars():
     folder = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / f"klamm-ci/kafka-{version}"
     jars = [folder / f"kafka-{name}-{version}.jar" for name in ("clients", "group-coordinator")]
     if not all(jar.exists() for jar in jars):
-        raise SystemExit(f"no Kafka jars under {folder}: run .ci/kafka/env first")
+        raise SystemExit(f"no Kafka jars under {folder}: run jepsen/system/kafka/env first")
     return jars
 
 

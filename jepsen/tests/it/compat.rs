@@ -1,8 +1,7 @@
 //! The flags and histories of all releases still work. See `docs/COMPATIBILITY.md`.
 
-#[path = "../../../.ci/compat/flags.rs"]
+#[path = "../../../node/tests/it/compat/flags.rs"]
 mod flags;
-#[path = "../../../.ci/compat/json.rs"]
 mod json;
 
 use klamm_checker::edn::EdnOps;
@@ -10,7 +9,7 @@ use klamm_checker::history::{JsonLines, Op, write_json_line};
 use std::process::Command;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_klamm-jepsen");
-const RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/compat/0.1.0");
+const RELEASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.1.0");
 
 fn recorded(name: &str) -> String {
     std::fs::read_to_string(format!("{RELEASE}/{name}")).expect("a recorded file")

@@ -11,7 +11,7 @@ use std::process::Command;
 /// It has groups, and transactions of which four were aborted.
 fn kafka_site(name: &str) -> Site {
     let site = Site::new(name, "node.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\n");
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../.ci/compat/kafka-3.9/data.tar.gz");
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/kafka-3.9/data.tar.gz");
     site.run(Command::new("tar").args(["-xzf", fixture])).expect("tar extracts the fixture");
     site
 }

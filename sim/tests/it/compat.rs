@@ -1,27 +1,27 @@
 //! The flags and tapes of all releases still work. See `docs/COMPATIBILITY.md`.
 
-#[path = "../../../.ci/compat/flags.rs"]
+#[path = "../../../node/tests/it/compat/flags.rs"]
 mod flags;
-#[path = "../../../.ci/compat/json.rs"]
+#[path = "../../../jepsen/tests/it/compat/json.rs"]
 mod json;
 
 use klamm_sim::run::tape::current::Tape;
 
 const TAPES: [&str; 3] = [
-    include_str!("../../../.ci/compat/0.1.0/tapes/torn-tail-kept.json"),
-    include_str!("../../../.ci/compat/0.1.0/tapes/trunc-to-hw.json"),
-    include_str!("../../../.ci/compat/ad398ea/tape.json"),
+    include_str!("../fixtures/0.1.0/tapes/torn-tail-kept.json"),
+    include_str!("../fixtures/0.1.0/tapes/trunc-to-hw.json"),
+    include_str!("../fixtures/ad398ea/tape.json"),
 ];
 
 #[test]
 fn released_flags_are_accepted() {
     flags::assert_accepted(
         env!("CARGO_BIN_EXE_klamm-sim"),
-        include_str!("../../../.ci/compat/0.1.0/flags-klamm-sim.txt"),
+        include_str!("../fixtures/0.1.0/flags-klamm-sim.txt"),
     );
     flags::assert_accepted(
         env!("CARGO_BIN_EXE_klamm-sim"),
-        include_str!("../../../.ci/compat/ad398ea/flags-klamm-sim.txt"),
+        include_str!("../fixtures/ad398ea/flags-klamm-sim.txt"),
     );
 }
 

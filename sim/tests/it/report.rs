@@ -1,5 +1,5 @@
 //! The report of a run: it changes nothing of the run, and holds what was found and how to run it
-//! again. How it looks, `.ci/browser` sees.
+//! again. How it looks, `jepsen/system/browser` sees.
 
 use crate::nested;
 use klamm_sim::plan::current::Plan;

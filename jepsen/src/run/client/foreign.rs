@@ -25,7 +25,8 @@ pub(in super::super) struct Foreign {
     line: BufReader<UnixStream>,
 }
 
-/// A Python that has librdkafka: the one that `.ci/clients/install` brings, or the machine's own.
+/// A Python that has librdkafka: the one that `jepsen/system/clients/install` brings, or the
+/// machine's own.
 pub(in super::super) fn python() -> Result<PathBuf, String> {
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache =
@@ -40,8 +41,8 @@ pub(in super::super) fn python() -> Result<PathBuf, String> {
     let known = [cache.join("klamm-ci/python/bin/python"), PathBuf::from("python3")];
     let found = known.into_iter().find(|python| knows(python));
     found.ok_or_else(|| {
-        "cannot find a Python with confluent-kafka: run .ci/clients/install or `pip install \
-         confluent-kafka`"
+        "cannot find a Python with confluent-kafka: run jepsen/system/clients/install or \
+         `pip install confluent-kafka`"
             .to_owned()
     })
 }

@@ -1,5 +1,5 @@
-//! Dynamic settings and the stream, on loopback. `.ci/verdicts` compares certificates and stores
-//! with Kafka.
+//! Dynamic settings and the stream, on loopback. `jepsen/system/verdicts` compares certificates and
+//! stores with Kafka.
 
 use super::*;
 use crate::config::given::Given;

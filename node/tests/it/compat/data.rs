@@ -260,7 +260,7 @@ async fn assert_contents(cluster: &Cluster, expected: &BTreeSet<String>) {
     }
 }
 
-/// The cluster's contents, in the format of `describe` in `.ci/checks/fixture.py`.
+/// The cluster's contents, in the format of `describe` in `jepsen/system/checks/fixture.py`.
 async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
     let (mut admin, mut lines) = (cluster.admin(1), BTreeSet::new());
     for topic in admin.metadata(None).await?.topics.into_iter().filter(|topic| !topic.is_internal) {

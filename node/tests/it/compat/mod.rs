@@ -4,16 +4,15 @@ mod cluster;
 mod commands;
 mod config;
 mod data;
-#[path = "../../../../.ci/compat/flags.rs"]
 mod flags;
 mod http;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A file under `.ci/compat/`.
+/// A file under `tests/fixtures`.
 fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/compat").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
 fn recorded(name: &str) -> String {

@@ -1,5 +1,5 @@
-//! JAAS files, the logins in client files, and their audit. `.ci/verdicts/table_jaas.py` compares
-//! many more texts with Kafka.
+//! JAAS files, the logins in client files, and their audit. `jepsen/system/verdicts/table_jaas.py`
+//! compares many more texts with Kafka.
 
 use super::{NODE, PLAIN_MODULE, assert_contains, klamm, start};
 use crate::process::{KLAMM, Site};
