@@ -50,6 +50,8 @@ import org.apache.kafka.server.fault.FaultHandlerException;
 /** A cluster of external processes. Where Kafka's implementation inspects a broker's objects, this one uses requests and files. */
 final class ExternalCluster implements ClusterInstance {
     static final Duration WAIT = Duration.ofSeconds(60);
+    /** More than the default of reconnect.backoff.max.ms with its jitter. */
+    private static final Duration RECONNECT_BACKOFF_MAX = Duration.ofMillis(1500);
 
     private final ClusterConfig config;
     private final Type type;
@@ -105,6 +107,9 @@ final class ExternalCluster implements ClusterInstance {
     public void startBroker(int id) {
         nodes.get(id).start();
         await("broker " + id + " to be unfenced", () -> sees(id, List.of(), metadata -> metadata.brokersById().containsKey(id)));
+        // Kafka listens long before it is unfenced, so tests assume that their clients' reconnect backoff has ended by now.
+        long until = System.nanoTime() + RECONNECT_BACKOFF_MAX.toNanos();
+        await("the end of the reconnect backoff", () -> System.nanoTime() - until >= 0);
     }
 
     @Override
