@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the simulator with a random sample of mechanical mutations. See docs/simulation/mutants.md.
+"""Measures the simulator with a random sample of mechanical mutations. See docs/internals/simulator-checks.md#mutation-score.
 
     sim/mutation_score.py prepare    in a scratch clone: draws the sample and puts each mutation behind a switch
     sim/mutation_score.py run final  searches for one half of the sample, and prints the score

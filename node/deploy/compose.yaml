@@ -1,4 +1,4 @@
-# Three nodes, reachable from this host at 127.0.0.1:9092 and from other containers at klamm-1:19092. See docs/CONTAINERS.md.
+# Three nodes, reachable from this host at 127.0.0.1:9092 and from other containers at klamm-1:19092. See docs/guide/install.md#containers.
 #
 #   docker build -f node/deploy/Dockerfile -t klamm .
 #   docker compose -f node/deploy/compose.yaml up --wait

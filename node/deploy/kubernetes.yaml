@@ -1,4 +1,4 @@
-# Three nodes for Kubernetes 1.28 or later, in any namespace. Set the image and CLUSTER_ID first. See docs/CONTAINERS.md.
+# Three nodes for Kubernetes 1.28 or later, in any namespace. Set the image and CLUSTER_ID first. See docs/guide/install.md#containers.
 
 # Gives each pod a stable DNS name.
 apiVersion: v1

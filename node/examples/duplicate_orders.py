@@ -1,6 +1,6 @@
 """Writes numbered orders, reads them back, and exits with status 1 unless each was written exactly once.
 
-On a healthy cluster both versions pass. Under `klamm dev --chaos` only the one with --fixed does. See docs/CHAOS.md.
+On a healthy cluster both versions pass. Under `klamm dev --chaos` only the one with --fixed does. See docs/testing/applications.md.
 """
 
 import argparse

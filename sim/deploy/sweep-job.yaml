@@ -1,4 +1,4 @@
-# A one-hour sweep in eight shards, for Kubernetes 1.29 or later. Set the image first. See docs/simulation/scale.md.
+# A one-hour sweep in eight shards, for Kubernetes 1.29 or later. Set the image first. See docs/testing/simulate.md#long-sweeps.
 
 apiVersion: v1
 kind: PersistentVolumeClaim

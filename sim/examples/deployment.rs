@@ -1,6 +1,6 @@
 //! Measures how long a rolling deployment pauses consumption, in simulated time, for each rebalance
 //! protocol. Under continuous traffic, each member of a group in turn is closed cleanly and
-//! restarted a second later. The results are in `docs/OPERATIONS.md`.
+//! restarted a second later. The results are in `docs/guide/applications.md`.
 
 use klamm_core::client::assign::Assignor;
 use klamm_core::client::consumer::{Command, Event, GroupConfig, Protocol};

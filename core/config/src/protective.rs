@@ -1,5 +1,5 @@
 //! The broker settings that delete data, and which of two values of each keeps more
-//! (docs/adr/0029).
+//! (docs/internals/adr/0029).
 //!
 //! A value is the canonical text in the setting's finest unit, so two values mean the same exactly
 //! if they are equal.

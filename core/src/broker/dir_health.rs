@@ -1,6 +1,6 @@
 //! `DirHealthMonitor`: judges the log directories, and reports those that are stalled, slow or full
-//! to the active controller (docs/adr/0020). The report also lists the leaders that this broker
-//! cannot reach.
+//! to the active controller (docs/internals/adr/0020). The report also lists the leaders that this
+//! broker cannot reach.
 //!
 //! ```text
 //!   Healthy ──► Stalled, Slow or Full ◄──► Probation ──► Healthy

@@ -1,5 +1,5 @@
 //! The request in which a broker reports the health of its log directories, and its response
-//! (docs/adr/0020).
+//! (docs/internals/adr/0020).
 //!
 //! It is a pre-vote for a topic name that cannot exist. Apache Kafka and older releases reject that
 //! with INVALID_REQUEST, and keep the connection.

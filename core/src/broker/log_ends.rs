@@ -1,5 +1,5 @@
 //! The request in which a broker reports the log ends of partitions without a leader
-//! (docs/adr/0019), or in conflict with it (docs/adr/0027).
+//! (docs/internals/adr/0019), or in conflict with it (docs/internals/adr/0027).
 //!
 //! It is a pre-vote for those partitions. Apache Kafka and older releases reject that with
 //! INVALID_REQUEST, and keep the connection. A log with a defect has a second entry without

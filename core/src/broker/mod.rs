@@ -17,8 +17,8 @@
 //! ```
 //!
 //! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing
-//! events, which `Broker` delivers in one loop. docs/ARCHITECTURE.md follows a produce, a fetch and
-//! a leader change through them.
+//! events, which `Broker` delivers in one loop. docs/internals/architecture.md follows a produce, a
+//! fetch and a leader change through them.
 
 mod alter_partition;
 mod api;

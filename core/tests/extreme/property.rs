@@ -42,7 +42,8 @@ const TOTAL_MAX: u64 = 192 * MIB;
 /// and once a block of 4 MiB.
 const OVERDRAFT_BASE: u64 = MIB;
 const OVERDRAFT_PER_BYTE: u64 = 64;
-/// The batches of a request may decompress to this plus a multiple of their size (docs/LIMITS.md).
+/// The batches of a request may decompress to this plus a multiple of their size
+/// (docs/reference/limits.md).
 const DECOMPRESSED_BASE: u64 = 128 * MIB;
 const DECOMPRESSED_PER_BYTE: u64 = 32;
 /// Units of `Work` for one such byte: gzip is decompressed twice and then compressed with LZ4.

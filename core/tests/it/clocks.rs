@@ -1,4 +1,4 @@
-//! Wrong clocks and old timestamps delete nothing early (docs/adr/0028).
+//! Wrong clocks and old timestamps delete nothing early (docs/internals/adr/0028).
 
 use crate::answer;
 use crate::bench::Bench;

@@ -317,7 +317,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, job: klamm, topic: t, partition: "0" }
             exp_annotations:
               summary: An open transaction holds back the consumers of t-0.
-              description: See "If consumers stop" in TRANSACTIONS.md.
+              description: See "If consumers stop" in docs/guide/transactions.md.
 
   - name: KlammLimitAlmostReached
     interval: 1m
@@ -338,7 +338,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, job: klamm, limit: group.coordinator.max.groups }
             exp_annotations:
               summary: a uses over 80% of what group.coordinator.max.groups allows.
-              description: Raise it with kafka-configs, or give the node more memory. See LIMITS.md.
+              description: Raise it with kafka-configs, or give the node more memory. See docs/reference/limits.md.
       # The limit has been raised.
       - { alertname: KlammLimitAlmostReached, eval_time: 21m }
 

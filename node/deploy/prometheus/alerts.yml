@@ -164,7 +164,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: An open transaction holds back the consumers of {{ $labels.topic }}-{{ $labels.partition }}.
-          description: See "If consumers stop" in TRANSACTIONS.md.
+          description: See "If consumers stop" in docs/guide/transactions.md.
 
       # After a crash, expired producer ids count for up to ten minutes.
       - alert: KlammLimitAlmostReached
@@ -173,7 +173,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses over 80% of what {{ $labels.limit }} allows."
-          description: Raise it with kafka-configs, or give the node more memory. See LIMITS.md.
+          description: Raise it with kafka-configs, or give the node more memory. See docs/reference/limits.md.
 
       - alert: KlammAbortedTransactionsNearLimit
         expr: klamm_limit_used{job="klamm",limit="transaction.aborted.max.per.broker"} / klamm_limit_capacity{job="klamm"} > 0.8

@@ -36,7 +36,7 @@ Examples:
                         replace one node
 
 Exits with 1 if `klamm serve` would refuse to start, or with -b or -F, would break a feature in \
-                        use. See docs/MIGRATION.md.")]
+                        use. See docs/guide/migrate.md.")]
 pub(super) struct Check {
     /// Set a property
     #[arg(short = 'o', value_name = "KEY=VALUE")]

@@ -449,8 +449,7 @@ impl Consume {
             // It was fetched ahead of the last record that is asked for.
             Event::Corrupt { .. } if self.left(&printer) == 0 => {}
             Event::Corrupt { part, at } => {
-                let advice =
-                    "try again. If it stays so, see `klamm cluster health` and docs/RECOVERY.md";
+                let advice = "try again. If it stays so, see `klamm cluster health` and docs/guide/recover.md";
                 return Err(format!(
                     "{part}: the record batch at offset {at} is invalid or lost; {advice}"
                 ));

@@ -23,7 +23,7 @@ Example:
 
 Replays the journal, and writes the transaction indexes and producer snapshots that Kafka needs. \
                         Kafka does not start without it. No other node has to run. See \
-                        docs/MIGRATION.md.")]
+                        docs/guide/migrate.md.")]
 pub(super) struct Prepare {
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]

@@ -59,7 +59,7 @@ Examples:
                         lag over HTTP
 
 Properties have Kafka's names. -o overrides the environment, which overrides the file.
-By default there is no TLS or authentication (see docs/SECURITY.md), so klamm listens on loopback \
+By default there is no TLS or authentication (see docs/guide/secure.md), so klamm listens on loopback \
                         only. To accept remote clients:
   klamm serve -o listeners=PLAINTEXT://:9092 -o advertised.listeners=PLAINTEXT://HOST:9092")]
 pub(super) struct Serve {

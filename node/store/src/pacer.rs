@@ -1,4 +1,4 @@
-//! Makes the bulk I/O of one log directory yield to its journal commits (docs/adr/0026).
+//! Makes the bulk I/O of one log directory yield to its journal commits (docs/internals/adr/0026).
 //!
 //! A commit waits behind whatever is queued at the disk, so bulk work runs in steps, and only a
 //! *window* of bytes is in flight. A slow commit halves the window and a fast one widens it. Some

@@ -1,5 +1,5 @@
 //! Prepares log directories that Apache Kafka wrote last, so that they open like klamm's own
-//! (docs/adr/0013). No segment is changed.
+//! (docs/internals/adr/0013). No segment is changed.
 //!
 //! Every step can be repeated, and Kafka's [`CLEANER_FILE`] is removed last, so a takeover that a
 //! crash interrupts runs again. Kafka can start after any step.

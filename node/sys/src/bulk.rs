@@ -1,5 +1,5 @@
 //! Threads that send large responses from files, apart from those that serve requests and decide
-//! (docs/adr/0026).
+//! (docs/internals/adr/0026).
 //!
 //! The scheduler makes a busy thread wait for a core, and lets a mostly idle one run at once. So
 //! small requests must not share a thread with backlog readers.

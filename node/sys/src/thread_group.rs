@@ -1,5 +1,5 @@
 //! Drives one future on several threads, so that it can make blocking calls with few hand-offs
-//! (docs/adr/0026).
+//! (docs/internals/adr/0026).
 //!
 //! The thread that has polled the future makes its first call, and each thread polls the future
 //! again after a call. Another thread is woken only for work that arrives meanwhile. One thread is

@@ -1,5 +1,5 @@
 //! A follower that keeps older records accepts a compacted range only if its leader had to keep the
-//! tombstones and markers there (docs/adr/0007).
+//! tombstones and markers there (docs/internals/adr/0007).
 //!
 //! This is checked at the append, whether or not the range held a tombstone. The state here
 //! survives restarts, as the broker's must.

@@ -1,6 +1,6 @@
 //! An offline directory may hold an older log of any replica, and its broker cannot look. So a new
 //! log is created only after `void-logs` durably marks that one as stale. Otherwise a restart could
-//! find two logs and keep the wrong one (docs/adr/0006).
+//! find two logs and keep the wrong one (docs/internals/adr/0006).
 
 use super::Oracle;
 use crate::world::disk::Disk;

@@ -252,7 +252,7 @@ impl Plan {
     }
 
     /// Whether those also announce none of klamm's extensions. These protect against the loss of a
-    /// replica's data, which Kafka does not survive in the same way (docs/MIGRATION.md).
+    /// replica's data, which Kafka does not survive in the same way (docs/guide/migrate.md).
     pub(crate) fn has_kafka_without_extensions(&self) -> bool {
         let loses_data = |fault: &Fault| {
             matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk()

@@ -1,4 +1,4 @@
-//! The flags and tapes of all releases still work. See `docs/COMPATIBILITY.md`.
+//! The flags and tapes of all releases still work. See `docs/reference/compatibility.md`.
 
 #[path = "../../../node/tests/it/compat/flags.rs"]
 mod flags;

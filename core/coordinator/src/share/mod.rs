@@ -2,7 +2,7 @@
 //!
 //! The partition's leader keeps a [`Window`] of the records in flight, with their locks. A
 //! [`ShareCoordinator`] stores what must survive the leader. The membership of share groups is in
-//! `crate::groups`. docs/adr/0022 gives the reasons for the design.
+//! `crate::groups`. docs/internals/adr/0022 gives the reasons for the design.
 
 mod coordinator;
 pub mod protocol;

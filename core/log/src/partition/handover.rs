@@ -1,4 +1,4 @@
-//! Which appends with acks=1 a leader may acknowledge (docs/adr/0031).
+//! Which appends with acks=1 a leader may acknowledge (docs/internals/adr/0031).
 //!
 //! Normally that is all it has written. During a handover it is only what every possible successor
 //! has, so that an election loses no acknowledged record.

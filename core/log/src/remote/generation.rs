@@ -1,5 +1,5 @@
 //! The generations by which a cluster recognizes its bucket, and shows that it is the latest writer
-//! (docs/adr/0033).
+//! (docs/internals/adr/0033).
 //!
 //! The metadata log announces each generation before a broker writes it, and records it afterwards.
 //! So a bucket that lacks the recorded ones is another bucket or an older copy, and one with an

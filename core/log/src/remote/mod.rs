@@ -1,5 +1,5 @@
 //! The bucket of tiered storage: the operations that a driver performs on it, and the names and
-//! formats of its objects (docs/adr/0024).
+//! formats of its objects (docs/internals/adr/0024).
 
 mod documents;
 pub mod generation;

@@ -1,5 +1,5 @@
 //! The effective values of the settings that control data deletion and access. A node applies the
-//! most protective value among its config file and all registered nodes (docs/adr/0029).
+//! most protective value among its config file and all registered nodes (docs/internals/adr/0029).
 
 use super::features::MIN_ISR;
 use super::image::{Image, Resource};

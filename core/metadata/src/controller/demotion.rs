@@ -1,4 +1,4 @@
-//! Moves work away from log directories that are stalled, slow or full (docs/adr/0020).
+//! Moves work away from log directories that are stalled, slow or full (docs/internals/adr/0020).
 //!
 //! Brokers report their directories, and the active controller keeps the reports in memory only. A
 //! replica is demoted only in favor of ISR members whose directories are healthy and much faster,

@@ -49,11 +49,11 @@ pub fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
 }
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker commits nothing
-/// while the ELR is not empty, and confirms the ISR with AlterPartition (docs/adr/0008).
+/// while the ELR is not empty, and confirms the ISR with AlterPartition (docs/internals/adr/0008).
 pub const ISR_CONFIRMATION: (&str, i16, i16) = ("klamm.isr.confirmation", 0, 1);
 
 /// Announced in a broker's registration, and never finalized: the broker reports the log ends of
-/// partitions without a leader (docs/adr/0019).
+/// partitions without a leader (docs/internals/adr/0019).
 pub const LOG_END_REPORTS: (&str, i16, i16) = ("klamm.log.end.reports", 0, 1);
 
 /// Announced in the registrations of brokers and controllers, and never finalized: the node can
@@ -68,11 +68,11 @@ pub(crate) const SECURITY_CONFIGS: (&str, i16, i16) = ("klamm.security.configs",
 pub(crate) const TIERED_STORAGE: (&str, i16, i16) = ("klamm.tiered.storage", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node records or follows the log start offsets of tiered
-/// partitions in the metadata (docs/adr/0035).
+/// partitions in the metadata (docs/internals/adr/0035).
 pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs
-/// of replicas (docs/adr/0027).
+/// of replicas (docs/internals/adr/0027).
 pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker answers
@@ -80,7 +80,7 @@ pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
 pub const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker confirms the
-/// handovers that the controller requests (docs/adr/0031).
+/// handovers that the controller requests (docs/internals/adr/0031).
 pub const HANDOVER: (&str, i16, i16) = ("klamm.handover", 0, 1);
 
 /// Announced in a broker's registration, and never finalized. Earlier releases announce

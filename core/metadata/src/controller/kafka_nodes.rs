@@ -1,5 +1,5 @@
 //! Distinguishes Apache Kafka's nodes from klamm's, by the features in their registrations
-//! (docs/adr/0021).
+//! (docs/internals/adr/0021).
 
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS, SHARE_GROUPS, STREAMS_GROUPS};
 use super::image::{Image, SHARE_FEATURE, STREAMS_FEATURE};

@@ -1,5 +1,5 @@
 //! Elects the replica with the longest log when none is known to have all committed records
-//! (KIP-966, docs/adr/0019).
+//! (KIP-966, docs/internals/adr/0019).
 //!
 //! A replica that restarts uncleanly moves from the ISR or ELR to the last known ELR. If one of its
 //! members has lost nothing, the longest log has every committed record. So the election waits
@@ -11,7 +11,8 @@
 //! once a second member has reported, and only if its log is the longer one. If no other member has
 //! a readable log, it is compared with a member of the last known ELR.
 //!
-//! A follower also reports when it has committed records that its leader lacks (docs/adr/0027).
+//! A follower also reports when it has committed records that its leader lacks
+//! (docs/internals/adr/0027).
 
 use super::draft::Draft;
 use super::features::LOG_END_REPORTS;

@@ -1,4 +1,5 @@
-//! The settings that control data deletion and access, as one node registers them (docs/adr/0029).
+//! The settings that control data deletion and access, as one node registers them
+//! (docs/internals/adr/0029).
 //!
 //! They are encoded in the names of features that are never finalized, because Kafka's controller
 //! preserves those but drops unknown tagged fields.

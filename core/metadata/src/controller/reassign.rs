@@ -120,7 +120,7 @@ fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
     let original = original(partition);
     // An adding replica that is no longer wanted is dropped immediately, unless it is electable. As
     // a removing replica it would be mistaken for an original one, for which the others have kept
-    // tombstones and transaction markers (docs/adr/0007).
+    // tombstones and transaction markers (docs/internals/adr/0007).
     let counts = |id: &BrokerId| {
         [&original, &partition.isr, &partition.elr, &partition.last_known_elr]
             .iter()

@@ -1,5 +1,5 @@
 //! The metadata with which a cluster continues after `klamm repair` has dropped committed records
-//! (docs/adr/0025).
+//! (docs/internals/adr/0025).
 
 use super::bootstrap::PRODUCER_ID_BLOCK;
 use super::draft::directory;

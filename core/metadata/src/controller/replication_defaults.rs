@@ -1,5 +1,5 @@
 //! The replication factor and `min.insync.replicas` of a new topic, if neither its creator nor the
-//! operator has chosen them (docs/adr/0031).
+//! operator has chosen them (docs/internals/adr/0031).
 
 use super::Agreement;
 use super::features::MIN_ISR;

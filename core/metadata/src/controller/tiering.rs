@@ -1,5 +1,5 @@
 //! Decides whether a topic may be tiered, issues its folder in the bucket, and keeps brokers that
-//! could not serve it out of the cluster (docs/adr/0024).
+//! could not serve it out of the cluster (docs/internals/adr/0024).
 
 use super::features::{TIERED_START, TIERED_STORAGE};
 use super::image::{Image, Resource, ResourceKind};
@@ -116,7 +116,7 @@ impl Image {
     }
 
     /// The record for a log start offset that `broker` requests, unless the request is stale. Only
-    /// a later leader may lower the offset (docs/adr/0035).
+    /// a later leader may lower the offset (docs/internals/adr/0035).
     pub fn record_tiered_start(
         &self,
         broker: BrokerId,
@@ -295,7 +295,7 @@ impl Planner<'_> {
     }
 
     /// Announces the next generation if a heartbeat has the token of the current one, or if an
-    /// earlier release has left none (docs/adr/0033).
+    /// earlier release has left none (docs/internals/adr/0033).
     pub fn advance_generation(&mut self, written_token: u64) -> Option<Record> {
         let current = self.image.last_remote_id().map(|_| self.image.generations())?;
         if current.next.number == 0 {

@@ -1,4 +1,4 @@
-//! How far a voter's log is trusted in an election (docs/adr/0027).
+//! How far a voter's log is trusted in an election (docs/internals/adr/0027).
 //!
 //! Raft assumes that a voter retains everything that it has acknowledged. A voter that starts on an
 //! empty disk or an old copy violates this, and cannot detect it. So a candidate needs more than a

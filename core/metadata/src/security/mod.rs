@@ -2,7 +2,7 @@
 //! decisions made from it.
 //!
 //! Nothing here does I/O or draws randomness. TLS and the verification of OAuth tokens are the
-//! driver's work (docs/adr/0012).
+//! driver's work (docs/internals/adr/0012).
 
 pub mod acl;
 mod authorizer;

@@ -1,4 +1,5 @@
-//! One node's authorization settings, and how those of several nodes combine (docs/adr/0029).
+//! One node's authorization settings, and how those of several nodes combine
+//! (docs/internals/adr/0029).
 
 use super::{ALLOW_EVERYONE, AUTHORIZER, Identity, SUPER_USERS};
 use klamm_config::Properties;

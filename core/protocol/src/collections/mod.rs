@@ -1,6 +1,6 @@
 //! Ordered containers with the interface of `BTreeMap` and `BTreeSet`, and sorts, with a small
-//! fraction of their code per element type (docs/adr/0018). They are shared by klamm's crates, and
-//! are not part of the public API.
+//! fraction of their code per element type (docs/internals/adr/0018). They are shared by klamm's
+//! crates, and are not part of the public API.
 
 mod iter;
 mod map;

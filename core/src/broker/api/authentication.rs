@@ -7,7 +7,7 @@
 //!                          ▼   │   └──► Rejected         the error is sent after a delay, and the connection closed
 //!                      Authenticated                     a new handshake starts a re-authentication (KIP-368)
 //!                          │
-//!                          └──► Revoked                  its SCRAM credential has changed, and the connection is closed (docs/adr/0032)
+//!                          └──► Revoked                  its SCRAM credential has changed, and the connection is closed (docs/internals/adr/0032)
 //! ```
 
 use super::connections::Connections;

@@ -1,5 +1,5 @@
 //! `FetchSnapshot` on a broker listener: a leader's producer state as of the offset at which a
-//! follower's log starts (docs/PROTOCOL.md).
+//! follower's log starts (docs/reference/differences.md).
 
 use crate::broker::replica::{ReplicaManager, check_leader_epoch};
 use klamm_log::log::producers::{COPIED_BYTES_MAX, Producers};

@@ -1,5 +1,5 @@
 //! The cluster's time, as far as this node can tell it from its own clock and those of the others
-//! (docs/adr/0028).
+//! (docs/internals/adr/0028).
 //!
 //! It is a range. Things are stamped with its upper end and expire by its lower end, so doubt only
 //! delays expiry. A clock is kept as its offset from this node's monotonic clock, in milliseconds.

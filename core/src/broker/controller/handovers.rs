@@ -1,4 +1,5 @@
-//! Defers planned leader changes until the leaders have confirmed their handovers (docs/adr/0031).
+//! Defers planned leader changes until the leaders have confirmed their handovers
+//! (docs/internals/adr/0031).
 //!
 //! ```text
 //!   plan ──replaces leaders──► NoOpRecord names them ──► their heartbeats confirm ──► plan again, and propose

@@ -1,5 +1,5 @@
 //! Decides whether a follower can continue its log with batches that the leader has already
-//! compacted (docs/adr/0007).
+//! compacted (docs/internals/adr/0007).
 //!
 //! Any removed offset may have held a tombstone or a transaction marker for a record that the
 //! follower has. The key would then survive here, or an aborted transaction would end with its

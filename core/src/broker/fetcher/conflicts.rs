@@ -1,5 +1,5 @@
 //! A follower keeps the committed records that its leader lacks, and reports them to the controller
-//! (docs/adr/0027).
+//! (docs/internals/adr/0027).
 //!
 //! The leader has then lost records without knowing it, as on an old copy of its disk. Only an
 //! election that an operator has allowed to lose records makes the follower give them up.

@@ -1,6 +1,6 @@
 //! Copies the leader's producer state to an empty log that starts above offset 0
-//! (docs/PROTOCOL.md). Without it, the replica would as leader append the retry of a batch that was
-//! written and deleted.
+//! (docs/reference/differences.md). Without it, the replica would as leader append the retry of a
+//! batch that was written and deleted.
 //!
 //! Nothing on disk says whether an empty log without producers lacks any. So the follower asks
 //! whenever it starts to follow with such a log.

@@ -1,5 +1,5 @@
 //! Finds the leaders that this follower cannot reach, for its report to the controller
-//! (docs/adr/0020).
+//! (docs/internals/adr/0020).
 //!
 //! Such a broker is probed until it responds or is fenced, also after it has lost its leaderships.
 //! Otherwise it would get them back.

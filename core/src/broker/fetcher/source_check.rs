@@ -1,5 +1,5 @@
 //! Reads a leader's copy of a follower's offsets before the follower deletes its own, if no third
-//! replica has them (docs/adr/0007).
+//! replica has them (docs/internals/adr/0007).
 //!
 //! The check uses ordinary fetches from below the follower's log end offset, and discards their
 //! batches.

@@ -51,9 +51,9 @@ impl ReplicaFetchers {
             .partition(id)
             .is_some_and(|state| state.isr.contains(&cx.me()) || state.elr.contains(&cx.me()));
         // In a compacted log, truncation could remove records that replaced older ones here, or
-        // tombstones that the leader has already dropped (docs/adr/0007). `compacted.rs` catches
-        // the second case if the high watermarks do not show it. Otherwise the log is kept, since a
-        // leader that has lost its tail would hold the only copy.
+        // tombstones that the leader has already dropped (docs/internals/adr/0007). `compacted.rs`
+        // catches the second case if the high watermarks do not show it. Otherwise the log is kept,
+        // since a leader that has lost its tail would hold the only copy.
         let is_compacted_here =
             follower.log.has_gaps() && to < follower.high().max(follower.log.cleaned());
         let is_compacted_there =

@@ -1,5 +1,5 @@
 //! The handovers that the controller has requested of this broker. Its heartbeats confirm them
-//! (docs/adr/0031).
+//! (docs/internals/adr/0031).
 
 use crate::broker::context::Context;
 use crate::broker::replica::{HANDOVER_DURATION, ReplicaManager};

@@ -1,6 +1,6 @@
 //! Shutdown. A broker first waits until its followers have all acknowledged records
-//! (docs/adr/0031). It then has the controller move its leaderships away (KIP-841), finishes its
-//! writes, and halts.
+//! (docs/internals/adr/0031). It then has the controller move its leaderships away (KIP-841),
+//! finishes its writes, and halts.
 
 use super::{Lifecycle, Timer};
 use crate::broker::context::{Context, Phase};

@@ -1,4 +1,4 @@
-//! Asks the other replicas of a partition how far they have compacted it (docs/adr/0007).
+//! Asks the other replicas of a partition how far they have compacted it (docs/internals/adr/0007).
 //!
 //! A consumer can read a record from one replica and continue on another. So `delete.retention.ms`
 //! begins for a tombstone only when the records that it deletes are gone from all of them.

@@ -1,5 +1,5 @@
 //! Exchanges clock readings in the fetches of the metadata log, and keeps the time in that log for
-//! the next start (docs/adr/0028).
+//! the next start (docs/internals/adr/0028).
 
 use super::MetadataManager;
 use crate::broker::context::{Alert, Context, Jump, Phase};

@@ -1,4 +1,5 @@
-//! Keeps this node from giving up committed metadata for a leader that lacks it (docs/adr/0027).
+//! Keeps this node from giving up committed metadata for a leader that lacks it
+//! (docs/internals/adr/0027).
 //!
 //! Such a leader was elected by voters that had lost records, and may have reused an epoch. So two
 //! logs match only if the batch that began their common epoch has the same checksum.

@@ -1,4 +1,4 @@
-//! Recovery from a corrupt metadata log (docs/adr/0008).
+//! Recovery from a corrupt metadata log (docs/internals/adr/0008).
 //!
 //! ```text
 //!   found at start:      save the floor ─► drop the log ─► fetch it from the leader ─► at the floor: apply it, stand for election again

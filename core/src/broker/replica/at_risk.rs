@@ -1,5 +1,5 @@
 //! Tracks the logs that may lack a tombstone or transaction marker which other replicas have
-//! already removed (docs/adr/0007).
+//! already removed (docs/internals/adr/0007).
 //!
 //! Those are removed only after all replicas have fetched them. So a log is at risk from the moment
 //! that it begins empty or loses its end outside the ISR, until it is in the ISR again. The risk is

@@ -1,4 +1,4 @@
-//! Keeps compaction away from logs that are being copied (docs/adr/0007).
+//! Keeps compaction away from logs that are being copied (docs/internals/adr/0007).
 //!
 //! A copy must not get a record from before a compaction and miss its tombstone or transaction
 //! marker afterwards. So a log is not compacted while it moves to another directory, and keeps its

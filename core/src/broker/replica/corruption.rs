@@ -1,4 +1,4 @@
-//! What happens to a corrupt replica (docs/adr/0008).
+//! What happens to a corrupt replica (docs/internals/adr/0008).
 //!
 //! ```text
 //!   corrupt batch found ──► reported as lost (`assignments.rs`) ──► written off by the controller ──► emptied ──► follows the leader

@@ -1,5 +1,5 @@
 //! Begins and ends the handovers of local leaders, which precede a planned leader change
-//! (docs/adr/0031).
+//! (docs/internals/adr/0031).
 
 use super::{ReplicaManager, Timer};
 use crate::broker::context::Context;

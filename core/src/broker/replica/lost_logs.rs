@@ -4,7 +4,7 @@
 //! The controller's assignment can be wrong: a delayed `AssignReplicasToDirs` restores an old one,
 //! and it guesses for a broker that registered with one directory. An empty log in the assigned
 //! directory would then count as complete. So such a replica is treated as if it had moved out of
-//! that directory (`stale_logs.rs`, docs/adr/0006).
+//! that directory (`stale_logs.rs`, docs/internals/adr/0006).
 
 use super::ReplicaManager;
 use super::assignments::assigned_dir;

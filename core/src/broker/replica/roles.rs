@@ -266,7 +266,7 @@ pub(super) fn is_registered(cx: &Context, image: &Image) -> bool {
 
 /// Whether the controller knows the directory of a replica. Until then nothing may be committed on
 /// it: its disk could be replaced without anyone noticing that the log is a new one
-/// (docs/adr/0006).
+/// (docs/internals/adr/0006).
 pub(super) fn is_assigned_to_dir(state: &image::Partition, replica: BrokerId) -> bool {
     state.directory(replica) != Some(directory::UNASSIGNED) || mutant!(UntoldCounts)
 }

@@ -1,5 +1,5 @@
 //! With `log.durability=page-cache`, a leader whose ISR is below `min.insync.replicas` syncs its
-//! committed records (docs/adr/0004).
+//! committed records (docs/internals/adr/0004).
 //!
 //! A replica outside the ISR may discard its log once the leader answers it, because that log is
 //! corrupt or compaction has overtaken it. One power loss could then destroy the only other copy.

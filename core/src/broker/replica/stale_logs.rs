@@ -3,7 +3,7 @@
 //! The entry of a deleted log is retained as long as the controller assigns the replica to that
 //! log's directory. If the directory that the replica moved to were lost meanwhile, nothing else
 //! would tell a restarted broker that a new log lacks the replica's records, and the controller
-//! would count on them. See docs/adr/0006.
+//! would count on them. See docs/internals/adr/0006.
 
 use super::ReplicaManager;
 use super::assignments::assigned_dir;

@@ -1,5 +1,5 @@
 //! The file `catch-up-checkpoint`: the logs for which other replicas may not have kept tombstones
-//! and transaction markers (docs/adr/0007).
+//! and transaction markers (docs/internals/adr/0007).
 //!
 //! One file serves all log directories, so that an entry survives a move, and one write covers all
 //! changes of an input.

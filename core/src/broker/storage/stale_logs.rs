@@ -5,7 +5,7 @@
 //! The file is replaced whole. A log is stale from the moment the file durably lists it, so no
 //! record is acknowledged by a log that a restart would delete. A new log reuses the folder of a
 //! stale one only after the entry is durably gone. An entry for an offline directory stays until
-//! the directory is back. See docs/adr/0006.
+//! the directory is back. See docs/internals/adr/0006.
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, StoreOutcome};

@@ -1,4 +1,4 @@
-//! `Tiering`: writes the bucket (docs/adr/0024).
+//! `Tiering`: writes the bucket (docs/internals/adr/0024).
 //!
 //! Each tiered partition that this broker leads has a `Writer`. `commit` claims and updates its
 //! manifest, `upload` makes its segments, `retention` decides what either tier deletes, and `check`

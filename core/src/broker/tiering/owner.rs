@@ -1,4 +1,4 @@
-//! Decides whether this broker may write the bucket (docs/adr/0033).
+//! Decides whether this broker may write the bucket (docs/internals/adr/0033).
 //!
 //! Every broker lists the cluster's folder at each interval, and writers do so around each commit.
 //! One broker also writes the next generation, and reports that in its heartbeat.

@@ -361,7 +361,7 @@ fn why_fatal(
     {
         return Some(
             "klamm does not read the logins of Bitnami's image, and no listener uses SASL; see \
-             docs/CONTAINERS.md"
+             docs/guide/install.md#containers"
                 .to_owned(),
         );
     }

@@ -1,5 +1,5 @@
 //! Writes responses: what is in memory with as few writes as possible, and file regions with
-//! `sendfile` where that is safe (docs/adr/0030).
+//! `sendfile` where that is safe (docs/internals/adr/0030).
 
 use super::flow::Flow;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! `klamm cluster take-over-bucket` (docs/adr/0033).
+//! `klamm cluster take-over-bucket` (docs/internals/adr/0033).
 
 use super::brokers;
 use crate::cli::configs::{self, BROKER};

@@ -1,8 +1,8 @@
 //! `klamm cluster elect --from-bucket`: continues tiered partitions whose replicas are all lost.
 //!
 //! It reassigns them to live brokers, and elects one of the empty replicas uncleanly. That leader
-//! restarts its log at the end of the bucket's records (docs/adr/0024). A former replica that
-//! returns finds that it was reassigned, and deletes its log.
+//! restarts its log at the end of the bucket's records (docs/internals/adr/0024). A former replica
+//! that returns finds that it was reassigned, and deletes its log.
 
 use super::plan::{Plan, Racks};
 use super::reassign::Layout;

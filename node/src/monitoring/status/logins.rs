@@ -1,5 +1,5 @@
 //! Admits HTTP requests with the node's ACLs and with the logins of its SASL listeners
-//! (docs/adr/0032).
+//! (docs/internals/adr/0032).
 
 use crate::monitoring::http::sender::Login;
 use crate::monitoring::http::{Access, Admission, Sender};

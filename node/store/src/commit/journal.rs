@@ -1,5 +1,5 @@
 //! The write-ahead journal of a log directory: one sync makes small appends to any number of logs
-//! durable (docs/adr/0014).
+//! durable (docs/internals/adr/0014).
 //!
 //! Appends go to their segments at once, and a copy goes to the journal when they are synced. The
 //! journal has two files, which successive *generations* use in turn. A *checkpoint* syncs the

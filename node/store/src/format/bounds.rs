@@ -1,5 +1,5 @@
 //! The bounds file of a log directory: one [`Bound`] for each log, which tells corruption from a
-//! torn write (docs/adr/0008).
+//! torn write (docs/internals/adr/0008).
 //!
 //! Invariant: every valid record on disk is true of its log. An end offset is raised after the
 //! log's sync and before its acknowledgement, without a sync of its own, so it survives a killed

@@ -1,4 +1,4 @@
-//! Checksums for small files whose formats have no room for one (docs/INTEGRITY.md).
+//! Checksums for small files whose formats have no room for one (docs/internals/formats.md).
 //!
 //! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc.tmp`. It is created before
 //! the new content gets its name, and the old one is removed afterwards, so the directory sync of

@@ -1,5 +1,5 @@
 //! The journal's files: a sequence of frames, one for each commit, with the appends that it made
-//! durable (docs/adr/0014).
+//! durable (docs/internals/adr/0014).
 
 use crate::format::names::is_log_folder;
 use bytes::{Buf as _, BufMut as _, Bytes};

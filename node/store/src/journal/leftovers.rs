@@ -1,5 +1,5 @@
 //! The files in which a replay leaves what it could not use, until recovery has shown whether a log
-//! needs it (docs/adr/0014).
+//! needs it (docs/internals/adr/0014).
 //!
 //! | File | Holds | Until |
 //! |---|---|---|

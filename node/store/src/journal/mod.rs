@@ -1,5 +1,5 @@
-//! The files of a directory's write-ahead journal (docs/adr/0014): their format, their replay at
-//! startup, and the appends that wait for them. `commit` decides when they are written.
+//! The files of a directory's write-ahead journal (docs/internals/adr/0014): their format, their
+//! replay at startup, and the appends that wait for them. `commit` decides when they are written.
 
 mod counters;
 pub(super) mod frame;

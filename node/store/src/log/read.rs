@@ -2,7 +2,7 @@
 //! decodes records.
 //!
 //! Every batch of a result is verified, and a region ends before the first one that is corrupt
-//! (docs/adr/0030). A read that overlaps a truncation is retried.
+//! (docs/internals/adr/0030). A read that overlaps a truncation is retried.
 
 use super::Log;
 use super::table::LogTable;

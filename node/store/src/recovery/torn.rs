@@ -1,5 +1,5 @@
 //! Tells a torn write from corruption above the durable bound, which a power loss can leave a
-//! second behind the acknowledgements (docs/adr/0008).
+//! second behind the acknowledgements (docs/internals/adr/0008).
 //!
 //! A torn write leaves a file that is too short, or sectors that read as zeros. A batch that is
 //! complete and has neither was corrupted later.

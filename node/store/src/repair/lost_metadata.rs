@@ -1,5 +1,5 @@
 //! Committed metadata that a node's own log has lost is taken from other nodes, or else skipped
-//! (docs/adr/0025).
+//! (docs/internals/adr/0025).
 
 use super::metadata::{Parts, Usable};
 use super::{Damage, Directory};

@@ -1,5 +1,6 @@
 //! Iterates over the batches of a segment, and verifies the header fields that no checksum covers.
-//! Reads, truncation, compaction and recovery all find their batches here (docs/INTEGRITY.md).
+//! Reads, truncation, compaction and recovery all find their batches here
+//! (docs/internals/formats.md).
 //!
 //! A batch begins where the previous one ends, or where the layout file says. A gap that is not
 //! recorded there, as in a segment that Kafka compacted, is accepted only if the batch also fits

@@ -1,6 +1,6 @@
 //! The layout file of a segment: a checksummed record of what its batches do not prove, namely
-//! where offsets are skipped and which batch has the largest timestamp (docs/INTEGRITY.md). Most
-//! segments need none.
+//! where offsets are skipped and which batch has the largest timestamp (docs/internals/formats.md).
+//! Most segments need none.
 //!
 //! Every valid entry is true of the segment, but entries may be missing. One flipped bit in an
 //! entry is corrected; other corrupt entries are ignored.

@@ -1,5 +1,5 @@
 //! An empty file that keeps Apache Kafka from starting on klamm's directories until they are
-//! prepared for it (docs/adr/0013).
+//! prepared for it (docs/internals/adr/0013).
 //!
 //! Kafka opens the metadata log first, and stops at a swap file whose name is not an offset. Its
 //! error message quotes the name.

@@ -1,5 +1,5 @@
-//! Allocates disk blocks beyond the end of a growing segment (docs/adr/0026). The file's length
-//! does not change.
+//! Allocates disk blocks beyond the end of a growing segment (docs/internals/adr/0026). The file's
+//! length does not change.
 
 use crate::syscalls;
 use std::fs::File;

@@ -1,4 +1,5 @@
-//! The interfaces and data folders of all releases still work. See `docs/COMPATIBILITY.md`.
+//! The interfaces and data folders of all releases still work. See
+//! `docs/reference/compatibility.md`.
 
 mod cluster;
 mod commands;

@@ -47,9 +47,9 @@ async fn reference_is_current() {
 
 The Kafka APIs that klamm serves. A request for any other API, or on a listener that does not serve it, closes the connection.
 As in Kafka, ApiVersions also advertises Produce versions 0 to 2, which are not served: older librdkafka releases do not compress otherwise.
-Broker listeners also serve FetchSnapshot, for [producer snapshots](../PROTOCOL.md#producer-snapshots), but do not advertise it.
-They serve GetTelemetrySubscriptions and PushTelemetry too, and advertise them while a [client metrics](../CLIENT-METRICS.md) subscription exists.
-See also [the protocol](../PROTOCOL.md) and the [differences from Kafka](../KAFKA-DIFFERENCES.md).
+Broker listeners also serve FetchSnapshot, for [producer snapshots](../reference/differences.md#producer-snapshots), but do not advertise it.
+They serve GetTelemetrySubscriptions and PushTelemetry too, and advertise them while a [client metrics](../guide/monitor.md#client-metrics) subscription exists.
+See also [the protocol](../reference/differences.md) and the [differences from Kafka](../reference/differences.md).
 
 {apis}
 

@@ -44,8 +44,8 @@ fn reference_is_current() {
         "\
 # Configuration keys
 
-Every key that klamm knows. [Configuring a node](../CONFIGURATION.md) explains how to set them, and
-[differences from Kafka](../KAFKA-DIFFERENCES.md#configuration) lists those that behave differently.
+Every key that klamm knows. [Configuring a node](../guide/configure.md) explains how to set them, and
+[differences from Kafka](../reference/differences.md#configuration) lists those that behave differently.
 
 - Keys that klamm acts on, unless the description says otherwise: [broker](#broker-keys), [topic](#topic-keys), [group](#group-keys).
 - Kafka's other broker keys: [rejected](#rejected-broker-keys), [ignored](#ignored-broker-keys).
@@ -64,8 +64,8 @@ A topic that does not set a key inherits the broker default. Where there are sev
 
 ## Group keys
 
-The `consumer.` keys apply to groups that use the consumer protocol (KIP-848), the `share.` keys to [share groups](../SHARE-GROUPS.md), and the
-`streams.` keys to [streams groups](../STREAMS-GROUPS.md).
+The `consumer.` keys apply to groups that use the consumer protocol (KIP-848), the `share.` keys to [share groups](../guide/groups.md#share-groups), and the
+`streams.` keys to [streams groups](../guide/groups.md#streams-groups).
 Each overrides the broker key of the same name with the prefix `group.`, if there is one.
 
 {group_keys}
@@ -83,7 +83,7 @@ These have no effect. The node starts and lists them in a warning.
 {ignored}
 
 These security keys have no effect either. But a node with a TLS or SASL listener does not start if one of them names a custom Java class, or
-enables delegation tokens ([Security](../SECURITY.md#differences-from-kafka)).
+enables delegation tokens ([Security](../guide/secure.md#differences-from-kafka)).
 
 {security}
 "

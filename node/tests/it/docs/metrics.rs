@@ -15,7 +15,7 @@ fn reference_is_current() {
         "\
 # Metrics
 
-The Prometheus metrics that klamm exports. [Monitoring](../MONITORING.md) explains their names and labels, and which ones to alert on.
+The Prometheus metrics that klamm exports. [Monitoring](../guide/monitor.md) explains their names and labels, and which ones to alert on.
 
 ## Node
 
@@ -25,13 +25,13 @@ Served at `/metrics` on the address in `http.listen`.
 
 ## Clients
 
-Served at `/metrics/clients`, beside the [metrics that clients push](../CLIENT-METRICS.md).
+Served at `/metrics/clients`, beside the [metrics that clients push](../guide/monitor.md#client-metrics).
 
 {clients}
 
 ## Consumer lag
 
-Served at `/metrics` by the [lag monitor](../LAG.md), and at `/lag/metrics` by a broker.
+Served at `/metrics` by the [lag monitor](../guide/lag.md), and at `/lag/metrics` by a broker.
 
 {lag}
 "

@@ -17,7 +17,7 @@ fn reference_is_current() {
         "\
 # Mutants
 
-A mutant is a known bug that can be switched on in the [simulator](../SIMULATION.md), to check that simulation finds it.
+A mutant is a known bug that can be switched on in the [simulator](../testing/simulate.md), to check that simulation finds it.
 Mutants are not compiled into the `klamm` binary. There are {count}.
 
 ```sh

@@ -1,5 +1,5 @@
-//! The journal entries that would survive any power loss. Each frame is read once; docs/adr/0014
-//! has the format.
+//! The journal entries that would survive any power loss. Each frame is read once;
+//! docs/internals/formats.md#journal has the format.
 
 use crate::world::disk::watch::{Change, Image};
 use bytes::{Buf as _, Bytes};

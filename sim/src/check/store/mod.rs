@@ -127,7 +127,7 @@ impl Stores {
             ));
         }
         // It could have a record from before the compaction, and lack its tombstone or transaction
-        // marker (docs/adr/0007).
+        // marker (docs/internals/adr/0007).
         if copy.first_append.is_some_and(|began| began <= source.compacted_until) {
             return Err("was made while its source was being compacted".to_owned());
         }

@@ -1,4 +1,5 @@
-//! Damages the files beside a node's logs before it starts (docs/simulation/fault-bounds.md).
+//! Damages the files beside a node's logs before it starts
+//! (docs/internals/simulator-faults.md#fault-bounds).
 
 use crate::check::Oracle;
 use crate::check::corruption::ESSENTIAL_FILES;

@@ -161,7 +161,7 @@ fn feign_gap(
 }
 
 /// For each log, its segments that may be struck, with the length of the part that may be. That
-/// ends at the durable bound that would survive a power loss (docs/adr/0008).
+/// ends at the durable bound that would survive a power loss (docs/internals/adr/0008).
 fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(String, u64)>> {
     let synced = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
     let of_log = |(folder, end): (String, Offset)| {

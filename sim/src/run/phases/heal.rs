@@ -1,4 +1,5 @@
-//! Ends the faults, and waits until the cluster counts as healed (docs/simulation/fault-bounds.md).
+//! Ends the faults, and waits until the cluster counts as healed
+//! (docs/internals/simulator-checks.md#phases-of-a-run).
 
 use super::tier::{Exit, Tier};
 use super::{POLL, Patience, Phases, REPLICAS_LIMIT, SNAPSHOTS_LIMIT, UP_LIMIT};
@@ -285,9 +286,9 @@ fn has_replaceable_stray(_: &mut Oracle, view: View<'_>, _: &[Disk]) -> bool {
         && view.partitions().any(|it| is_stray(it) && has_other_leader(it.id))
 }
 
-/// A corrupt replica can become the last one (docs/simulation/fault-bounds.md). If it does not
-/// open, or no follower gets past the corrupt batch, the operator restores its segments from a
-/// backup. Returns whether that happened, so that the node needs a restart.
+/// A corrupt replica can become the last one (docs/internals/simulator-faults.md#fault-bounds). If
+/// it does not open, or no follower gets past the corrupt batch, the operator restores its segments
+/// from a backup. Returns whether that happened, so that the node needs a restart.
 fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
     injection::delete_corrupt_files(&disks[0]);
     let is_last = |id| {

@@ -1,4 +1,4 @@
-//! The newest offset of each key, within a memory limit (docs/adr/0007).
+//! The newest offset of each key, within a memory limit (docs/internals/adr/0007).
 
 use super::key::Digest;
 use klamm_protocol::id::Offset;

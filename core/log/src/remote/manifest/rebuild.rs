@@ -1,5 +1,5 @@
 //! Loads a manifest, and rebuilds it from the segments if it is corrupt, missing or outdated
-//! (docs/adr/0034).
+//! (docs/internals/adr/0034).
 //!
 //! ```text
 //!   load ──► read the intact manifests ──► list the segments ──► inspect the unlisted ones ──► list the manifests again

@@ -26,7 +26,7 @@ message! {
         klamm_clock: KlammClock = 12..; tag 10010,
     }
 
-    /// Only in fetches of the metadata log (docs/adr/0028). A time of 0 is unknown.
+    /// Only in fetches of the metadata log (docs/internals/adr/0028). A time of 0 is unknown.
     KlammClock {
         own_time: Timestamp = ..,
         cluster_time: Timestamp = ..,

@@ -308,7 +308,7 @@ message! {
 
 message! {
     /// Changes no metadata (KIP-835). klamm's controller uses it to ask leaders for a handover, and
-    /// to note the probation of its clock (docs/adr/0028).
+    /// to note the probation of its clock (docs/internals/adr/0028).
     NoOpRecord {
         klamm_jump_ms: i64 = ..; tag 10011,
         klamm_jump_age_ms: i64 = ..; tag 10012,

@@ -1,4 +1,4 @@
-//! The log start offset of the tiered partitions that this broker leads (docs/adr/0035).
+//! The log start offset of the tiered partitions that this broker leads (docs/internals/adr/0035).
 //!
 //! ```text
 //!   retention, DeleteRecords ──► heartbeat ──► metadata log ──► clients, the local log, the manifest, the segments

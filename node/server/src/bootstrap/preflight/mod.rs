@@ -42,7 +42,7 @@ pub fn check(log_dirs: &[PathBuf]) -> Result<Inspection, String> {
     }
     Err(format!(
         "the log directories hold data that this version of klamm cannot serve:{list}\nNothing \
-         was changed. See docs/MIGRATION.md"
+         was changed. See docs/guide/migrate.md"
     ))
 }
 

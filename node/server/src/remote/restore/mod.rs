@@ -1,5 +1,5 @@
 //! Gives a running cluster the topics, records and group offsets that another cluster left in the
-//! same bucket (docs/adr/0024).
+//! same bucket (docs/internals/adr/0024).
 //!
 //! ```text
 //!   plan, verify ──► create the topics ──► commit the groups' offsets ──► copy each partition's segments, then its manifest ──► wait for the leaders
