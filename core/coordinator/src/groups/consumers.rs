@@ -105,7 +105,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
         let group_id = body.group_id.clone();
-        let heartbeat = self.to_heartbeat(caller, body);
+        let heartbeat = self.read_heartbeat(caller, body);
         let ctx = self.context_for(now, &group_id, topics);
         let mut events = Vec::new();
         let mut upgraded = None;
@@ -253,7 +253,7 @@ impl Coordinator {
         self.topics_version += 1;
     }
 
-    fn to_heartbeat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Heartbeat {
+    fn read_heartbeat(&mut self, caller: Caller, body: ConsumerGroupHeartbeatRequest) -> Heartbeat {
         // Like Kafka, give a member without an id a random UUID in Kafka's text format.
         let id = if body.member_id.is_empty() {
             Uuid(self.rng.random()).to_string()

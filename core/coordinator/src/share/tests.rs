@@ -121,7 +121,7 @@ fn a_gap_larger_than_the_window_is_passed_once_the_records_before_it_are_complet
         [(0, 1, true), (1, 500, false), (1 << 40, (1 << 40) + 1, true)],
     );
     assert_eq!(fetch(&mut window, 1, 10, &log), [(0, 0, 1)]);
-    assert_eq!((window.len(), fetch(&mut window, 1, 10, &log)), (100, Vec::new()));
+    assert_eq!((window.record_count(), fetch(&mut window, 1, 10, &log)), (100, Vec::new()));
     acknowledge(&mut window, at(1), 1, (0, 0), ACCEPT).unwrap();
     assert_eq!(fetch(&mut window, 1, 10, &log), [(1 << 40, 1 << 40, 1)]);
 }

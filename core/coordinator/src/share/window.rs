@@ -152,7 +152,7 @@ impl Window {
         offset.clamp(self.start, self.end()).since(self.start) as usize
     }
 
-    pub fn len(&self) -> usize {
+    pub fn record_count(&self) -> usize {
         self.records.len()
     }
 
@@ -168,12 +168,15 @@ impl Window {
 
     /// The offsets that a fetch of `records` should read next. `None` while the window is full.
     pub fn next_range(&self, settings: &ShareSettings, records: usize) -> Option<(Offset, Offset)> {
-        let from =
-            self.first_available.or((self.len() < settings.locks_max).then_some(self.end()))?;
+        let from = self
+            .first_available
+            .or((self.record_count() < settings.locks_max).then_some(self.end()))?;
         Some((
             from,
             self.offset(
-                self.index(from).saturating_add(records).min(self.len().max(settings.locks_max)),
+                self.index(from)
+                    .saturating_add(records)
+                    .min(self.record_count().max(settings.locks_max)),
             ),
         ))
     }
@@ -207,7 +210,7 @@ impl Window {
             }
             at = at.max(span.first).max(self.start);
             if span.is_deliverable && at < span.next {
-                let is_full = at >= self.end() && self.len() >= settings.locks_max;
+                let is_full = at >= self.end() && self.record_count() >= settings.locks_max;
                 if is_full || (span.bytes > demand.bytes && !demand.is_first) {
                     break;
                 }
@@ -304,7 +307,7 @@ impl Window {
 
     /// Adds the next offset, unless the window has `len_max` already.
     fn extend(&mut self, len_max: usize) -> bool {
-        if self.len() >= len_max {
+        if self.record_count() >= len_max {
             return false;
         }
         let offset = self.end();
@@ -440,7 +443,7 @@ impl Window {
         if start > self.start {
             self.records.drain(..self.index(start));
             self.start = start;
-            self.changes = self.changes + 1;
+            self.changes += 1;
             self.refresh();
         }
     }
@@ -486,7 +489,7 @@ impl Window {
     fn drop_complete(&mut self) {
         while self.records.pop_front_if(|record| record.is_complete()).is_some() {
             self.start = self.start.plus(1);
-            self.changes = self.changes + 1;
+            self.changes += 1;
         }
     }
 

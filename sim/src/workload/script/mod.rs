@@ -238,7 +238,7 @@ impl Actor for ScriptActor {
             match input {
                 ToClient::Tick => {}
                 ToClient::Connected { conn } => {
-                    drop(io.connections.entry(conn).and_modify(|is_open| *is_open = true))
+                    io.connections.entry(conn).and_modify(|is_open| *is_open = true);
                 }
                 ToClient::Closed { conn } => drop(io.connections.remove(&conn)),
                 ToClient::Answer { call, response } => drop(io.responses.insert(call, *response)),

@@ -191,8 +191,8 @@ impl Loads {
         let process = &mut self.processes[number];
         self.ranking.remove(&(process.rank(), number));
         process.members.remove(&(self.counts[member], member));
-        self.counts[member] = self.counts[member] + 1;
-        process.tasks = process.tasks + 1;
+        self.counts[member] += 1;
+        process.tasks += 1;
         process.members.insert((self.counts[member], member));
         self.ranking.insert((process.rank(), number));
         self.targets[member].entry(role.instead_of(task.key)).or_default().insert(task.index);

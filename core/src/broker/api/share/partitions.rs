@@ -512,8 +512,11 @@ impl SharePartitions {
                 .next_write()
                 .into_iter()
                 .for_each(|state| submit(with, key, StateOp::Write(state)));
-            (expiry, records, is_writing) =
-                (active.window.first_expiry(), active.window.len(), active.storing.is_some());
+            (expiry, records, is_writing) = (
+                active.window.first_expiry(),
+                active.window.record_count(),
+                active.storing.is_some(),
+            );
         }
         if expiry != entry.expiry {
             if let Some(at) = std::mem::replace(&mut entry.expiry, expiry) {
