@@ -1,5 +1,4 @@
-//! The `delay-message` fault, for both tiers: it waits for a message of its kind, and holds that
-//! one back.
+//! The `delay-message` fault for both tiers: waits for a message of the given kind and delays it.
 
 use crate::check::Oracle;
 use crate::plan::STALL_BEYOND_LOAD;
@@ -11,7 +10,7 @@ use klamm_protocol::ApiKey;
 pub(crate) struct Sent {
     pub(crate) api: ApiKey,
     pub(crate) is_response: bool,
-    /// The node that makes the request, unless a client does.
+    /// The node that sends the request, or `None` for a client.
     pub(crate) caller: Option<u32>,
     pub(crate) server: u32,
 }
@@ -36,7 +35,7 @@ impl Delays {
         std::mem::take(&mut self.delayed)
     }
 
-    /// Until when a message is held back, if it is.
+    /// The time until which the message is delayed, if it is.
     pub(crate) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
         let kind = (sent.api.number(), sent.is_response, sent.caller.is_some());
         let (at, by) = self.armed.iter().enumerate().find_map(|(at, fault)| {

@@ -1,5 +1,5 @@
-//! What the driver of a secured node would do: it supplies the SASL settings, and names users after
-//! their certificates.
+//! Does the work of a secured node's driver: supplies the SASL settings and derives principals from
+//! certificates.
 
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, SESSION, user_of};
 use crate::world::actor::{ClientId, node_of};
@@ -11,7 +11,7 @@ use klamm_metadata::security::scram::Scram;
 use klamm_protocol::id::ListenerId;
 use std::time::Duration;
 
-/// A secured broker has its SASL listener between that of clients and that of controllers.
+/// A secured broker's SASL listener is between its client listener and its controller listener.
 const SASL: ListenerId = ListenerId(1);
 
 fn has_sasl(config: &BrokerConfig) -> bool {
@@ -28,8 +28,8 @@ pub(crate) fn sasl(config: &BrokerConfig) -> SaslConfig {
     )
 }
 
-/// The listener at which a client arrives, and the name in its certificate. A link only tells the
-/// listener of clients from that of controllers.
+/// The listener that a client connects to, and the name in its certificate. A link distinguishes
+/// only the client listener from the controller listener.
 pub(crate) fn arrival(
     config: &BrokerConfig,
     client: ClientId,

@@ -1,5 +1,5 @@
-//! Connections between clients and nodes: what is sent one way arrives in that order, late, or not
-//! at all.
+//! Connections between clients and nodes. In each direction, messages arrive in order, but may be
+//! delayed or lost.
 
 use crate::model::reference::Question;
 use crate::world::actor::ClientId;
@@ -19,18 +19,18 @@ use std::collections::VecDeque;
 
 pub use crate::world::actor::LinkId;
 
-/// What a client awaits by a correlation id.
+/// A client's outstanding request, by correlation id.
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) call: CallId,
     pub(super) api: ApiKey,
     pub(super) version: i16,
-    /// What the reference model is to compare the answer with.
+    /// The request against which the reference model checks the response.
     pub(super) question: Option<Box<Question>>,
 }
 
-/// An answer on its way out of a node; it leaves when its regions are read and those before it have
-/// left.
+/// A response that a node is sending. It is sent once its regions have been read and all earlier
+/// responses have been sent.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) correlation: CorrelationId,
@@ -43,39 +43,38 @@ pub(super) struct Outgoing {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) client: ClientId,
-    /// What it calls itself in its requests.
+    /// The client id in its requests.
     pub(super) client_id: String,
-    /// The client's own name for it.
+    /// The client's id for this connection.
     pub(super) local: ConnId,
     pub(super) node: u32,
-    /// By which of its addresses, if not by its name.
+    /// The index of the node's address that was used, or `None` for its host name.
     pub(super) home: Option<u32>,
-    /// For what, where the client is a node.
+    /// The lane, if the client is a node.
     pub(super) lane: Option<Lane>,
-    /// Where it comes in.
+    /// The listener that accepts it.
     pub(super) listener: ListenerId,
-    /// Nothing sent earlier may arrive later.
+    /// The arrival time of the last message sent. Later messages may not arrive before it.
     pub(super) last_to_node: u64,
     pub(super) last_to_client: u64,
-    /// Nothing comes out of it at either end before.
+    /// Nothing is delivered at either end before this time.
     pub(super) stalled_until: u64,
-    /// The node has accepted it, and neither side has ended it.
+    /// The node has accepted it, and neither side has closed it.
     pub(super) open: bool,
     pub(super) awaited: SortedMap<CorrelationId, Awaited>,
     pub(super) outgoing: VecDeque<Outgoing>,
-    /// Under way, in the order in which it was sent: however long some of it is held, nothing
-    /// overtakes it.
+    /// Messages in flight, in send order. A delayed message is never overtaken.
     pub(super) to_node: VecDeque<ToNode>,
     pub(super) to_client: VecDeque<BackToClient>,
 }
 
-/// The connections that are there. Their names count up, and are their places: several are looked
-/// up with each event.
+/// The existing connections. Ids are sequential and index the vector, because each event needs
+/// several lookups.
 #[derive(Debug, Default)]
 pub(super) struct Links(Vec<Option<Box<Link>>>);
 
 impl Links {
-    /// Takes in a connection, under a name that none had before.
+    /// Adds a connection under a new id.
     pub(super) fn add(&mut self, link: Link) -> LinkId {
         self.0.push(Some(Box::new(link)));
         LinkId(self.0.len() as u64 - 1)
@@ -93,7 +92,7 @@ impl Links {
         self.0[id.0 as usize].take()
     }
 
-    /// The names of those that are meant, the oldest first.
+    /// The ids of the matching connections, oldest first.
     pub(super) fn such_as(&self, is_meant: impl Fn(&Link) -> bool) -> Vec<LinkId> {
         (0..)
             .zip(&self.0)
@@ -103,7 +102,7 @@ impl Links {
     }
 }
 
-/// What travels to a node.
+/// A message in flight to a node.
 #[derive(Debug)]
 pub(super) enum ToNode {
     Connect,
@@ -112,7 +111,7 @@ pub(super) enum ToNode {
 }
 
 impl ToNode {
-    /// What it is, as far as its way is concerned.
+    /// The kind of message, as the network sees it.
     pub(super) fn message(&self) -> Message {
         match self {
             Self::Connect => Message::Connect,
@@ -122,7 +121,7 @@ impl ToNode {
     }
 }
 
-/// What travels to a client.
+/// A message in flight to a client.
 #[derive(Debug)]
 pub(super) enum BackToClient {
     Connected,
@@ -130,7 +129,7 @@ pub(super) enum BackToClient {
     Closed,
 }
 
-/// Makes a request ready for its way; with `bytes`, through the codec and back.
+/// Prepares a request for sending. With `bytes`, it is encoded and decoded again.
 pub(super) fn departing(header: RequestHeader, body: Request, bytes: bool) -> ToNode {
     let (header, body) = if bytes {
         let frame = encode_request(&header, &body).bytes().expect("clients send no regions");
@@ -142,7 +141,7 @@ pub(super) fn departing(header: RequestHeader, body: Request, bytes: bool) -> To
     ToNode::Request { header, body: Box::new(body), batches }
 }
 
-/// The same for an answer without regions.
+/// Prepares a response without regions for sending, like a request.
 pub(super) fn answering(
     awaited: &Awaited,
     correlation: CorrelationId,
@@ -183,7 +182,7 @@ fn records_of(body: &mut Response) -> impl Iterator<Item = &mut Records> {
         .flatten()
 }
 
-/// The file regions that an answer names, in order.
+/// The file regions that a response refers to, in order.
 pub(super) fn regions_of(body: &mut Response) -> Vec<Region> {
     let region = |chunk: &Chunk| match chunk {
         Chunk::Region(region) => Some(*region),
@@ -192,7 +191,7 @@ pub(super) fn regions_of(body: &mut Response) -> Vec<Region> {
     records_of(body).flat_map(|records| &records.0).filter_map(region).collect()
 }
 
-/// Puts the bytes of its regions into an answer.
+/// Replaces the regions of a response with their bytes.
 pub(super) fn fill(body: &mut Response, mut bytes: bytes::Bytes) {
     for records in records_of(body) {
         for chunk in &mut records.0 {
@@ -200,7 +199,7 @@ pub(super) fn fill(body: &mut Response, mut bytes: bytes::Bytes) {
                 *chunk = Chunk::Bytes(bytes.split_to(region.len as usize));
             }
         }
-        // Consumers read one run of bytes.
+        // Consumers read contiguous bytes.
         if let Some(whole) = records.bytes() {
             *records = Records(vec![Chunk::Bytes(whole)]);
         }

@@ -1,4 +1,4 @@
-//! Simulated clusters. The mesh drives cores and stores under an event loop of its own.
+//! Simulated clusters. The mesh drives cores and stores with its own event loop.
 
 pub(crate) mod delays;
 pub(crate) mod identities;

@@ -1,6 +1,7 @@
-//! One node of the mesh: a broker and a store over a faulty disk, with the lives it has had.
+//! One node of the mesh: a broker and a store on a faulty disk, across its incarnations.
 //!
-//! Holds no broker logic: it hands effects to the store and to the connections, and outcomes back.
+//! Contains no broker logic: it passes effects to the store and the connections, and passes the
+//! results back.
 
 use super::identities;
 use super::link::LinkId;
@@ -27,15 +28,15 @@ type Opening = Pin<Box<dyn Future<Output = Opened<Disk>> + Send>>;
 type Closing = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 type Reading = Pin<Box<dyn Future<Output = std::io::Result<Bytes>> + Send>>;
 
-/// What a node is made of, and keeps over its lives.
+/// The definition of a node, which persists across incarnations.
 pub struct Spec {
     /// The broker's configuration.
     pub config: Config,
-    /// Who it is, as its directory was formatted.
+    /// The identity that its directory was formatted with.
     pub identity: Identity,
-    /// How its store works.
+    /// The store's options.
     pub options: Options,
-    /// Its broker's seed; each life draws from another stream of it.
+    /// The broker's seed. Each incarnation uses a different stream of it.
     pub seed: u64,
 }
 
@@ -49,41 +50,40 @@ enum Life {
 struct Up {
     broker: Broker,
     store: Store<Disk>,
-    /// By their numbers, with whom they are for.
+    /// Reads in progress by number, each with its connection.
     reads: SortedMap<u64, (LinkId, Reading)>,
 }
 
-/// What a node did that the mesh must see to.
+/// A node event that the mesh must handle.
 #[derive(Debug)]
 pub enum Done {
-    /// It recovered and takes connections.
+    /// It has recovered and accepts connections.
     Opened,
-    /// It could not: words for the report.
+    /// It failed to recover, with a message for the report.
     Failed(String),
     /// The store is closed, and the process has ended.
     Closed,
-    /// The store has done something, and the broker was told.
+    /// A store operation has completed, and the broker has received the result.
     Stored {
-        /// What it was asked for.
+        /// The operation's ticket.
         ticket: Ticket,
-        /// Whether it could.
+        /// Whether it succeeded.
         is_ok: bool,
     },
     /// A region was read (`None`: it is gone or too short, the connection is to be closed).
     Read {
-        /// For which connection.
+        /// The connection that the read is for.
         link: LinkId,
-        /// The number that `read` gave.
+        /// The number that `read` returned.
         read: u64,
         /// Its bytes.
         bytes: Option<Bytes>,
     },
 }
 
-/// A node.
 pub struct Node {
     spec: Spec,
-    /// What is wrong with its file when it starts.
+    /// The error in its configuration file at startup.
     mistake: Option<Mistake>,
     /// One for each log directory.
     disks: Vec<Disk>,
@@ -100,14 +100,14 @@ impl Node {
         Self { spec, mistake: None, disks, pace, life: Life::Down, lives: 0, next_read: 0 }
     }
 
-    /// The same in the place of one that had so many lives.
+    /// Makes the node replace one that has had `lives` incarnations.
     #[must_use]
     pub fn after(self, lives: u64) -> Self {
         Self { lives, ..self }
     }
 
-    /// From its next life on, node `id` says that it is found at the so manieth of its addresses;
-    /// with 0, by its name.
+    /// From its next incarnation on, node `id` advertises its address number `home`, or its host
+    /// name if that is 0.
     pub fn advertise(&mut self, id: u32, home: u32) {
         let broker = &mut self.spec.config.broker;
         for endpoint in
@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Edits the file for its next start. Returns whether that has changed it.
+    /// Edits the configuration file for the next start. Returns whether it changed.
     pub(crate) fn set_mistake(&mut self, mistake: Option<Mistake>) -> bool {
         std::mem::replace(&mut self.mistake, mistake) != mistake
     }
@@ -131,19 +131,19 @@ impl Node {
         Config { sasl: identities::sasl(&self.spec.config.broker), has_bucket: true, ..config }
     }
 
-    /// The disk of its metadata in this life.
+    /// The disk that holds its metadata in this incarnation.
     #[must_use]
     pub fn disk(&self) -> &Disk {
         &self.disks[0]
     }
 
-    /// All of its disks in this life.
+    /// All of its disks in this incarnation.
     #[must_use]
     pub fn disks(&self) -> &[Disk] {
         &self.disks
     }
 
-    /// How often faults bit on its disks.
+    /// How often faults took effect on its disks.
     #[must_use]
     pub fn bites(&self) -> Bites {
         self.disks.iter().map(Disk::bites).fold(Bites::default(), Bites::and)
@@ -164,8 +164,8 @@ impl Node {
         }
     }
 
-    /// What its broker shows: of what may have changed since the last look, or with `all` of
-    /// everything.
+    /// Passes the broker's view to `with`: what may have changed since the last inspection, or
+    /// everything with `all`.
     pub fn look(&mut self, all: bool, mut with: impl FnMut(View<'_>)) {
         if let Life::Up(up) = &mut self.life {
             if all {
@@ -178,14 +178,15 @@ impl Node {
         }
     }
 
-    /// Lets its broker keep one copy of the topics that are equal in `newest`.
+    /// Makes the broker share the topics that are equal in `newest`, instead of keeping its own
+    /// copies.
     pub(super) fn share_metadata(&mut self, newest: &Image) {
         if let Life::Up(up) = &mut self.life {
             up.broker.share_metadata(newest);
         }
     }
 
-    /// Whether it is neither up nor on its way up.
+    /// Whether it is neither running nor starting.
     #[must_use]
     pub(crate) fn is_down(&self) -> bool {
         matches!(self.life, Life::Down)
@@ -205,13 +206,13 @@ impl Node {
         }
     }
 
-    /// How many lives it has had.
+    /// The number of incarnations so far.
     #[must_use]
     pub fn lives(&self) -> u64 {
         self.lives
     }
 
-    /// Begins a life: recovery first.
+    /// Starts an incarnation, beginning with recovery.
     pub fn start(&mut self) {
         assert!(self.is_down(), "a node is started once a life");
         self.lives += 1;
@@ -221,7 +222,7 @@ impl Node {
             Life::Recovering(Box::pin(async move { store::open(disks, &identity, options).await }));
     }
 
-    /// The process dies; with `power`, so does the machine.
+    /// Kills the process. With `power`, the machine also loses power.
     pub fn crash(&mut self, power: bool) {
         self.life = Life::Down;
         self.disks = self.disks.iter().map(|disk| disk.crash(power)).collect();
@@ -241,14 +242,14 @@ impl Node {
         }));
     }
 
-    /// Tells the broker what happened.
+    /// Passes an input to the broker.
     pub(crate) fn handle_input(&mut self, now: Now, input: Input) {
         if let Life::Up(up) = &mut self.life {
             up.broker.handle_input(now, input);
         }
     }
 
-    /// Tells the broker of a client's new connection, and who that is.
+    /// Notifies the broker of a client's new connection and its identity.
     pub(super) fn accept(&mut self, now: Now, conn: ConnId, client: ClientId, of_link: ListenerId) {
         let (listener, name) = identities::arrival(&self.spec.config.broker, client, of_link);
         let peer = ([10, 0, 0, 1], 40_000).into();
@@ -266,14 +267,14 @@ impl Node {
         }
     }
 
-    /// Gives the store something to do.
+    /// Submits an operation to the store.
     pub(crate) fn start_operation(&mut self, ticket: Ticket, op: StoreOp) {
         if let Life::Up(up) = &mut self.life {
             up.store.start(ticket, op);
         }
     }
 
-    /// Begins to read the bytes of regions, late and piece by piece. As in the node's sender, a
+    /// Starts to read the bytes of regions, with a delay and in chunks. As in the node's sender, a
     /// region that has changed fails.
     pub fn read(&mut self, link: LinkId, regions: Vec<Region>) -> u64 {
         let number = self.next_read;
@@ -306,9 +307,9 @@ impl Node {
         number
     }
 
-    /// Lets recovery, store and reads go on, as far as they can without time passing; one thing
-    /// done at a time. Before the broker hears of a failure it is shown to `last_look`: others may
-    /// come to know what a log will not show any more when it is closed.
+    /// Advances recovery, the store and reads as far as possible without time passing, and returns
+    /// one completion at a time. Before the broker receives a failure, its view is passed to
+    /// `last_look`: other nodes may learn state that a log no longer shows once it is closed.
     pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
         let mut last_look = Some(last_look);
         self.turn_observed(now, &mut |view, _, activity| {
@@ -318,7 +319,7 @@ impl Node {
         })
     }
 
-    /// The same, showing every result of the store to `observe` first.
+    /// Like `turn`, but first passes every result of the store to `observe`.
     pub(crate) fn turn_observed(
         &mut self,
         now: Now,
@@ -344,7 +345,7 @@ impl Node {
                             Err(error) => recovered.offline.push((dir, error.to_string())),
                         }
                     }
-                    // As in the node: a directory that does not open tells no id.
+                    // As in the real node, a directory that fails to open reports no id.
                     let mut config = self.config();
                     recovered.offline.iter().for_each(|(dir, _)| {
                         config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO
@@ -376,7 +377,7 @@ impl Node {
         }
     }
 
-    /// When the broker wants a tick, in its own time.
+    /// The time of the broker's next tick, on its own clock.
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         self.broker().and_then(Broker::deadline).map(|(at, _)| at.0)

@@ -1,4 +1,4 @@
-//! Virtual time for the mesh: one queue of what is to come, and disks whose operations end there.
+//! Virtual time for the mesh: one event queue, and disks whose operations complete through it.
 
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::{Cost, Pace};
@@ -10,12 +10,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-/// What is to come, in order of time, then of its making.
+/// Scheduled events, ordered by time, then by creation order.
 #[derive(Debug)]
 pub struct Timeline<E> {
     now: u64,
     made: u64,
-    /// When, which in the order of their making, and its place.
+    /// The time, sequence number and slot of each event.
     order: BinaryHeap<Reverse<(u64, u64, usize)>>,
     events: Vec<Option<E>>,
     free: Vec<usize>,
@@ -34,7 +34,7 @@ impl<E> Timeline<E> {
         self.now
     }
 
-    /// Lets `event` come at `at`, or at once if that has passed.
+    /// Schedules `event` for `at`, or for now if that has passed.
     pub fn at(&mut self, at: u64, event: E) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
@@ -45,18 +45,18 @@ impl<E> Timeline<E> {
         self.made += 1;
     }
 
-    /// Lets `event` come in `delay` nanoseconds.
+    /// Schedules `event` in `delay` nanoseconds.
     pub fn after(&mut self, delay: u64, event: E) {
         self.at(self.now.saturating_add(delay), event);
     }
 
-    /// Whether nothing is to come.
+    /// Whether no events are scheduled.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
-    /// Goes on to the next event that comes no later than `until`.
+    /// Advances to the next event that is due no later than `until`.
     pub fn next(&mut self, until: u64) -> Option<E> {
         let Reverse((at, _, place)) = *self.order.peek()?;
         if at > until {
@@ -72,16 +72,16 @@ impl<E> Timeline<E> {
 #[derive(Debug, Default)]
 struct Pacer {
     next: u64,
-    /// Begun since the mesh last looked, with their durations.
+    /// Operations started since the mesh last checked, with their durations.
     begun: Vec<(u64, u64)>,
-    /// Those whose time has not come, in the order of their numbers, with who waits for each.
+    /// Operations in progress, ordered by number, each with its waker.
     running: VecDeque<(u64, Option<Waker>)>,
-    /// The node dies with one of the next operations, when this has come down to 0.
+    /// The number of operations left before the one at which the node crashes.
     left: Option<u64>,
 }
 
 impl Pacer {
-    /// Where an operation stands among those that run.
+    /// The index of an operation in `running`.
     fn place(&self, number: u64) -> Option<usize> {
         self.running.binary_search_by_key(&number, |(number, _)| *number).ok()
     }
@@ -94,7 +94,7 @@ pub struct DiskPace {
     speed: Arc<Mutex<Speed>>,
 }
 
-/// How long a disk takes for what it does.
+/// The latency model of a disk.
 #[derive(Debug)]
 pub(crate) struct Speed {
     chance: Chance,
@@ -103,7 +103,7 @@ pub(crate) struct Speed {
 }
 
 impl Speed {
-    /// Of the disks of a node.
+    /// The latency model for a node's disks.
     pub(crate) fn new(chance: Chance, node: u32) -> Self {
         Self { chance, node, factor: 1.0 }
     }
@@ -113,9 +113,9 @@ impl Speed {
         self.factor = factor;
     }
 
-    /// How long the next operation takes, in ns. What the operating system has in its memory takes
-    /// none most of the time: so others come in between at any place, but not at all of them in
-    /// each run, which would be most of what a run is busy with.
+    /// The duration of the next operation, in ns. Operations served from the page cache usually
+    /// take no time. Other events can then interleave at any point, but not at every point in every
+    /// run, which would dominate the run time.
     pub(crate) fn duration(&self, cost: Cost) -> u64 {
         let (operation, base, bytes_per_us, at_once) = match cost {
             Cost::Meta => ("look", 5_000, None, 0.8),
@@ -129,10 +129,10 @@ impl Speed {
                 return 0;
             }
             let jitter = rng.random_range(500_000..2_000_000);
-            // One in a hundred hits a bad moment.
+            // One operation in a hundred has a latency spike.
             if rng.random_ratio(1, 100) { 20 * jitter } else { jitter }
         });
-        // A disk that is slow is so with everything.
+        // On a slow disk, every operation is slow.
         let millionths = if millionths == 0 && self.factor > 1.0 { 1_000_000 } else { millionths };
         ((base + transfer) as f64 * millionths as f64 / 1e6 * self.factor) as u64
     }
@@ -150,17 +150,17 @@ impl DiskPace {
         self.speed.lock().expect("nothing panics holding it").slow_down(factor);
     }
 
-    /// Lets the node die with a coming operation, after so many others.
+    /// Crashes the node at a later operation, after `after` others.
     pub(super) fn arm(&self, after: u64) {
         self.shared().left = Some(after.saturating_add(1));
     }
 
-    /// Forgets that a node was to die.
+    /// Cancels the planned crash.
     pub(super) fn disarm(&self) {
         self.shared().left = None;
     }
 
-    /// Whether the operation has begun with which the node dies.
+    /// Whether the operation at which the node crashes has begun.
     pub(super) fn is_over(&self) -> bool {
         self.shared().left == Some(0)
     }
@@ -169,13 +169,13 @@ impl DiskPace {
         self.shared.lock().expect("nothing panics holding it")
     }
 
-    /// Operations begun since the last call: number and duration in ns. `finish` each when its time
-    /// has come.
+    /// The operations started since the last call: number and duration in ns. Call `finish` for
+    /// each when it is due.
     pub fn begun(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.shared().begun)
     }
 
-    /// An operation's time has come.
+    /// Completes an operation.
     pub fn finish(&self, number: u64) {
         let waker = {
             let mut shared = self.shared();
@@ -213,12 +213,12 @@ impl Pace for DiskPace {
         if let Some(left) = &mut shared.left {
             *left = left.saturating_sub(1);
             if *left == 0 {
-                // Nobody will be there when it ends.
+                // The node crashes before it completes.
                 return Box::pin(std::future::pending());
             }
         }
         if duration == 0 {
-            // Of no size, so that nothing is allocated.
+            // The future is zero-sized, so nothing is allocated.
             return Box::pin(std::future::poll_fn(|_| Poll::Ready(())));
         }
         let number = shared.next;

@@ -1,6 +1,6 @@
-//! Calls between nodes of the mesh: one connection for each peer and lane, as the node's own driver
-//! has them. To the network such a connection is like any client's, so that the same cuts, delays
-//! and resets hit it.
+//! Calls between nodes of the mesh: one connection for each peer and lane, as in the production
+//! driver. The network treats them like client connections, so the same partitions, delays and
+//! resets apply.
 
 use super::link::{BackToClient, LinkId, ToNode};
 use super::mesh::{Mesh, Step, kafka_dialect};
@@ -19,12 +19,12 @@ struct Connection {
     peer: Peer,
     link: LinkId,
     is_made: bool,
-    /// In the order in which they were made, and are answered. One that was withheld from the peer
-    /// has its response already.
+    /// Calls in send order, which is also response order. A call that was withheld from the peer
+    /// already has its response.
     outstanding: VecDeque<(CallId, Option<Box<Response>>)>,
 }
 
-/// One node's connections to others, by its own names for them.
+/// One node's connections to other nodes, by its own connection ids.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     next: u64,
@@ -32,14 +32,14 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// The connection to a peer for that.
+    /// The connection to a peer on that lane.
     pub(super) fn link_to(&self, peer: BrokerId, lane: Lane) -> Option<LinkId> {
         let is_meant =
             |connection: &&Connection| connection.peer.id == peer && connection.peer.lane == lane;
         self.connections.values().find(is_meant).map(|connection| connection.link)
     }
 
-    /// The process is gone, and with it its side of all connections.
+    /// Removes all connections when the process exits.
     pub(super) fn drain(&mut self) -> Vec<LinkId> {
         std::mem::take(&mut self.connections)
             .into_values()
@@ -49,7 +49,7 @@ impl Peers {
 }
 
 impl Mesh {
-    /// A node asks another one.
+    /// Sends a request from one node to another.
     pub(super) fn call(
         &mut self,
         node: u32,
@@ -94,7 +94,7 @@ impl Mesh {
         conn
     }
 
-    /// A node gives up the connection that a call hangs on.
+    /// Closes the connection on which a call is outstanding.
     pub(super) fn hang_up(&mut self, node: u32, call: CallId) {
         let peers = self.peers_of(node);
         let carries_it = |connection: &Connection| {
@@ -117,7 +117,7 @@ impl Mesh {
         self.lose_later(node, lost);
     }
 
-    /// Something comes back on a connection of a node to a peer.
+    /// Delivers a message to a node on its connection to a peer.
     pub(super) fn back_to_node(&mut self, node: u32, conn: ConnId, what: BackToClient) -> Step {
         match what {
             BackToClient::Connected => {

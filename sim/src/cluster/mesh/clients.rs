@@ -1,4 +1,4 @@
-//! The clients of a mesh: what comes to them, and what they do.
+//! Delivers input to the clients of a mesh and executes their actions.
 
 use super::{Event, Mesh, Step};
 use crate::cluster::link::{BackToClient, LinkId, ToNode};

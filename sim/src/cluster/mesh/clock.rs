@@ -1,5 +1,4 @@
-//! The clocks of a node, which may be wrong: the wall clock jumps, and both run too fast or too
-//! slow.
+//! A node's clocks, which may be wrong: the wall clock jumps, and both clocks drift.
 
 use klamm_protocol::time::{Instant, Now, Timestamp};
 
@@ -7,14 +6,14 @@ use klamm_protocol::time::{Instant, Now, Timestamp};
 const WALL_START_MS: i64 = 1_767_225_600_000;
 const MILLION: u64 = 1_000_000;
 
-/// What a node reads off its clocks.
+/// The state of a node's clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// At that time of the mesh …
+    /// The mesh time of the reference reading.
     since: u64,
-    /// … it read this, in ns.
+    /// The clock's reading at `since`, in ns.
     read: u64,
-    /// Nanoseconds that it counts in a million.
+    /// The clock's rate, in ns per million ns of mesh time.
     rate: u64,
     skew_ms: i64,
 }
@@ -31,7 +30,7 @@ impl Clock {
         self.read + u64::try_from(passed).expect("a run is short")
     }
 
-    /// When, in the mesh's time, it reads `at` or more.
+    /// The mesh time at which the clock reaches `at`.
     pub(super) fn when(&self, at: u64) -> u64 {
         let ahead = u128::from(at.saturating_sub(self.read)) * u128::from(MILLION);
         self.since.saturating_add(
@@ -39,7 +38,7 @@ impl Clock {
         )
     }
 
-    /// What it shows.
+    /// The current reading.
     pub(super) fn now(&self, now: u64) -> Now {
         let at = self.at(now);
         Now {
@@ -48,12 +47,12 @@ impl Clock {
         }
     }
 
-    /// The wall clock jumps.
+    /// Moves the wall clock.
     pub(super) fn jump(&mut self, by_ms: i64) {
         self.skew_ms += by_ms;
     }
 
-    /// From now on it counts so many millionths too much.
+    /// Makes the clock run fast by this many parts per million from now on.
     pub(super) fn drift(&mut self, now: u64, millionths: i64) {
         *self = Self {
             since: now,

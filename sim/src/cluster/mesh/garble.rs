@@ -1,4 +1,4 @@
-//! A bit flips in what a node has fetched: in a switch, or in the memory of either end. TCP's
+//! Flips a bit in data that a node has fetched, as a switch or the memory of either end can. TCP's
 //! checksum misses one such packet in 65,536.
 
 use super::Mesh;
@@ -6,23 +6,23 @@ use klamm_protocol::Response;
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::batch::CRC_FROM;
 
-/// Where a batch has its length, and its leader epoch.
+/// The positions of a batch's length and leader epoch.
 const LENGTH_AT: usize = 8;
 const EPOCH_AT: usize = 12;
 
-/// What is to be garbled on its way to a node.
+/// Pending corruption of the responses to a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Garble {
-    /// So many more answers that hold something.
+    /// How many more non-empty responses to corrupt.
     pub answers: u32,
-    /// Only pieces of snapshots, not batches too.
+    /// Corrupt only snapshot chunks, not batches.
     pub of_snapshots: bool,
-    /// Chance.
+    /// A random number that selects the bit.
     pub pick: u64,
 }
 
 impl Garble {
-    /// Flips a bit of the answer; says whether it had one.
+    /// Flips a bit in the response. Returns whether it had data to corrupt.
     fn inject(self, answer: &mut Response) -> bool {
         let is_piece = matches!(answer, Response::FetchSnapshot(_));
         let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else {
@@ -37,7 +37,7 @@ impl Garble {
     }
 }
 
-/// The first batches of an answer, or its piece of a snapshot.
+/// The first batches of a response, or its snapshot chunk.
 fn held_by(answer: &mut Response) -> Option<&mut Records> {
     if let Response::FetchSnapshot(fetch) = answer {
         let mut pieces = fetch
@@ -56,8 +56,8 @@ fn held_by(answer: &mut Response) -> Option<&mut Records> {
     all.find(|records| !records.is_empty())
 }
 
-/// A byte of the first batch that its checksum covers, or in one case of four the one that makes
-/// its epoch far too new.
+/// Picks a byte of the first batch that the checksum covers or, one time in four, the byte that
+/// makes its epoch far too high.
 fn in_batch(bytes: &[u8], pick: usize) -> usize {
     let length =
         u32::from_be_bytes(bytes[LENGTH_AT..EPOCH_AT].try_into().expect("four bytes")) as usize;
@@ -70,12 +70,12 @@ fn in_batch(bytes: &[u8], pick: usize) -> usize {
 }
 
 impl Mesh {
-    /// The next answers to a node are garbled.
+    /// Corrupts the next responses to a node.
     pub(crate) fn garble(&mut self, id: u32, garble: Garble) {
         self.hosts.get_mut(&id).expect("a node of this mesh").garble = Some(garble);
     }
 
-    /// An answer has come to a node.
+    /// Applies any pending corruption to a response that a node has received.
     pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         if let Some(garble) =

@@ -1,5 +1,5 @@
 //! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node
-//! can rely on what only klamm does.
+//! can rely on klamm-specific behavior.
 
 use crate::plan::current::Plan;
 use klamm_core::broker::View;
@@ -20,17 +20,17 @@ const KAFKA_3_9: [(ApiKey, i16); 6] = [
     (ApiKey::WriteTxnMarkers, 1),
     (ApiKey::AddRaftVoter, 0),
 ];
-/// Added to the index of a marker's partition, so that its leader refuses it as one does whose
-/// metadata is late.
+/// Added to the index of a marker's partition, so that its leader rejects it like a leader with
+/// stale metadata.
 const UNKNOWN_PARTITION: i32 = 1 << 20;
 
-/// Which nodes of a run pass for Kafka, and of which release.
+/// Which nodes of a run imitate Kafka, and which release.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KafkaDialect {
     /// One bit for each node id, modulo 3.
     nodes: u64,
     is_old: bool,
-    /// They announce none of klamm's extensions.
+    /// These nodes advertise none of klamm's extensions.
     lacks_extensions: bool,
 }
 
@@ -65,8 +65,8 @@ impl KafkaDialect {
         request: &Request,
         version: i16,
     ) -> Option<Result<i16, Box<Response>>> {
-        // Reports of health and log ends look like pre-votes. The controller is klamm's and waits
-        // for them, whatever it passes for.
+        // Health and log end reports look like pre-votes. The controller is klamm's and waits for
+        // them, even when it imitates Kafka.
         let is_report = matches!(request, Request::Vote(vote) if vote.topics.iter().any(|topic| topic.topic_name != METADATA_TOPIC));
         let newest =
             if self.is_old && self.is_kafka(node) && !is_report { &KAFKA_3_9[..] } else { &[] };

@@ -1,6 +1,5 @@
-//! The mesh: nodes, clients and connections in one thread and in virtual time. Everything that
-//! happens is one event; the order is decided by time, then by the order in which events were made.
-//! All chance comes from named streams of the run's seed.
+//! The mesh: nodes, clients and connections on one thread in virtual time. Events are ordered by
+//! time, then by creation order. All randomness comes from named streams of the run's seed.
 
 mod clients;
 mod clock;
@@ -41,14 +40,14 @@ use klamm_protocol::time::Now;
 use net::Net;
 use std::collections::BTreeSet;
 
-/// Something that is to come.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event {
-    /// The next of what travels to the node on a link.
+    /// Delivers the next message on a link to the node.
     ToNode {
         link: LinkId,
     },
-    /// The next of what comes back on it.
+    /// Delivers the next message on a link to the client.
     ToClient {
         link: LinkId,
     },
@@ -74,7 +73,7 @@ enum Event {
     Due {
         number: u64,
     },
-    /// Calls whose connection the node itself gave up.
+    /// Fails the calls on a connection that the node itself closed.
     Lost {
         node: u32,
         life: u64,
@@ -82,39 +81,39 @@ enum Event {
     },
 }
 
-/// What the mesh tells the one who runs it.
+/// The result of a step, for the runner.
 #[derive(Debug)]
 pub enum Step {
-    /// Something happened; go on.
+    /// An event was processed.
     Event,
     /// An alarm that `call_at` set.
     Due(u64),
     /// A node is up.
     Opened(u32),
-    /// A node cannot start, or stopped itself.
+    /// A node failed to start, or shut itself down.
     Halted(u32, String),
-    /// Nothing is to come before the limit.
+    /// No event is due before the limit.
     Idle,
 }
 
 struct Host {
     node: Node,
-    /// Nothing reaches it before.
+    /// Nothing is delivered to it before this time.
     paused_until: u64,
-    /// Its process is being torn down until then: it is still connected to, and closes without a
-    /// word.
+    /// Its process is being torn down until this time: it still accepts connections, and closes
+    /// them without a response.
     ajar_until: u64,
     clock: Clock,
     death: Option<Death>,
     trigger: Option<TriggeredCrash>,
     garble: Option<Garble>,
-    /// Which of its addresses it has now, see [`Mesh::relocate`].
+    /// The index of its current address. See [`Mesh::relocate`].
     home: u32,
     tick: Option<u64>,
-    /// It has told followers what it was not seen to know: it is looked at before it can go on to
-    /// anything else, as to its end.
+    /// It has sent followers state that the oracle has not seen yet. It is inspected before it does
+    /// anything else, such as exit.
     has_told_news: bool,
-    /// How often it was looked at.
+    /// How many times it was inspected.
     looks: u64,
     /// The offset at which it last shared its metadata.
     shared_at: i64,
@@ -122,8 +121,8 @@ struct Host {
     peers: Peers,
 }
 
-/// How a node is to die: with an operation of its disk, if its pace counts those, and at the latest
-/// when so many more effects have been carried out.
+/// A planned crash: at a disk operation, if the disk's pace counts those, and at the latest after
+/// this many more effects.
 struct Death {
     effects: u64,
     /// Its machine loses power.
@@ -148,11 +147,11 @@ pub struct Mesh {
     trace: Trace,
     counts: Counts,
     notes: Vec<(u64, u32, Level, String)>,
-    /// Keeps what happens, if anybody wants a report.
+    /// Records events, if a report was requested.
     recorder: Recorder,
     oracle: Oracle,
     swaps: Option<Swaps>,
-    /// What leaders asked of the controller, while somebody wants to know.
+    /// The leaders' requests to the controller, while they are being recorded.
     proposals: Option<Vec<Proposal>>,
     /// Nodes that have gone down since the runner last asked.
     stopped: BTreeSet<u32>,
@@ -180,7 +179,7 @@ impl Mesh {
         }
     }
 
-    /// From now on all that happens is kept there.
+    /// Records all further events in `recorder`.
     pub fn record(&mut self, recorder: Recorder) {
         self.recorder = recorder;
     }
@@ -203,18 +202,18 @@ impl Mesh {
         self.counts
     }
 
-    /// Who watches the nodes from within.
+    /// The oracle that inspects the nodes' internal state.
     pub fn oracle(&mut self) -> &mut Oracle {
         &mut self.oracle
     }
 
-    /// What the brokers said to their operators: when, who, how bad, what.
+    /// The brokers' log lines: time, node, level and text.
     #[must_use]
     pub fn notes(&self) -> &[(u64, u32, Level, String)] {
         &self.notes
     }
 
-    /// What befell a node, for whoever reads a run: beside what its broker said of itself.
+    /// Logs something that happened to a node, alongside its broker's own log lines.
     pub(crate) fn befell(&mut self, id: u32, text: String) {
         self.recorder.keep(|recording| recording.note(self.timeline.now(), id, Level::Info, &text));
         self.notes.push((self.timeline.now(), id, Level::Info, text));
@@ -242,7 +241,7 @@ impl Mesh {
         );
     }
 
-    /// Puts another machine in the place of a node that is down.
+    /// Replaces a node that is down with another machine.
     pub fn replace(&mut self, id: u32, node: Node) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node is not replaced");
@@ -260,8 +259,8 @@ impl Mesh {
         self.hosts.get_mut(&id).expect("a node of this mesh").node.set_mistake(mistake)
     }
 
-    /// A node that is down gets the next address of `node-7.1`, `node-7.2`, …, and tells others of
-    /// that one. Its name, `node-7`, always leads to it.
+    /// Moves a node that is down to the next address of `node-7.1`, `node-7.2`, …, which it then
+    /// advertises. Its host name, `node-7`, always resolves to it.
     pub(crate) fn relocate(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node stays where it is");
@@ -275,7 +274,6 @@ impl Mesh {
         crate::world::actor::node_address(id)
     }
 
-    /// A node.
     #[must_use]
     pub fn node(&self, id: u32) -> &Node {
         &self.hosts[&id].node
@@ -289,12 +287,12 @@ impl Mesh {
         self.timeline.at(at, Event::ClientTick { client: id, at });
     }
 
-    /// The clients that are there.
+    /// The current clients.
     pub fn clients(&self) -> impl Iterator<Item = ClientId> {
         self.guests.keys().copied()
     }
 
-    /// Takes a client away; its connections end.
+    /// Removes a client and closes its connections.
     pub(crate) fn remove_client(&mut self, id: ClientId) {
         let Some(guest) = self.guests.remove(&id) else { return };
         guest.links.into_values().for_each(|link| self.send_to_node(link, ToNode::Close));
@@ -316,11 +314,11 @@ impl Mesh {
         self.settle(id);
     }
 
-    /// Crashes a node now; what the broker has decided and not carried out is lost.
+    /// Crashes a node now. Effects that the broker has emitted but that were not executed are lost.
     pub fn crash(&mut self, id: u32, power: bool) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         if host.node.is_down() {
-            // The page cache has outlived the process.
+            // The page cache survives a process crash.
             if power {
                 host.node.crash(true);
                 self.oracle.without_power(id);
@@ -348,7 +346,7 @@ impl Mesh {
         self.end_calls_of(id, !power);
     }
 
-    /// A node that is down loses its power too.
+    /// Cuts the power of a node that is already down.
     pub(crate) fn power_off(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         assert!(host.node.is_down(), "a running node crashes");
@@ -357,8 +355,7 @@ impl Mesh {
         self.trace.note(self.timeline.now(), id, "power off", &());
     }
 
-    /// Crashes a node in the middle of what it does: after so many more effects, or operations of
-    /// its disk.
+    /// Crashes a node after this many more effects or disk operations.
     pub(crate) fn crash_after(&mut self, id: u32, after: u64, power: bool) {
         if self.chance.decide(Matter::Moment { node: id }, |rng| rng.random_range(0..=1)) == 1 {
             return self.crash_in_disk(id, after, power);
@@ -368,22 +365,22 @@ impl Mesh {
         host.death = Some(Death { effects: after, power });
     }
 
-    /// Crashes a node as an operation of its disk begins, after so many others.
+    /// Crashes a node at the start of a disk operation, after `operations` others.
     pub(crate) fn crash_in_disk(&mut self, id: u32, operations: u64, power: bool) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         host.node.pace().arm(operations);
-        // A controller has little to do with its disk.
+        // A controller makes few disk operations.
         host.death = Some(Death { effects: 2 * operations + 50, power });
     }
 
-    /// Nothing lies in wait for a node any more.
+    /// Cancels the pending crashes of a node.
     pub(crate) fn disarm(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         (host.trigger, host.death, host.garble) = (None, None, None);
         host.node.pace().disarm();
     }
 
-    /// From now on nodes die, or do not die any more, in the midst of swaps.
+    /// Enables or disables node crashes during swaps.
     pub(crate) fn die_in_swaps(&mut self, swaps: Option<Swaps>) {
         self.swaps = swaps;
     }
@@ -393,7 +390,7 @@ impl Mesh {
         self.input(id, Input::Stop);
     }
 
-    /// Lets nothing reach a node before `until`.
+    /// Delivers nothing to a node before `until`.
     pub fn pause(&mut self, id: u32, until: u64) {
         let now = self.timeline.now();
         self.recorder.keep(|recording| {
@@ -402,14 +399,14 @@ impl Mesh {
         self.hosts.get_mut(&id).expect("a node of this mesh").paused_until = until;
     }
 
-    /// Lets nothing reach a client before `until`.
+    /// Delivers nothing to a client before `until`.
     pub(crate) fn pause_client(&mut self, id: ClientId, until: u64) {
         if let Some(guest) = self.guests.get_mut(&id) {
             guest.paused_until = until;
         }
     }
 
-    /// Moves a node's wall clock by so many ms.
+    /// Moves a node's wall clock by `by_ms`.
     pub(crate) fn jump_clock(&mut self, id: u32, by_ms: i64) {
         self.hosts.get_mut(&id).expect("a node of this mesh").clock.jump(by_ms);
     }
@@ -430,22 +427,22 @@ impl Mesh {
         std::mem::take(&mut self.stopped)
     }
 
-    /// A node's clocks run faster from now on by so many millionths, or slower.
+    /// Makes a node's clocks run fast or slow by this many parts per million from now on.
     pub fn drift(&mut self, id: u32, millionths: i64) {
         let now = self.timeline.now();
         self.hosts.get_mut(&id).expect("a node of this mesh").clock.drift(now, millionths);
-        // What it waits for comes at another time now.
+        // Its deadline now falls at a different mesh time.
         self.hosts.get_mut(&id).expect("a node of this mesh").tick = None;
         self.plan_tick(id);
     }
 
-    /// Whether nothing is to come, ever.
+    /// Whether no events remain.
     #[must_use]
     pub(crate) fn is_dead(&self) -> bool {
         self.timeline.is_empty()
     }
 
-    /// Goes on by one event that comes no later than `until`.
+    /// Processes one event that is due no later than `until`.
     pub fn step(&mut self, until: u64) -> Step {
         let Some(event) = self.timeline.next(until) else { return Step::Idle };
         self.oracle.advance(self.timeline.now());
@@ -466,7 +463,7 @@ impl Mesh {
         }
     }
 
-    /// A node does something else: for the report.
+    /// Records a node's state change for the report.
     fn turns(&mut self, id: u32, state: State, why: &str) {
         self.stopped.extend((state == State::Down).then_some(id));
         self.recorder.keep(|recording| recording.turn(self.timeline.now(), id, state, why));

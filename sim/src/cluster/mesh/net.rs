@@ -1,4 +1,4 @@
-//! The network of a mesh: how long a message takes, what is cut, slow, refused or reset.
+//! The network of a mesh: latency, partitions, slow links, refused connections and resets.
 
 use super::kafka_dialect::KafkaDialect;
 use super::{Event, Mesh};
@@ -23,11 +23,11 @@ use std::ops::Range;
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// A message takes between these, in ns.
+    /// The minimum and maximum latency of a message, in ns.
     pub delay: (u64, u64),
-    /// One message in so many is lost once and comes 200 ms later.
+    /// One message in this many is lost once and arrives 200 ms later.
     pub lost_one_in: u32,
-    /// Requests and answers go through the codec and back.
+    /// Requests and responses are encoded and decoded again.
     pub bytes: bool,
 }
 
@@ -37,23 +37,23 @@ impl Default for Weather {
     }
 }
 
-/// One way between two ends; a node is an end as the client it is to others.
+/// One direction between two endpoints. A node is identified by its id as a client of other nodes.
 type Way = (ClientId, ClientId);
 
-/// What the network does to messages.
+/// The state of the network and its faults.
 #[derive(Debug)]
 pub(super) struct Net {
     pub(super) weather: Weather,
     chance: Chance,
-    /// Nothing passes this way before.
+    /// The time until which each direction is blocked.
     cuts: SortedMap<Way, u64>,
-    /// Until when, and by how much at most, it takes longer.
+    /// The time until which each direction is slow, and the maximum added delay.
     slow: SortedMap<Way, (u64, u64)>,
     /// Until when a node refuses connections.
     refusing: SortedMap<u32, u64>,
-    /// When what a node fetches of the metadata log does not come.
+    /// The interval in which a node's metadata fetch responses are held.
     late: SortedMap<u32, Range<u64>>,
-    /// By leader and follower, until when the records that are fetched do not come.
+    /// The time until which fetched records are held, by leader and follower.
     starved: SortedMap<(u32, u32), u64>,
     delays: Delays,
     dialect: Option<KafkaDialect>,
@@ -89,19 +89,19 @@ impl Net {
         usual.saturating_add(longer)
     }
 
-    /// Until when nothing passes this way.
+    /// The time until which this direction is blocked.
     pub(super) fn cut_until(&self, way: Way) -> u64 {
         self.cuts.get(&way).copied().unwrap_or(0)
     }
 
-    /// For how long, in ns, a process that dies is still connected to: half of them some ms.
+    /// How long a crashed process still accepts connections, in ns: a few ms in half of the cases.
     pub(in crate::cluster) fn ajar(&self, node: u32) -> u64 {
         self.chance.decide(Matter::Door { node }, |rng| {
             if rng.random_bool(0.5) { rng.random_range(0..20_000_000) } else { 0 }
         })
     }
 
-    /// Whether a node refuses who wants to connect.
+    /// Whether a node refuses new connections.
     pub(super) fn is_refusing(&self, node: u32, now: u64) -> bool {
         self.refusing.get(&node).is_some_and(|until| *until > now)
     }
@@ -137,7 +137,8 @@ impl Mesh {
         self.net.dialect
     }
 
-    /// Cuts a client from a node until then; what was sent comes when the cut heals.
+    /// Partitions a client from a node until `until`. Messages sent meanwhile arrive when the
+    /// partition heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
         self.tell_way(
             (client, actor::as_client(node)),
@@ -149,12 +150,13 @@ impl Mesh {
         self.net.cuts.insert((actor::as_client(node), client), until);
     }
 
-    /// Cuts two nodes from each other until then.
+    /// Partitions two nodes from each other until `until`.
     pub(crate) fn cut_nodes(&mut self, one: u32, other: u32, until: u64) {
         self.cut(actor::as_client(one), other, until);
     }
 
-    /// What one node sends to another is held until then; what comes back is not.
+    /// Holds the messages from one node to another until `until`. The reverse direction is
+    /// unaffected.
     pub(crate) fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
         self.tell_way(
             (actor::as_client(from), actor::as_client(to)),
@@ -165,7 +167,7 @@ impl Mesh {
         self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
     }
 
-    /// Messages between two nodes take up to so much longer until then.
+    /// Delays messages between two nodes by up to `by` until `until`.
     pub fn slow_link(&mut self, one: u32, other: u32, until: u64, by: u64) {
         self.tell_way(
             (actor::as_client(one), actor::as_client(other)),
@@ -178,17 +180,17 @@ impl Mesh {
         }
     }
 
-    /// What the node fetches of the metadata log within that time comes to it at its end.
+    /// Holds the node's metadata fetch responses in that interval until it ends.
     pub(crate) fn hold_metadata(&mut self, node: u32, during: Range<u64>) {
         self.net.late.insert(node, during);
     }
 
-    /// What a follower fetches from that leader comes to it no sooner than then.
+    /// Holds the records that a follower fetches from that leader until `until`.
     pub(crate) fn hold_records(&mut self, leader: u32, follower: u32, until: u64) {
         self.net.starved.insert((leader, follower), until);
     }
 
-    /// A node that lives breaks with the others, and refuses who wants to connect until then.
+    /// Makes a running node drop its connections to the others, and refuse new ones until `until`.
     pub fn refuse(&mut self, node: u32, until: u64) {
         self.net.refusing.insert(node, until);
         let of_nodes =
@@ -204,16 +206,16 @@ impl Mesh {
         })
     }
 
-    /// A node's connections to the controllers break, with what is under way on them.
+    /// Breaks a node's connections to the controllers. Messages in flight are lost.
     pub(crate) fn hang_up_on_controllers(&mut self, node: u32) {
         let all = self.to_controllers(node);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
-    /// Stalls one connection until then, chosen by chance, most often one between two nodes to the
-    /// controllers' listener, and now and then a client's: whoever gives it up and makes another
-    /// one is heard by that first, and what was sent before comes late. Says whether there was one.
+    /// Stalls a random connection until `until`: usually one between two nodes on the controller
+    /// listener, occasionally a client's. If the sender reconnects, messages on the new connection
+    /// arrive before those sent earlier. Returns whether there was a connection.
     pub(crate) fn stall_one(&mut self, until: u64, rng: &mut Rng) -> bool {
         let to_controllers = rng.random_bool(0.6);
         let of_nodes = to_controllers || rng.random_bool(0.4);
@@ -232,8 +234,7 @@ impl Mesh {
         true
     }
 
-    /// Resets one connection of those that are open, chosen by chance; what is under way on it is
-    /// lost.
+    /// Resets a random open connection. Messages in flight are lost.
     pub(crate) fn reset_one(&mut self, rng: &mut Rng) {
         let open = self.links.such_as(|link| link.open);
         if open.is_empty() {
@@ -245,7 +246,7 @@ impl Mesh {
         self.end_link(link, true);
     }
 
-    /// For the report: something is between two ends until then.
+    /// Records a fault between two endpoints for the report.
     fn tell_way(&self, (one, other): Way, until: u64, name: &'static str, text: &str) {
         let now = self.timeline.now();
         let (Some(node), other) = (
@@ -262,8 +263,7 @@ impl Mesh {
         self.recorder.keep(|recording| recording.band((now, until), (node, other), name, text));
     }
 
-    // --- on the way
-    // -----------------------------------------------------------------------------------------------------------------------
+    // --- delivery ---
 
     pub(in crate::cluster) fn send_to_node(&mut self, id: LinkId, what: ToNode) {
         let now = self.timeline.now();
@@ -326,7 +326,7 @@ impl Mesh {
         self.timeline.at(link.last_to_client, Event::ToClient { link: id });
     }
 
-    /// Until when what has come to one end of a link is not taken in there.
+    /// The time until which delivery at one end of a link is held.
     pub(super) fn held_until(&self, link: &Link, at_node: bool) -> u64 {
         let cut = self.net.cut_until(if at_node { there(link) } else { back(link) });
         let paused = if at_node {
@@ -338,7 +338,7 @@ impl Mesh {
         cut.max(paused).max(link.stalled_until).max(late)
     }
 
-    /// Until when what comes back on a link is old news.
+    /// The time until which the responses on a link are held, so that they arrive stale.
     fn late_until(&self, link: &Link) -> u64 {
         match actor::node_of(link.client).zip(link.lane) {
             Some((node, Lane::Metadata)) => self
@@ -361,10 +361,9 @@ impl Mesh {
         }
     }
 
-    // --- connections
-    // ----------------------------------------------------------------------------------------------------------------------
+    // --- connections ---
 
-    /// A connection on its way to the node at that address.
+    /// Starts a connection to the node at that address.
     pub(in crate::cluster) fn make_link(
         &mut self,
         client: ClientId,
@@ -380,7 +379,7 @@ impl Mesh {
             .map(|number| number.parse().ok());
         let (node, home) =
             (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
-        // A node has two: for clients, and for the metadata quorum.
+        // A node has two listeners: one for clients and one for the metadata quorum.
         let listener =
             ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
         let id = self.links.add(Link {
@@ -426,7 +425,8 @@ impl Mesh {
         self.send_to_node(id, what);
     }
 
-    /// A node's connections to others end with it. Of a machine without power nobody hears.
+    /// Ends the connections of an exiting node to other nodes. After a power loss, the peers are
+    /// not notified.
     pub(super) fn end_calls_of(&mut self, node: u32, is_told: bool) {
         let links = self.peers_of(node).drain();
         if is_told {
@@ -434,8 +434,8 @@ impl Mesh {
         }
     }
 
-    /// The process behind them is gone. What it had sent may still arrive: then clients hear of
-    /// acknowledgements that were its last words.
+    /// Ends the connections to a process that has exited. Data that it had sent may still arrive,
+    /// so clients can receive acknowledgements from just before the exit.
     pub(super) fn end_links_of(&mut self, node: u32) {
         let arrives = self
             .net
@@ -451,7 +451,7 @@ impl Mesh {
         }
     }
 
-    /// The node's end is closed; the client learns of it behind what was sent before.
+    /// Closes the node's end. The client sees the close after the data that was sent before it.
     pub(super) fn close_link(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(id) else { return };
         link.open = false;
@@ -459,8 +459,8 @@ impl Mesh {
         self.send_to_client(id, BackToClient::Closed);
     }
 
-    /// The connection is gone: the client learns of it, and with `tell_node` the node too. What was
-    /// under way is lost.
+    /// Drops the connection and notifies the client and, with `tell_node`, the node. Messages in
+    /// flight are lost.
     pub(super) fn end_link(&mut self, id: LinkId, tell_node: bool) {
         let Some(link) = self.links.remove(id) else { return };
         self.recorder.keep(|recording| recording.loses(id));
@@ -468,7 +468,8 @@ impl Mesh {
         if let Some(guest) = self.guests.get_mut(&client) {
             guest.links.remove(&conn);
         }
-        // The client's end stays as a link of its own, so that the news takes its time.
+        // The client's end remains as a separate link, so that the notification is delayed like a
+        // message.
         let (to_node, to_client) = (VecDeque::new(), VecDeque::new());
         let ended = self.links.add(Link {
             open: false,

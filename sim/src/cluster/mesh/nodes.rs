@@ -1,4 +1,4 @@
-//! The nodes of a mesh: what comes to them, and what they decide.
+//! Delivers input to the nodes of a mesh and executes their effects.
 
 use super::{Death, Event, Mesh, Step};
 use crate::check::Oracle;
@@ -16,7 +16,7 @@ use klamm_protocol::wire::{Chunk, Records};
 use klamm_protocol::{ApiKey, Response};
 use klamm_server::observer::Activity;
 
-/// One look at a node in so many is at everything.
+/// One inspection of a node in this many is a full one.
 const LOOKS: u64 = 256;
 /// After this many metadata records a node shares its metadata with the others, so that large
 /// clusters fit into memory.
@@ -28,8 +28,8 @@ impl Mesh {
         let (now, until, node, listener) =
             (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
         let is_down = self.hosts[&node].node.broker().is_none();
-        // A voter's former addresses lead to it still: else it may take its vote to elect the
-        // leader who is to write its new one down (KIP-853).
+        // A voter's former addresses still resolve to it. Otherwise its vote might be needed to
+        // elect the leader that has to record its new address (KIP-853).
         let has_left =
             listener.0 == 0 && link.home.is_some_and(|home| home != self.hosts[&node].home);
         let link = self.links.get_mut(id).expect("looked at above");
@@ -80,7 +80,7 @@ impl Mesh {
     pub(in crate::cluster) fn input(&mut self, id: u32, input: Input) -> Step {
         let now = self.now_at(id);
         self.counts.inputs += 1;
-        // What clients passed is not this node's.
+        // Probes that clients hit do not belong to this node.
         probe::drain_recent(drop);
         self.oracle.input(id, &input);
         self.hosts.get_mut(&id).expect("a node of this mesh").node.handle_input(now, input);
@@ -140,13 +140,13 @@ impl Mesh {
         self.settle(id)
     }
 
-    /// Carries out what a node decides, and lets its store go on, until time must pass.
+    /// Executes a node's effects and polls its store until it has to wait for time to pass.
     pub(super) fn settle(&mut self, id: u32) -> Step {
         self.go_on(id, true)
     }
 
-    /// The same, where its broker may have been told nothing since it was looked at last: most of
-    /// what a disk does ends without a word to it.
+    /// Like `settle`, but the broker may have had no input since its last inspection: most disk
+    /// operations complete without an input to the broker.
     fn go_on(&mut self, id: u32, is_told: bool) -> Step {
         const TURNS_MAX: u32 = 1_000_000;
         let (mut step, mut is_told) = (Step::Event, is_told);
@@ -220,7 +220,7 @@ impl Mesh {
         if self.dies_in_disk(id) {
             return step;
         }
-        // What its store has passed.
+        // Check the probes that its store has hit.
         self.look_for_trigger(id);
         self.plan_disk(id);
         if is_told {
@@ -230,8 +230,8 @@ impl Mesh {
         step
     }
 
-    /// A node is about to die in the midst of what it does: what it has decided counts, since
-    /// others may have heard of it.
+    /// Inspects a node that is about to crash. Its decisions count, because other nodes may have
+    /// received them.
     pub(super) fn look_at_last(&mut self, id: u32) {
         while let Some(effect) =
             self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect()
@@ -243,7 +243,7 @@ impl Mesh {
         self.look_at(id);
     }
 
-    /// The run is over: everything on all nodes is looked at.
+    /// Inspects all nodes fully at the end of a run.
     pub(crate) fn look_at_everything(&mut self) {
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
             self.hosts.get_mut(&id).expect("listed above").looks = LOOKS - 1;
@@ -251,8 +251,8 @@ impl Mesh {
         }
     }
 
-    /// What has changed is looked at, and everything once in so many looks: what changes and is not
-    /// told so must not go unseen.
+    /// Inspects what has changed, and periodically everything, so that unreported changes are
+    /// detected too.
     fn look_at(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         host.looks += 1;
@@ -269,8 +269,8 @@ impl Mesh {
         }
     }
 
-    /// Compares the compacted logs of a node with what they were given; `only` one of them, if it
-    /// is named.
+    /// Compares a node's compacted logs with what was appended to them. `only` restricts this to
+    /// one log.
     pub(crate) fn compare_files(&mut self, id: u32, only: Option<LogId>) {
         let node = &self.hosts[&id].node;
         if let Some(broker) = node.broker() {
@@ -278,7 +278,7 @@ impl Mesh {
         }
     }
 
-    /// Looks into a node, if it is running.
+    /// Inspects a node, if it is running.
     pub(crate) fn inspect<T>(
         &mut self,
         id: u32,
@@ -288,7 +288,7 @@ impl Mesh {
         Some(with(&mut self.oracle, node.broker()?.view(), node.disks()))
     }
 
-    /// Has a node continue with the operations that a stalled disk has released.
+    /// Resumes the operations that a node's stalled disk has released.
     pub(crate) fn poll_store(&mut self, id: u32) {
         let node = &self.hosts[&id].node;
         if !node.is_down() {
@@ -327,7 +327,7 @@ impl Mesh {
         true
     }
 
-    /// Whether the operation of its disk has begun that it does not survive.
+    /// Whether the disk operation at which the node crashes has begun.
     fn dies_in_disk(&mut self, id: u32) -> bool {
         let host = &self.hosts[&id];
         let Some(Death { power, .. }) = host.death else { return false };
@@ -401,7 +401,7 @@ impl Mesh {
                 self.trace.note(now, id, "hang up", &call);
                 self.hang_up(id, call);
             }
-            // Flow control is the business of the driver, which the madsim tier runs.
+            // Flow control belongs to the driver, which the madsim tier runs.
             Effect::Done { .. } | Effect::Mute { .. } | Effect::Unmute { .. } => {}
             Effect::Security(_) | Effect::SetLogLevel { .. } => {
                 unreachable!("the node drops these")
@@ -440,8 +440,7 @@ impl Mesh {
         }
     }
 
-    // --- answers
-    // --------------------------------------------------------------------------------------------------------------------------
+    // --- responses ---
 
     fn reply(&mut self, node: u32, id: LinkId, correlation: CorrelationId, mut body: Response) {
         let regions = link::regions_of(&mut body);
@@ -459,7 +458,7 @@ impl Mesh {
             .and_then(|link| link.outgoing.iter_mut().find(|out| out.read == Some(read)));
         let Some(out) = waiting else { return };
         let Some(bytes) = bytes else {
-            // As a driver must when a file is shorter than promised.
+            // A driver must do the same when a file is shorter than expected.
             let conn = ConnId(id.0);
             self.end_link(id, false);
             let now = self.now_at(node);
@@ -495,14 +494,13 @@ impl Mesh {
         }
     }
 
-    // --- calls to other nodes
-    // -------------------------------------------------------------------------------------------------------------
+    // --- calls to other nodes ---
 
     pub(in crate::cluster) fn peers_of(&mut self, node: u32) -> &mut Peers {
         &mut self.hosts.get_mut(&node).expect("a node of this mesh").peers
     }
 
-    /// The calls come back as lost, a moment later.
+    /// Fails the calls as lost after a short delay.
     pub(in crate::cluster) fn lose_later(&mut self, node: u32, calls: Vec<CallId>) {
         let life = self.hosts[&node].node.lives();
         if !calls.is_empty() {
@@ -524,7 +522,7 @@ impl Mesh {
     }
 }
 
-/// Consumers read one run of bytes in each partition, as it comes off a socket.
+/// Makes each partition's records contiguous, as a consumer reads them from a socket.
 fn in_one_piece(body: &mut Response) {
     let Response::Fetch(fetch) = body else { return };
     for partition in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {

@@ -1,5 +1,5 @@
-//! What leaders ask of the active controller, as it leaves them; and the connection by which they
-//! do, which may stand still or break.
+//! Records the requests that leaders send to the active controller, and stalls or breaks the
+//! connection that carries them.
 
 use super::Mesh;
 use crate::cluster::link::LinkId;
@@ -8,24 +8,24 @@ use klamm_protocol::Request;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
 
-/// A leader asks for other ISRs.
+/// A leader's request to change ISRs.
 #[derive(Clone, Debug)]
 pub struct Proposal {
-    /// Who asks.
+    /// The sender.
     pub leader: u32,
-    /// Who is asked, and is another node.
+    /// The recipient, which is a different node.
     pub controller: u32,
-    /// What is asked.
+    /// The request.
     pub asked: AlterPartitionRequest,
 }
 
 impl Mesh {
-    /// From now on it is kept, or not any more, what leaders ask of a controller on another node.
+    /// Starts or stops recording the leaders' requests to a controller on another node.
     pub(crate) fn watch_proposals(&mut self, watches: bool) {
         self.proposals = watches.then(Vec::new);
     }
 
-    /// What they have asked since the last time.
+    /// The requests since the last call.
     pub fn proposals(&mut self) -> Vec<Proposal> {
         self.proposals.as_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -38,8 +38,8 @@ impl Mesh {
         }
     }
 
-    /// A broker's connection to the active controller stands still until then, as long as it keeps
-    /// to that one.
+    /// Stalls a broker's current connection to the active controller until `until`. A new
+    /// connection is not affected.
     pub(crate) fn stall_control(&mut self, node: u32, controller: u32, until: u64) {
         let link = self.control_of(node, controller);
         if let Some(link) = link.and_then(|id| self.links.get_mut(id)) {
@@ -47,7 +47,7 @@ impl Mesh {
         }
     }
 
-    /// A broker's connection to the active controller breaks, with what is under way on it.
+    /// Breaks a broker's connection to the active controller. Messages in flight are lost.
     pub(crate) fn break_control(&mut self, node: u32, controller: u32) {
         if let Some(id) = self.control_of(node, controller) {
             self.counts.resets += 1;

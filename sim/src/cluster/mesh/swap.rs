@@ -1,5 +1,5 @@
-//! Deaths in the midst of what must not be half done: while a snapshot of the metadata is written,
-//! while one takes a log's place, and while a cleaned segment takes that of others.
+//! Crashes during operations that must be atomic: while a metadata snapshot is written, while a
+//! snapshot replaces a log, and while a cleaned segment replaces other segments.
 
 use crate::plan::current::Plan;
 use crate::world::chance::{Chance, Matter};
@@ -9,25 +9,25 @@ use klamm_log::store::op::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use rand::RngExt as _;
 
-/// The branch that a node passes as it begins the last of them.
+/// The probe that a node hits when it starts to swap in a cleaned segment.
 pub(super) const CLEANED: &str = "a cleaned segment takes the place of others";
 
-/// Chooses which of these moments a node does not survive.
+/// Chooses the swaps during which a node crashes.
 #[derive(Debug)]
 pub struct Swaps {
     chance: Chance,
-    /// Those of the metadata.
+    /// Crash during metadata swaps.
     of_metadata: bool,
-    /// Those of cleaned segments.
+    /// Crash during swaps of cleaned segments.
     of_cleaned: bool,
     power: bool,
-    /// How often each node has put a cleaned segment in its place.
+    /// How many cleaned segments each node has swapped in.
     cleaned: SortedMap<u32, u32>,
 }
 
 impl Swaps {
-    /// What the plan wants of it; nothing where it wants none. Where everything is durable that is
-    /// acknowledged, some machines lose their power.
+    /// The plan's setting, or `None` if it has no such crashes. If all acknowledged data is
+    /// durable, some crashes are power losses.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, chance: Chance) -> Option<Self> {
         let of_metadata = plan.metadata.is_some_and(|knobs| knobs.deadly);
@@ -42,8 +42,8 @@ impl Swaps {
         })
     }
 
-    /// Whether a node dies that has just asked its store for `op`: after so many more effects, and
-    /// perhaps with its machine's power.
+    /// Whether a node that has just submitted `op` to its store crashes: after how many more
+    /// effects, and whether it loses power.
     pub(crate) fn crashes_in(&self, node: u32, op: &StoreOp) -> Option<(u64, bool)> {
         let is_restart = matches!(op, StoreOp::Restart { .. });
         if !self.of_metadata
@@ -57,8 +57,9 @@ impl Swaps {
         crashes.then(|| (rng.random_range(0..12), self.power && rng.random_bool(0.5)))
     }
 
-    /// The same of a node that has just passed [`CLEANED`], after so many operations of its disk;
-    /// likelier where its logs are cleaned for the first time, which puts the first gaps into them.
+    /// Like `crashes_in`, for a node that has just hit [`CLEANED`], counted in disk operations. A
+    /// crash is more likely when its logs are cleaned for the first time, which creates their first
+    /// gaps.
     pub(super) fn crashes_in_cleaning(&mut self, node: u32) -> Option<(u64, bool)> {
         if !self.of_cleaned {
             return None;

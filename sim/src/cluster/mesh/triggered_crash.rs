@@ -1,5 +1,5 @@
-//! A node dies at a chosen moment: when another one, or itself, passes a rare branch of the code,
-//! or acknowledges records.
+//! Crashes a node at a chosen moment: when it or another node hits a rare branch or acknowledges
+//! records.
 
 use super::Mesh;
 use super::swap::CLEANED;
@@ -7,17 +7,17 @@ use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
 
-/// A node dies when another one, or itself, does what is waited for.
+/// A crash that is triggered by an action of the victim or of another node.
 #[derive(Clone, Copy, Debug)]
 pub struct TriggeredCrash {
-    /// Chooses rare branches: about one probe in eight. Without it, the acknowledgement of a
-    /// produce request is waited for.
+    /// Chooses rare branches: about one probe in eight. Without it, the trigger is the
+    /// acknowledgement of a produce request.
     pub salt: Option<u64>,
-    /// Who dies.
+    /// The node that crashes.
     pub victim: u32,
-    /// After so many more effects.
+    /// The number of effects between the trigger and the crash.
     pub after: u64,
-    /// With or without power.
+    /// Whether the machine loses power.
     pub power: bool,
 }
 
@@ -38,7 +38,7 @@ impl Mesh {
         self.hosts.get_mut(&id).expect("a node of this mesh").trigger = Some(crash);
     }
 
-    /// Whether the node passed a branch that its trigger waits for.
+    /// Checks whether the node has hit a probe that its trigger waits for.
     pub(super) fn look_for_trigger(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("a node of this mesh");
         let waiting = host.trigger;
@@ -58,7 +58,7 @@ impl Mesh {
         }
     }
 
-    /// The node answers: whether that is what its trigger waits for.
+    /// Checks whether the node's response fires its trigger.
     pub(super) fn look_for_acknowledgement(&mut self, id: u32, body: &Response) {
         let waits = self.hosts[&id].trigger.is_some_and(|crash| crash.salt.is_none());
         let Response::Produce(produce) = body else { return };
