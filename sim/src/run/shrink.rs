@@ -1,10 +1,9 @@
-//! Makes a failing run smaller: what can be left out while the same rule is broken is left out –
-//! faults, clients, knobs, nodes, time, and what chance decides – by delta debugging (Zeller and
-//! Hildebrandt, 2002). What is left is what the bug takes.
+//! Shrinks a failing run by delta debugging (Zeller and Hildebrandt, 2002). It removes faults,
+//! clients, knobs, nodes, time and random decisions as long as the same rule is violated. What
+//! remains is what the bug needs.
 //!
-//! Whatever is left out shifts what comes behind it, and with that the moments that the bug needs.
-//! So what cannot be left out by itself is left out by another chance: the smaller plan is run with
-//! some more seeds.
+//! Removing anything shifts later events, and with them the timing that the bug needs. So if a
+//! removal fails with the original seed, the smaller plan is also run with a few other seeds.
 
 use crate::plan::current::{Fault, Plan};
 use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
@@ -13,20 +12,20 @@ use crate::workload::clients::{self, ADMIN};
 use crate::world::chance::{Decisions, Matter};
 use std::collections::BTreeSet;
 
-/// What one try came to.
+/// The result of one attempt.
 #[derive(Clone, Debug)]
 pub struct Tried {
-    /// The rule that was broken first.
+    /// The first rule that was violated.
     pub breaks: Option<String>,
     /// When the run ended, in virtual ns.
     pub virtual_ns: u64,
-    /// How much the cores did.
+    /// The number of inputs that the cores handled.
     pub inputs: u64,
-    /// What chance decided.
+    /// The random decisions.
     pub decisions: Decisions,
 }
 
-/// What is told of the way down.
+/// A progress report of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     /// Runs so far.
@@ -37,13 +36,14 @@ pub struct Progress {
     pub inputs: u64,
 }
 
-/// With so many more seeds a smaller plan is tried, when nothing can be left out by its own.
+/// How many other seeds a smaller plan is tried with, when nothing can be removed with its own
+/// seed.
 const MORE_SEEDS: u32 = 6;
 
-/// No time between faults is made shorter than this, in ns.
+/// The time between faults is not reduced below this, in ns.
 const GAP_MIN: u64 = 500_000_000;
 
-/// What is usual of each kind of decision: nobody is late, and no disk is slow.
+/// The default for each kind of decision: nothing is delayed, and no disk is slow.
 const USUAL: &[(&str, u64)] = &[
     ("delay", 200_000),
     ("pace", 1_000_000),
@@ -63,17 +63,17 @@ struct Shrinker<'a> {
     left: u32,
     tries: u32,
     more_seeds: u32,
-    /// So many other seeds were tried.
+    /// The number of other seeds tried.
     seeds: u64,
-    /// So many at once.
+    /// The number of parallel runs.
     jobs: usize,
     run: RunTape<'a>,
     tell: &'a mut dyn FnMut(Progress, Option<&Tape>),
 }
 
-/// The smallest tape that was found within so many runs to break the same rule as `tape`, with
-/// everything written down that it decides. `None` where `tape` breaks none. `tell` hears of each
-/// step, with the smallest tape where there is a new one.
+/// The smallest tape found within the run limit that violates the same rule as `tape`, with all of
+/// its decisions recorded. `None` if `tape` violates no rule. `tell` is called after each step,
+/// with the smallest tape if there is a new one.
 pub(crate) fn shrink_tape(
     tape: Tape,
     tries_max: u32,
@@ -120,7 +120,7 @@ impl Shrinker<'_> {
         self.drop_time();
     }
 
-    /// Keeps the candidate if it breaks the same rule, by its own seed or by another one.
+    /// Keeps the candidate if it violates the same rule, with its own seed or another one.
     fn keeps(&mut self, mut candidate: Tape) -> bool {
         if candidate == self.best {
             return false;
@@ -134,7 +134,7 @@ impl Shrinker<'_> {
         candidates.chunks(self.jobs).any(|some| self.keeps_one_of(some))
     }
 
-    /// Keeps the first of the candidates that breaks the same rule; they run at once.
+    /// Keeps the first candidate that violates the same rule. The candidates run in parallel.
     fn keeps_one_of(&mut self, candidates: &[Tape]) -> bool {
         let candidates = &candidates[..candidates.len().min(self.left as usize)];
         let run = self.run;
@@ -147,8 +147,8 @@ impl Shrinker<'_> {
                 .collect()
         });
         let first = tried.iter().position(|tried| tried.breaks.as_ref() == Some(&self.rule));
-        // What ran beside the first one that holds does not count: so the same comes out on any
-        // number of cores.
+        // Runs after the first match do not count, so that the result is the same on any number of
+        // cores.
         let count = u32::try_from(first.map_or(tried.len(), |first| first + 1)).expect("a few");
         (self.left, self.tries) = (self.left - count, self.tries + count);
         let holds = first.is_some();
@@ -180,8 +180,8 @@ impl Shrinker<'_> {
         self.keeps(candidate)
     }
 
-    /// The run ends with the violation: what strikes later did not matter, and nobody need be at
-    /// work for longer.
+    /// The run ends at the violation, so later faults are irrelevant and clients need not run
+    /// longer.
     fn drop_what_comes_later(&mut self) {
         let end = self.tried.virtual_ns;
         self.keeps_plan(|plan| {
@@ -216,7 +216,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Producers send as little as will do.
+    /// Minimizes the number of records that producers send.
     fn drop_records(&mut self) {
         for most in [1, 8, 64, 512] {
             let is_less = self
@@ -241,15 +241,15 @@ impl Shrinker<'_> {
         }
     }
 
-    /// The time before each fault, and behind the last one, is halved as often as will do.
+    /// Halves the time before each fault, and after the last one, as often as possible.
     fn drop_time(&mut self) {
         for next in 0..=self.best.plan.faults.len() {
             while self.sooner(next).is_some_and(|candidate| self.keeps(candidate)) {}
         }
     }
 
-    /// The best one, with half of the time before the fault `next`, or before the end of the load;
-    /// `None` where that is short already.
+    /// The best tape with half of the time before the fault `next`, or before the end of the load.
+    /// `None` if that time is already short.
     fn sooner(&self, next: usize) -> Option<Tape> {
         let Plan { faults, load, .. } = &self.best.plan;
         let from = next.checked_sub(1).map_or(0, |before| faults[before].0);
@@ -263,7 +263,7 @@ impl Shrinker<'_> {
             .iter_mut()
             .for_each(|quorum| quorum.wipes_until = sooner(quorum.wipes_until));
         for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
-            // Whom and how a fault strikes goes by its time.
+            // A fault's target and parameters are keyed by its time.
             let matters = |at| {
                 [Matter::Victim { at }, Matter::Strike { at }].map(|matter| matter.to_string())
             };
@@ -274,8 +274,8 @@ impl Shrinker<'_> {
             }
             *at = sooner(*at);
         }
-        // Healing ends no stall: one that lasts into the calm would break a bound of liveness
-        // without any bug.
+        // Healing does not end stalls. One that lasts into the calm phase would violate a liveness
+        // bound without any bug.
         for (at, fault) in &mut tape.plan.faults {
             if let Fault::Stall(lasts) = fault {
                 *lasts = (tape.plan.load + STALL_BEYOND_LOAD).saturating_sub(*at).min(*lasts);
@@ -303,8 +303,7 @@ impl Shrinker<'_> {
     }
 }
 
-/// The fewest of `all` that delta debugging finds to be enough: `is_enough` says so of a part of
-/// them.
+/// The smallest subset of `all` that delta debugging finds for which `is_enough` holds.
 fn minimal<T: Clone>(mut all: Vec<T>, is_enough: &mut dyn FnMut(&[T]) -> bool) {
     if all.is_empty() || is_enough(&[]) {
         return;

@@ -1,4 +1,4 @@
-//! One cluster's way from the first write, through the damage, to the comparison of all replicas.
+//! One cluster's scenario: the first write, the damage, and the comparison of all replicas.
 
 use super::clients::{
     Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, consume, throttle_moves,

@@ -35,7 +35,8 @@ pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
     })
 }
 
-/// The node is shut down again, possibly while it loads: after how many ns, and for how many.
+/// Whether the node is shut down again, possibly while it loads: after how many ns, and for how
+/// long.
 pub(crate) fn recall(plan: &Plan, chance: &Chance, node: u32) -> Option<(u64, u64)> {
     let mut rng = (plan.recall > 0).then(|| chance.rng(Matter::Recall { node }))?;
     rng.random_ratio(plan.recall, 100).then(|| {

@@ -314,8 +314,8 @@ fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> 
     !files.is_empty()
 }
 
-/// Where the oldest whole snapshot ends that the metadata log reaches: nothing else tells what was
-/// before. `None` while the log is being begun anew.
+/// The end offset of the oldest complete snapshot that the metadata log reaches, which is the only
+/// source of the earlier state. `None` while the log is being reset.
 fn needed_snapshot(disk: &Disk) -> Option<Offset> {
     let files = disk.files();
     let names = || {

@@ -1,4 +1,4 @@
-//! Where a disk rots.
+//! Chooses where segments are corrupted.
 
 use crate::check::corruption::Corruption;
 use crate::plan::current::Fault;
@@ -14,13 +14,13 @@ use klamm_store::repair::CORRUPT;
 use klamm_store::{BOUNDS_FILE, synced_ends};
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
-/// Where the checksum stands in a batch.
+/// The position of the checksum in a batch.
 const CRC_AT: u64 = 17;
 /// The least significant bytes of the base offset and the leader epoch.
 const LOW_BYTES: [u64; 2] = [7, 15];
 
-/// Flips bits of synced batches, or misdirects so many reads of a segment. `below` tells up to
-/// which offset the log in a folder has a good copy elsewhere.
+/// Flips bits in synced batches, or misdirects a number of reads of a segment. `below` gives the
+/// offset up to which the log in a folder has an intact copy elsewhere.
 pub(crate) fn rot(
     disk: &Disk,
     pick: u64,
@@ -117,8 +117,8 @@ fn corrupt_one(
         return Some(Corruption { folder, offsets: header.base_offset..Offset(i64::MAX) });
     }
     let (at, bit) = match (pick >> 63, pick >> 61 & 1) {
-        // Chance alone would seldom hit the bytes that no checksum covers, or their low bits, which
-        // leave plausible values.
+        // A random position would rarely hit the bytes that no checksum covers, or their low bits,
+        // which leave plausible values.
         (1, 1) => (begins + LOW_BYTES[(at % 2) as usize], (pick >> 56) % 2),
         (1, _) => (begins + at % CRC_AT, (pick >> 56) % 8),
         _ => (at, (pick >> 56) % 8),
@@ -160,8 +160,8 @@ fn feign_gap(
     Some(Corruption { folder: folder.to_owned(), offsets })
 }
 
-/// For each log, its segments that may be struck, with the length of the part that may be. That
-/// ends at the durable bound that would survive a power loss (docs/internals/adr/0008).
+/// For each log, the segments that may be corrupted, each with the length of the eligible part.
+/// That part ends at the durable bound that would survive a power loss (docs/internals/adr/0008).
 fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(String, u64)>> {
     let synced = synced_ends(&disk.synced_content(BOUNDS_FILE).unwrap_or_default());
     let of_log = |(folder, end): (String, Offset)| {

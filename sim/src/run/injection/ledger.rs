@@ -5,20 +5,19 @@ use klamm_config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
-/// How often each fault was planned and bit, and whether a disk fault excuses that a node stops
-/// itself.
+/// How often each fault was planned and took effect, and whether a disk fault justifies a node's
+/// shutdown.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     counts: BTreeMap<&'static str, (u64, u64)>,
-    /// A disk fault was injected, so that a halt is the right reaction; with true, the machine must
-    /// be started anew.
+    /// A disk fault was injected, so a halt is correct. If true, the machine must be rebooted.
     halt_is_due: Option<bool>,
     last_bites: Bites,
-    /// Writes that found the disk full, when the node last stopped itself.
+    /// The number of writes that had failed on a full disk when the node last halted.
     full_excused: u64,
-    /// The disk was made small.
+    /// The disk's capacity was reduced.
     pub(crate) is_filled: bool,
-    /// The disk would not read: what is offline since comes back with the next start.
+    /// Reads from the disk failed. Whatever went offline then returns only at the next start.
     pub(crate) wants_restart: bool,
 }
 
@@ -33,25 +32,25 @@ impl Ledger {
         self.counts.entry(name).or_default().1 += 1;
     }
 
-    /// A disk fault strikes after which the node may stop itself; with `power`, its machine is then
+    /// Records a disk fault after which the node may halt. With `power`, its machine is then
     /// rebooted.
     pub(crate) fn disk_fault(&mut self, power: bool) {
         self.halt_is_due = Some(power || self.halt_is_due == Some(true));
     }
 
-    /// The node has another disk, on which nothing has happened; `left` is what happened on those
-    /// that it keeps.
+    /// The node has a new disk with no faults so far. `left` counts the faults on the disks that it
+    /// keeps.
     pub(crate) fn another_disk(&mut self, left: Bites) {
         (self.last_bites, self.full_excused, self.is_filled) = (left, left.full, false);
     }
 
-    /// The node has stopped itself. Says whether the machine must be started anew.
+    /// Handles a node that has shut itself down. Returns whether the machine must be rebooted.
     ///
     /// # Errors
-    /// It had no reason.
+    /// The node had no reason to shut down.
     pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
         let was_applied = |fault| self.counts.get(fault).is_some_and(|(_, applied)| *applied > 0);
-        // A node with a corrupt log does not mark its shutdown as clean, and says so.
+        // A node with a corrupt log does not mark its shutdown as clean, and reports that.
         if why.contains("the log is corrupt") && (bites.rotten > 0 || was_applied("spoil")) {
             return Ok(false);
         }
@@ -68,12 +67,13 @@ impl Ledger {
         {
             return Ok(false);
         }
-        // A halt is heard of when the last answers have left, which may be after room was made.
+        // A halt is reported once the last responses have been sent, which may be after space was
+        // freed.
         let was_full = self.is_filled || bites.full > self.full_excused;
         self.full_excused = bites.full;
-        // Without room the metadata log takes nothing: the broker stops, as Kafka does, and starts
-        // again when the operator has made room. Nor is there room for the mark of a clean end: the
-        // next start scans the logs. Nor, on a new disk, for its lock.
+        // On a full disk, appends to the metadata log fail: the broker stops, as Kafka does, and
+        // restarts when the operator has freed space. There is also no space for the clean shutdown
+        // file, so the next start scans the logs, nor for the lock file of a new disk.
         if was_full
             && (why.contains("metadata log")
                 || why.contains("the disk is full")
@@ -81,7 +81,7 @@ impl Ledger {
         {
             return Ok(false);
         }
-        // A fault that strikes while the node recovers, or closes, is seen by the store before the
+        // A fault that occurs while the node recovers, or closes, is seen by the store before the
         // broker.
         if self.halt_is_due.is_none() && why.contains("injected") {
             return Ok(false);
@@ -101,7 +101,7 @@ impl Ledger {
         }
     }
 
-    /// Injected I/O errors bite when the store runs into them.
+    /// Injected I/O errors take effect when the store encounters them.
     pub(crate) fn count(&mut self, bites: Bites) {
         let errors = bites.io_errors - self.last_bites.io_errors;
         if errors > 0 {
@@ -110,7 +110,7 @@ impl Ledger {
         self.last_bites = bites;
     }
 
-    /// By fault: how often it was planned, and how often it bit.
+    /// By fault: how often it was planned, and how often it took effect.
     pub(crate) fn into_counts(self) -> BTreeMap<&'static str, (u64, u64)> {
         self.counts
     }

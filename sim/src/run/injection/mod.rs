@@ -15,13 +15,13 @@ pub(super) use old_disks::{NodeCopy, OldDisks, RETRY as ROLLBACK_RETRY, Rollback
 use crate::plan::SECOND;
 use crate::plan::current::Plan;
 
-/// So long all nodes are up between two of a rolling restart, at least.
+/// The minimum time for which all nodes are up between two steps of a rolling restart.
 pub(crate) const ROLLING_PAUSE: u64 = SECOND / 2;
-/// So long a node is down that stopped itself.
+/// The downtime of a node that has shut itself down.
 pub(crate) const HALTED_DOWN: u64 = SECOND / 5;
 
-/// Which nodes do not reach each other in a ring that begins with `first`: all but neighbours, and
-/// of three the first and the last.
+/// The pairs of nodes that are partitioned in a ring that starts at `first`: all but neighbors or,
+/// with three nodes, the first and the last.
 pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u32, u32)> + use<> {
     let count = plan.nodes;
     let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));

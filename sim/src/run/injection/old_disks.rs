@@ -8,7 +8,7 @@ use crate::random::Random as _;
 use crate::world::disk::{Disk, DiskCopy};
 use klamm_protocol::rng::Rng;
 
-/// The delay before it is tried again, while something rests on the victims alone.
+/// The retry delay while the victims hold the only copy of some data.
 pub(crate) const RETRY: u64 = 20 * MS;
 
 /// One node's disks at an earlier time.
@@ -60,8 +60,8 @@ impl OldDisks {
         }
     }
 
-    /// The node whose disks `Fault::OldCopy` copies. The only voter has no one to learn from, and
-    /// an old set of voters could elect a leader.
+    /// The node whose disks `Fault::OldCopy` copies. The only voter has no node to recover from,
+    /// and an old set of voters could elect a leader.
     pub(crate) fn choose(plan: &Plan, rng: &mut Rng) -> Option<u32> {
         let may_be_voter = plan.quorum.is_none() && plan.voters().count() >= 3;
         let nodes: Vec<u32> = plan

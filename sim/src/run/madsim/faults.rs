@@ -1,4 +1,4 @@
-//! Injects the plan's faults into whole nodes, and ends them.
+//! Injects the plan's faults into full nodes, and ends them.
 
 use super::{Alarm, End, NodeState, Party, Runner, host, observe};
 use crate::plan::current::{Fault, Mistake};
@@ -18,9 +18,9 @@ use rand::seq::IndexedRandom as _;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A crash in the midst of work comes with one of so many disk operations.
+/// A crash during work happens within this many disk operations.
 const CRASH_WITHIN: u64 = 50;
-/// A reset strikes within so many bytes, of all that are sent.
+/// A reset happens within this many bytes of the total traffic.
 const RESET_WITHIN: u64 = 20_000;
 
 impl Runner {
@@ -32,8 +32,8 @@ impl Runner {
         self.recorder.keep(|recording| {
             recording.band((from, until), (node, None), fault.name(), fault.words())
         });
-        // madsim retries a blocked link with exponential backoff, and a reset strikes with a later
-        // byte.
+        // madsim retries a blocked link with exponential backoff, and a reset takes effect at a
+        // later byte.
         let lingers =
             if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
         observe::oracle(|oracle| {
@@ -49,7 +49,7 @@ impl Runner {
                 oracle.health().affect_all(lingers);
             }
         });
-        // A plan that was shrunk may lack the one that chance picks.
+        // A shrunk plan may lack the randomly chosen client.
         let client = self.clients.get(&clients::some_client(&self.plan, &mut self.rng)).copied();
         if self.act(fault, node, client).await {
             self.state(node).ledger.bit(fault.name());
@@ -81,7 +81,7 @@ impl Runner {
         }
     }
 
-    /// Faults end.
+    /// Ends all faults.
     pub(super) async fn heal(&mut self) {
         self.is_healed = true;
         for _ in 0..observe::stop_swaps() {
@@ -112,13 +112,13 @@ impl Runner {
         self.states.values_mut().for_each(NodeState::heal);
     }
 
-    /// Replaces a node's file, and restarts it.
+    /// Replaces a node's configuration file, and restarts it.
     pub(super) fn reconfigure(&mut self, node: u32, mistake: Option<Mistake>) {
         self.states[&node].host.reconfigure(&self.plan, mistake);
         self.state(node).restart(injection::HALTED_DOWN);
     }
 
-    /// A node, by chance.
+    /// A random node.
     fn some_node(&mut self) -> u32 {
         let nodes = self.plan.nodes;
         if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) }
@@ -130,8 +130,8 @@ impl Runner {
         let state = self.state(node);
         let (machine, disk) = (state.machine, state.host.disks().remove(0));
         match fault {
-            // The tasks of a whole node pass their branches by themselves: an ambush strikes at
-            // once.
+            // The tasks of a full node hit their probes on their own, so a triggered crash happens
+            // immediately.
             Fault::Kill { after, down }
             | Fault::PowerLoss { after, down }
             | Fault::Ambush { after, down, .. } => {
@@ -213,8 +213,8 @@ impl Runner {
                 state.host.drift(by);
                 return state.restart(injection::HALTED_DOWN);
             }
-            // It may strike the last copy: an operator puts back in the end what is still rotten
-            // then.
+            // This may corrupt the last copy. At the end, an operator restores whatever is still
+            // corrupt.
             Fault::Rot { pick, misreads, .. } => {
                 let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
                 let highs = file
@@ -371,8 +371,8 @@ impl Runner {
         }
     }
 
-    /// A broker or a voter, by chance, loses its disks or the second of them, if that takes nothing
-    /// from the cluster for ever.
+    /// Destroys all disks, or the second disk, of a random broker or voter, unless that would lose
+    /// data permanently.
     async fn lose_disks(&mut self, fault: Fault, down: u64) -> bool {
         let sights = self.sights().await;
         let mut is_unsure = sights.0.len() < self.states.len();
@@ -436,7 +436,7 @@ impl Runner {
         true
     }
 
-    /// What a node fetches of the metadata log within that time from now comes to it at its end.
+    /// Holds the node's metadata fetch responses in that interval, relative to now, until it ends.
     fn hold_metadata(&self, node: u32, during: Range<u64>) {
         for voter in self.plan.voters() {
             self.hold_fetches(node, (voter, controller_endpoint(voter).port), during.clone());
@@ -453,9 +453,9 @@ impl Runner {
         self.alarm(until, Alarm::Resume(machine));
     }
 
-    /// Cuts a node from a client, or in a cluster one time in two from another node; what was sent
-    /// comes when the cut heals. One cut in three is in one direction only: then no connection can
-    /// be made either way, since each needs both.
+    /// Partitions a node from a client or, in a cluster, half of the time from another node.
+    /// Messages sent meanwhile arrive when the partition heals. One partition in three is one-way,
+    /// which still prevents new connections in both directions, because a handshake needs both.
     fn cut(&mut self, node: u32, client: Option<Party>, until: u64) -> bool {
         let is_among_nodes = self.plan.nodes > 1 && self.rng.random_bool(0.5);
         let Some(other) =
@@ -474,7 +474,7 @@ impl Runner {
         true
     }
 
-    /// Holds what one sends to the other, and lets neither connect.
+    /// Holds the messages from one party to the other, and prevents connections between them.
     pub(super) fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
         weather::bar(from.machine, to.ip, Some(barrier));
         weather::bar(to.machine, from.ip, Some(barrier));
@@ -500,7 +500,7 @@ impl Runner {
 }
 
 impl NodeState {
-    /// Asks it to stop, and to start again after `down`; says whether it was there to be asked.
+    /// Asks the node to stop, and restarts it after `down`. Returns whether it was running.
     pub(super) fn restart(&mut self, down: u64) -> bool {
         let Some(life) = self.alive else { return false };
         self.down = down;

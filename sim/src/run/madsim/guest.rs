@@ -1,5 +1,5 @@
-//! A client as a machine of madsim: an actor of the workload on the production client driver, with
-//! real frames.
+//! A client as a madsim machine: a workload actor on the production client driver, with real
+//! frames.
 
 use super::{Party, SharedTrace, observe};
 use crate::model::reference::Question;
@@ -16,13 +16,13 @@ use std::cell::RefCell;
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 
-// madsim wants `Send` of what starts a node, though all of it runs on this thread; actors share
-// their book without locks.
+// madsim requires a node's init function to be `Send`, although everything runs on this thread.
+// Actors share their book without locks.
 thread_local! {
     static WINGS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
 }
 
-/// Makes the client's machine, and lets it begin.
+/// Creates the client's machine and starts it.
 pub(super) fn build(
     madsim: &Handle,
     id: ClientId,
@@ -58,12 +58,12 @@ pub(super) fn build(
     Party { machine, ip }
 }
 
-/// An actor as the client driver wants it.
+/// Adapts an actor to the client driver.
 struct Puppet {
     id: ClientId,
     actor: BoxedActor,
     log: SharedTrace,
-    /// Of the last input.
+    /// The time of the last input.
     now: Now,
     /// The node at the other end of each connection.
     nodes: SortedMap<ConnId, u32>,
@@ -111,7 +111,7 @@ impl Machine for Puppet {
                 }
                 ToClient::Answer { call, response }
             }
-            // The actor takes that for granted as soon as it has sent something.
+            // The actor assumes that a request is written as soon as it has sent it.
             Input::Written { .. } => return,
             Input::App(never) => match never {},
         };

@@ -1,5 +1,5 @@
-//! A node under test as a machine of madsim: what survives its deaths, and what it starts with in
-//! each life.
+//! A node under test as a madsim machine: the state that survives its crashes, and what each
+//! incarnation starts with.
 
 use super::pace::Pace;
 use crate::check::at_rest::Resources;
@@ -24,18 +24,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// A node that shows nothing within this is paused.
+/// A node that does not respond to an inspection within this time is paused.
 const SIGHT_WITHIN: Duration = Duration::from_millis(1);
 
-/// Little enough for a few large requests to exhaust it.
+/// Small enough for a few large requests to exhaust.
 const REQUEST_MEMORY: usize = 300_000;
 
-/// What the runner hears of a node.
+/// A node event for the runner.
 #[derive(Debug)]
 pub(super) enum News {
-    /// The disk operation has come with which it was to crash; it does nothing any more.
+    /// The node has reached the disk operation at which it crashes, and does nothing more.
     Crashed { node: u32, power: bool },
-    /// A life ended by itself: as the node was told, or with these words.
+    /// An incarnation has exited on its own: on request, or with this error.
     Ended { node: u32, life: u64, outcome: Result<(), String> },
 }
 
@@ -66,14 +66,14 @@ pub(super) struct Host {
     seed: u64,
     bucket: Option<Arc<dyn Bucket>>,
     disks: Mutex<Vec<Disk>>,
-    /// Of the last life that came to serve.
+    /// The viewer of the last incarnation that started serving.
     viewer: Mutex<Option<Viewer>>,
     pace: Arc<Pace>,
     skew: Skew,
     wall_ms: AtomicI64,
     drift_ppm: AtomicI64,
     lives: AtomicU64,
-    /// The last life that was asked to stop.
+    /// The last incarnation that was asked to stop.
     stop: watch::Sender<u64>,
     tell: mpsc::UnboundedSender<News>,
 }
@@ -113,25 +113,25 @@ impl Host {
         Self { bucket, ..self }
     }
 
-    /// Replaces the file for its next start.
+    /// Replaces the configuration file for the next start.
     pub(super) fn reconfigure(&self, plan: &Plan, mistake: Option<Mistake>) {
         *self.config.lock().expect("nothing panics holding it") =
             configure(plan, self.number, mistake);
     }
 
-    /// Its disks, in the life that is under way or comes next.
+    /// The disks of the current or next incarnation.
     pub(super) fn disks(&self) -> Vec<Disk> {
         self.disks.lock().expect("nothing panics holding it").clone()
     }
 
-    /// It has these in the place of its last ones.
+    /// Replaces its last disks with these.
     pub(super) fn exchange(&self, others: Vec<Disk>) {
         let mut disks = self.disks.lock().expect("nothing panics holding it");
         let kept = disks.len() - others.len();
         disks.splice(kept.., others);
     }
 
-    /// What its node shows, if that runs.
+    /// Inspects the node, if it is running.
     pub(super) async fn look<T: Send + 'static>(
         &self,
         with: impl FnOnce(View<'_>) -> T + Send + 'static,
@@ -149,7 +149,7 @@ impl Host {
         Some(resources)
     }
 
-    /// The run is over.
+    /// Releases the disks and the viewer at the end of the run.
     pub(super) fn release(&self) {
         self.disks.lock().expect("nothing panics holding it").clear();
         self.viewer.lock().expect("nothing panics holding it").take();
@@ -163,17 +163,18 @@ impl Host {
         &self.pace
     }
 
-    /// Lives begun.
+    /// The number of incarnations started.
     pub(super) fn lives(&self) -> u64 {
         self.lives.load(Ordering::Relaxed)
     }
 
-    /// Counts one life more; returns its number.
+    /// Counts a new incarnation and returns its number.
     pub(super) fn next_life(&self) -> u64 {
         self.lives.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// What the life that has ended left unsynced is at chance's mercy, if power was lost.
+    /// After a power loss, randomly decides the fate of the data that the last incarnation left
+    /// unsynced.
     pub(super) fn crash(&self, power: bool) {
         self.disks
             .lock()
@@ -182,12 +183,12 @@ impl Host {
             .for_each(|disk| *disk = disk.crash(power));
     }
 
-    /// Asks the node to stop cleanly, if it still lives this life.
+    /// Asks the node to stop cleanly, if this incarnation is still running.
     pub(super) fn stop(&self, life: u64) {
         self.stop.send_replace(life);
     }
 
-    /// Moves the wall clock by so many ms.
+    /// Moves the wall clock by `by` ms.
     pub(super) fn jump_clock(&self, by: i64) {
         self.skew.set_wall(self.wall_ms.fetch_add(by, Ordering::Relaxed) + by);
     }
@@ -197,12 +198,12 @@ impl Host {
         self.jump_clock(ms - self.wall_ms.load(Ordering::Relaxed));
     }
 
-    /// Its monotonic clock runs faster by so many millionths, from its next start on.
+    /// Makes its monotonic clock run fast by this many parts per million, from the next start on.
     pub(super) fn drift(&self, by: i64) {
         self.drift_ppm.store(by, Ordering::Relaxed);
     }
 
-    /// One life.
+    /// Runs one incarnation.
     async fn live(&self) {
         let life = self.lives();
         let outcome = self.serve(life).await;
@@ -230,7 +231,7 @@ impl Host {
         let stopped = tokio::select! {
             biased;
             stopped = node.stopped() => stopped,
-            // What that gives holds a lock, for which a second request to stop would wait for ever.
+            // The result holds a lock, on which a second stop request would block forever.
             () = async { drop(stop.wait_for(|asked| *asked == life).await) } => {
                 node.stop();
                 node.stopped().await
@@ -243,7 +244,7 @@ impl Host {
     }
 }
 
-/// Makes the machine, and starts its first life.
+/// Creates the machine and starts its first incarnation.
 pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
     let (name, ip) = (name(host.number), ip(host.number));
     NetSim::current().add_dns_record(&name, ip);
@@ -294,7 +295,7 @@ fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
     config::read(given).unwrap_or_else(|problems| panic!("properties of ours: {problems:?}")).config
 }
 
-/// Nodes log in to each other too, and renew their sessions during a run.
+/// Nodes also authenticate to each other, and re-authenticate during a run.
 fn sasl_properties() -> [(&'static str, String); 8] {
     let login = r#"org.apache.kafka.common.security.plain.PlainLoginModule required username="node" password="p" user_node="p";"#;
     [

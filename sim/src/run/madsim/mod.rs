@@ -1,9 +1,9 @@
-//! The second tier: whole nodes (driver, connections, listeners, peer links, store task) and the
+//! The second tier: full nodes (driver, connections, listeners, peer links, store task) and the
 //! client driver on madsim's runtime, network and time, over the same faulty disks, plan, clients
 //! and checks as the mesh.
 //!
-//! Decides when the nodes live and what follows from their ends; what a node does is the node's.
-//! One thread for each run.
+//! The runner only starts nodes and handles their exits; all other behavior is the node's own. Each
+//! run uses one thread.
 
 mod bucket;
 mod faults;
@@ -52,14 +52,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How often the runner looks at what the clients have reached.
+/// How often the runner checks the clients' progress.
 const LOOK: u64 = 50_000_000;
-/// Between a kill and the next start, for what is left of the killed life to go.
+/// The delay between a kill and the next start, so that the remains of the killed incarnation are
+/// dropped.
 const GONE: u64 = 1_000_000;
-/// Of each message, this part is lost once and sent again.
+/// The probability that a message is lost once and retransmitted.
 const PACKET_LOSS: f64 = 0.0005;
 
-/// The trace, which clients, disk and runner write together.
+/// The trace, shared by the clients, the disks and the runner.
 pub(super) type SharedTrace = Arc<Mutex<Log>>;
 
 /// The trace, and counts of what is in it.
@@ -69,8 +70,8 @@ pub(super) struct Log {
     counts: Counts,
 }
 
-/// Runs a plan, and records lives, faults and what clients did. The calling thread should be a
-/// fresh one: what libraries keep in it would leak into the run.
+/// Runs a plan, and records incarnations, faults and client operations. Call it on a new thread:
+/// the thread-local state of libraries would leak into the run.
 #[must_use]
 pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
     run_with_features(plan, recorder).0
@@ -101,19 +102,19 @@ pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Fe
     outcome
 }
 
-/// Something the runner set for later.
+/// An action that the runner has scheduled.
 #[derive(Clone, Copy, Debug)]
 enum Alarm {
     Inject(usize),
     Start(u32),
-    /// A node stops, and stays down for so long.
+    /// A node stops, and stays down for this long.
     Restart(u32, u64),
     /// The same, just after it has started.
     Recall(u32, u64),
-    /// A node restarts with its correct file.
+    /// A node restarts with its correct configuration file.
     Correct(u32),
     Resume(NodeId),
-    /// What one machine sends reaches the other again.
+    /// Messages from one machine reach the other again.
     Mend(Party, Party),
     Unslow(u32),
     Unstall(u32, usize),
@@ -126,7 +127,7 @@ enum Alarm {
 /// How a node's process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// By itself.
+    /// It exits on its own.
     Exit,
     Crash,
     PowerLoss,
@@ -155,11 +156,11 @@ struct Runner {
     states: SortedMap<u32, NodeState>,
     clients: SortedMap<ClientId, Party>,
     book: Book,
-    /// What producers that are not idempotent do: judged by the broker's own invariants only.
+    /// The history of the non-idempotent producers, which only the broker's own invariants check.
     side: Book,
     alarms: BTreeMap<(u64, u64), Alarm>,
     next_alarm: u64,
-    /// What the next node that starts is to find spoilt.
+    /// The files to corrupt on the next node that starts.
     at_start: Vec<(Spoilt, u64)>,
     old_disks: injection::OldDisks,
     /// Connections that were reset.
@@ -168,23 +169,23 @@ struct Runner {
     is_healed: bool,
     chance: Chance,
     rng: Rng,
-    /// Decides of what kind cuts are.
+    /// Chooses the kind of each network partition.
     cuts: Rng,
-    /// Keeps what happens, if anybody wants a report.
+    /// Records events, if a report was requested.
     recorder: Recorder,
 }
 
-/// What the runner keeps of one node.
+/// The runner's state for one node.
 struct NodeState {
     host: Arc<Host>,
     machine: NodeId,
-    /// The life that is under way.
+    /// The running incarnation.
     alive: Option<u64>,
     /// How long the node stays down when it goes down next.
     down: u64,
     /// How often it has lost all its disks.
     formats: u32,
-    /// And its second one alone.
+    /// How often it has lost only its second disk.
     second_disks: u32,
     ledger: Ledger,
 }
@@ -249,7 +250,7 @@ impl Runner {
         runner
     }
 
-    /// Makes a node on a disk that was just formatted, and starts it.
+    /// Creates a node on a newly formatted disk, and starts it.
     async fn start_node(&mut self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
         let pace = Arc::new(Pace::new(
             node,
@@ -280,8 +281,8 @@ impl Runner {
         }
     }
 
-    /// New disks of a node, by their numbers and the ids of their directories. Only its very first
-    /// one names voters.
+    /// Formats new disks for a node, given their numbers and directory ids. Only the node's very
+    /// first disk lists voters.
     async fn formatted(
         &self,
         node: u32,
@@ -321,7 +322,7 @@ impl Runner {
         self.clients.insert(id, client);
     }
 
-    /// Where clients find the nodes.
+    /// The nodes' addresses for clients.
     fn addresses(&self) -> Vec<Address> {
         self.plan.brokers().map(host::address).collect()
     }
@@ -348,13 +349,12 @@ impl Runner {
         );
     }
 
-    /// A node does something else: for the report.
+    /// Records a node's state change for the report.
     fn turns(&self, node: u32, state: State, why: &str) {
         self.recorder.keep(|recording| recording.turn(self.now(), node, state, why));
     }
 
-    // --- phases
-    // ---------------------------------------------------------------------------------------------------------------------------
+    // --- phases ---
 
     async fn run_phases(&mut self) {
         while self.step(self.plan.load).await {}
@@ -368,7 +368,7 @@ impl Runner {
         }
     }
 
-    /// Goes on until something has happened; false when `limit` is reached, or a violation ends the
+    /// Runs until something has happened. Returns false at `limit`, or when a violation ends the
     /// run.
     async fn step(&mut self, limit: u64) -> bool {
         let due = self.alarms.first_key_value().map_or(limit, |((at, _), _)| *at);
@@ -422,8 +422,7 @@ impl Runner {
         }
     }
 
-    // --- the nodes' lives
-    // -----------------------------------------------------------------------------------------------------------------
+    // --- node lifecycle ---
 
     fn start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
@@ -448,7 +447,7 @@ impl Runner {
         }
     }
 
-    /// Ends a node's life, if it has not ended already.
+    /// Ends a node's incarnation, if it has not already ended.
     fn go_down(&mut self, node: u32, end: End) {
         let (state, power) = (self.state(node), end == End::PowerLoss);
         if state.alive.take().is_none() {
@@ -463,7 +462,7 @@ impl Runner {
             weather::darken(host::ip(node));
         }
         let (machine, down) = (state.machine, state.down.max(GONE));
-        // Closes its sockets too, of whichever death it died.
+        // This also closes its sockets, however it ended.
         self.madsim.kill(machine);
         self.states[&node].host.crash(power);
         self.note(node, "down", u64::from(power));
@@ -494,8 +493,7 @@ impl Runner {
         }
     }
 
-    // --- the end
-    // --------------------------------------------------------------------------------------------------------------------------
+    // --- end of the run ---
 
     /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive
     /// when its runtime ends.

@@ -1,4 +1,4 @@
-//! What the nodes log, kept for the report.
+//! Collects the nodes' log lines for the report.
 
 use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SortedMap;
@@ -11,10 +11,10 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// One line: when, who, how bad, what.
+/// One log line: time, node, level and text.
 type Line = (u64, u32, Level, String);
 
-/// Takes the lines of a run; clones take them together.
+/// Collects the log lines of a run. Clones share the same buffer.
 #[derive(Clone, Default)]
 pub(super) struct Notes(Arc<Inner>);
 
@@ -26,12 +26,12 @@ struct Inner {
 }
 
 impl Notes {
-    /// The time by which lines are dated; nothing is logged before.
+    /// Sets the clock that timestamps the lines. Nothing is logged before this call.
     pub(super) fn begin(&self, clock: Clock) {
         self.0.clock.set(clock).expect("a run begins once");
     }
 
-    /// Lines of this machine are a node's.
+    /// Attributes this machine's lines to a node.
     pub(super) fn know(&self, machine: NodeId, node: u32) {
         self.0.nodes.lock().expect("nothing panics holding it").insert(machine, node);
     }
@@ -51,7 +51,7 @@ impl Subscriber for Notes {
 
     fn event(&self, event: &Event<'_>) {
         let Some(clock) = self.0.clock.get() else { return };
-        // Clients have nothing to say to an operator.
+        // Ignore the log lines of clients.
         let Some(node) =
             self.0.nodes.lock().expect("nothing panics holding it").get(&plugin::node()).copied()
         else {
@@ -82,7 +82,7 @@ impl Subscriber for Notes {
     fn exit(&self, _: &Id) {}
 }
 
-/// The message, and behind it the fields with their names.
+/// The message, followed by the named fields.
 #[derive(Default)]
 struct Text(String);
 

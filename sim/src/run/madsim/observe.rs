@@ -22,14 +22,14 @@ struct Observed {
     clock: Clock,
     nodes: SortedMap<u32, Node>,
     swaps: Option<Swaps>,
-    /// How often `swaps` has struck.
+    /// How often `swaps` has crashed a node.
     swapped: u64,
     delays: Delays,
 }
 
 struct Node {
     host: Arc<Host>,
-    /// The last life that the oracle has seen.
+    /// The last incarnation that the oracle has seen.
     life: u64,
     broker_epoch: Option<i64>,
     /// The broker of this process has shut down, and its store is closing.

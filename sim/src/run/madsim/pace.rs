@@ -1,4 +1,4 @@
-//! The disk's pace in madsim's time, and the place where a node crashes in the midst of its work.
+//! Disk latency in madsim's time, and the point at which a node crashes during its work.
 
 use super::SharedTrace;
 use super::host::{self, News};
@@ -15,18 +15,18 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A death in the midst of work.
+/// A crash at a disk operation.
 struct Crash {
     /// The operation that finds 0 here is the last.
     after: u64,
     machine: NodeId,
-    /// The machine loses power; otherwise it is the process that dies.
+    /// The machine loses power. Otherwise only the process crashes.
     power: bool,
 }
 
 /// The pace of a node's disk.
 pub(super) struct Pace {
-    /// Whose disk it is.
+    /// The number of the node that owns the disk.
     number: u32,
     speed: Mutex<Speed>,
     crash: Mutex<Option<Crash>>,
@@ -58,25 +58,25 @@ impl Pace {
         self.speed.lock().expect("nothing panics holding it").slow_down(factor);
     }
 
-    /// Lets the node on `machine` die with a coming operation, after so many others; with `power`,
-    /// the machine loses it.
+    /// Crashes the node on `machine` at a later operation, after `after` others. With `power`, the
+    /// machine loses power.
     pub(super) fn arm(&self, after: u64, machine: NodeId, power: bool) {
         *self.crash.lock().expect("nothing panics holding it") =
             Some(Crash { after, machine, power });
     }
 
-    /// Forgets that a node was to die.
+    /// Cancels the planned crash.
     pub(super) fn disarm(&self) {
         *self.crash.lock().expect("nothing panics holding it") = None;
     }
 
-    /// No more faults.
+    /// Ends all faults.
     pub(super) fn calm(&self) {
         self.slow_down(1.0);
         self.disarm();
     }
 
-    /// Counts an operation; the death that comes with it.
+    /// Counts an operation, and returns the crash that is due at it.
     fn due(&self) -> Option<Crash> {
         let mut crash = self.crash.lock().expect("nothing panics holding it");
         let left = &mut crash.as_mut()?.after;
@@ -101,7 +101,7 @@ impl disk::Pace for Pace {
             if power {
                 weather::darken(host::ip(self.number));
             }
-            // None of its tasks is polled any more: not even this one is, once it waits.
+            // None of its tasks is polled again, including this one once it yields.
             Handle::current().kill(machine);
             drop(self.tell.send(News::Crashed { node: self.number, power }));
             return Box::pin(std::future::pending());
@@ -111,7 +111,7 @@ impl disk::Pace for Pace {
     }
 }
 
-/// Sleeps to the nanosecond: a sleep of madsim's lasts a millisecond at least, as tokio's does.
+/// Sleeps with nanosecond precision. madsim's sleep lasts at least a millisecond, like tokio's.
 async fn sleep(duration: Duration) {
     const LEAST: Duration = Duration::from_millis(1);
     let mut sleep = Box::pin(tokio::time::sleep(duration));

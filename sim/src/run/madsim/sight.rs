@@ -1,5 +1,5 @@
-//! A look into whole nodes, by the way that their metrics take: what the cluster can spare, and how
-//! far replicas have come. Checks nothing.
+//! Inspects full nodes through the same path as their metrics, to find what the cluster can afford
+//! to lose and how far replicas have progressed. Performs no checks.
 
 use crate::check::is_at_hand;
 use crate::world::disk::Disk;
@@ -13,13 +13,13 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one node shows.
+/// The observed state of one node.
 pub(super) struct Sight {
     incarnation: Uuid,
     applied: Offset,
     image: Image,
     voters: BTreeSet<Replica>,
-    /// Of the logs that are open.
+    /// The end offsets of the open logs.
     ends: SortedMap<PartitionId, Offset>,
     on_second_disk: BTreeSet<PartitionId>,
 }
@@ -42,7 +42,7 @@ impl Sight {
     }
 }
 
-/// What the nodes show that run.
+/// The observed state of the running nodes.
 #[derive(Default)]
 pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
 
@@ -63,8 +63,8 @@ impl Sights {
         found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
     }
 
-    /// Whether each partition on that node has another member of ISR or ELR, whose log is open, and
-    /// of whose present life the controller knows.
+    /// Whether each partition on that node has another ISR or ELR member whose log is open and
+    /// whose current incarnation is registered with the controller.
     pub(super) fn can_spare(&self, node: BrokerId) -> bool {
         let Some(image) = self.newest() else { return false };
         let keeps = |id, decided: &Decided, member: &BrokerId| {
@@ -82,8 +82,8 @@ impl Sights {
         })
     }
 
-    /// Whether that node is one of three voters or more, whom all know, who are committed, and who
-    /// have the `disks` with which they vote.
+    /// Whether that node is one of at least three voters, and the voter set is known to all, is
+    /// committed, and has the directory ids in `disks`.
     pub(super) fn can_spare_voter(&self, node: BrokerId, disks: &BTreeMap<BrokerId, Uuid>) -> bool {
         let Some(Sight { voters, .. }) = self.0.get(&node) else { return false };
         let is_committed =

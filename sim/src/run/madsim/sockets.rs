@@ -1,5 +1,5 @@
-//! A client that misuses sockets: it trickles a frame, never reads, closes at once, says nothing,
-//! and announces too much. The node must serve it and others as documented.
+//! A client that misuses sockets: it trickles a frame, never reads, closes at once, sends nothing,
+//! and announces an oversized frame. The node must serve it and others as documented.
 
 use super::host;
 use crate::plan::current::Plan;

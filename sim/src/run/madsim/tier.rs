@@ -1,4 +1,4 @@
-//! Whole nodes as a tier of the shared phases.
+//! Full nodes as a tier of the shared phases.
 
 use super::{End, Runner, host, observe, sockets};
 use crate::check::Oracle;
@@ -13,7 +13,7 @@ use klamm_protocol::id::BrokerId;
 use klamm_sys::net::weather::{self, Barrier};
 use std::time::Duration;
 
-/// The victim stays away for longer than the run lasts.
+/// The victim stays down for longer than the run lasts.
 const FOR_GOOD: u64 = 1_000 * SECOND;
 /// A broker that restarts is unfenced within this.
 const COMING_BACK: u64 = 20 * SECOND;

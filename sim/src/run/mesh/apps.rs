@@ -1,5 +1,5 @@
-//! A run in which applications are at work, instead of the simulator's own clients: faults strike,
-//! the cluster heals, and they must come to their end.
+//! A run with applications instead of the simulator's own clients: faults are injected, the cluster
+//! heals, and the applications must finish.
 
 use super::Runner;
 use crate::plan::SECOND;
@@ -13,23 +13,23 @@ use crate::world::actor::ClientId;
 use crate::world::chance::Chance;
 use std::time::Duration;
 
-/// Applications must be done within this, once all is healed.
+/// Applications must finish within this time after the cluster has healed.
 const DONE_LIMIT: u64 = 300 * SECOND;
-/// What comes late comes within this.
+/// How long the run continues after the applications have finished, to catch late events.
 const LATE: u64 = 10 * SECOND;
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// The same for the same seed and code, and hardly ever for others.
+    /// The hash of the trace: equal for the same seed and code, and almost never otherwise.
     pub trace: u64,
-    /// How much time has passed in the world.
+    /// The elapsed virtual time.
     pub after: Duration,
-    /// How many faults struck the cluster.
+    /// The number of faults that took effect.
     pub faults: u64,
 }
 
-/// Who is at work, and when that is over.
+/// The applications, and the condition under which they are done.
 pub(crate) struct Apps<'a> {
     pub(crate) clients: Vec<(ClientId, BoxedActor)>,
     pub(crate) is_done: &'a dyn Fn() -> bool,
@@ -38,7 +38,7 @@ pub(crate) struct Apps<'a> {
 /// Runs a plan with these applications.
 ///
 /// # Errors
-/// They did not come to their end, or the cluster broke a rule of its own.
+/// The applications did not finish, or the cluster violated an invariant.
 pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
     let chance = Chance::of_seed(plan.seed);
     let mut runner = Runner::new(plan, chance, &Recorder::default());
@@ -70,7 +70,7 @@ impl Runner {
         while self.step(late) {}
     }
 
-    /// Whom a fault strikes that is meant for a client.
+    /// Chooses the target of a client fault.
     pub(super) fn some_client(&mut self) -> ClientId {
         if self.apps.is_empty() {
             return clients::some_client(&self.plan, &mut self.rng);

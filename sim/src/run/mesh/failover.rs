@@ -1,5 +1,5 @@
-//! The outage on the mesh, with a tight bound on the failover: others must soon serve what its
-//! victim held. Looks at the nodes from within.
+//! An outage on the mesh with a tight failover bound: other brokers must soon serve the victim's
+//! partitions. Inspects the nodes' internal state.
 
 use super::Runner;
 use crate::plan::SECOND;
@@ -10,21 +10,21 @@ use klamm_log::partition::leader::Leader;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 
-/// Whoever is in sync must lead within this, and know everything to be committed. Who dies is known
-/// by its connections, and the controller may have to be elected first: that takes less than the
-/// `broker.session.timeout.ms` of most plans.
+/// Within this time an in-sync replica must lead, and know that its whole log is committed. A crash
+/// is detected from closed connections, and a controller may have to be elected first. That takes
+/// less than the `broker.session.timeout.ms` of most plans.
 const LIMIT: u64 = 3 * SECOND / 2;
-/// A controller that falls silent is succeeded within this: `controller.quorum.fetch.timeout.ms`,
-/// and an election that may have to be repeated.
+/// An unresponsive controller is replaced within this time: `controller.quorum.fetch.timeout.ms`,
+/// plus an election that may have to be repeated.
 const SUCCESSION: u64 = 6 * SECOND;
-/// A broker that stops and comes back is asked for by some leader within this, unless it has no
-/// replica that another one leads.
+/// Within this time a leader proposes a restarted broker for an ISR, unless the broker has no
+/// replica that another broker leads.
 const COMING_BACK: u64 = 10 * SECOND;
-/// The dead one stays away for longer than anything is looked at.
+/// The victim stays down for longer than the checks last.
 const FOR_GOOD: u64 = 1_000 * SECOND;
 
 impl Runner {
-    /// Starts the outage, and waits until whatever its victim held is served by others.
+    /// Starts the outage, and waits until other brokers serve all of the victim's partitions.
     pub(super) fn fail_over(&mut self, outage: Outage) {
         let since = self.mesh.now();
         match outage {
@@ -80,8 +80,8 @@ impl Runner {
         self.failover_ns = is_measured.then_some(after);
     }
 
-    /// A voter is told at once who is elected. Other brokers have to look for that one, which may
-    /// take longer than sessions as short as these.
+    /// A voter is notified of an election immediately. Other brokers have to discover the new
+    /// controller, which may take longer than these short sessions.
     fn fenced_voter_beside(&self, victim: u32) -> Option<BrokerId> {
         let mut others = self
             .plan
@@ -97,8 +97,8 @@ impl Runner {
         voters.find(|id| leader.image().brokers().get(id).is_some_and(|broker| broker.is_fenced))
     }
 
-    /// Has a broker stop and start again, up to the moment when a leader asks the controllers to
-    /// take it in. That one's connections to them break then. Says whether it came to that.
+    /// Restarts a broker, and runs until a leader asks the controller to add it to an ISR. Then
+    /// breaks that leader's connections to the controllers. Returns whether that point was reached.
     pub(super) fn come_back(&mut self, victim: u32) -> bool {
         self.state(victim).down = SECOND / 10;
         self.mesh.stop(victim);
@@ -112,7 +112,7 @@ impl Runner {
         false
     }
 
-    /// Who asks the controllers to take this broker into an ISR.
+    /// The leader that is asking the controller to add this broker to an ISR.
     fn asks_for(&self, broker: u32) -> Option<u32> {
         let broker = BrokerId(broker as i32);
         let joins = |isr: &Isr| {
@@ -129,8 +129,9 @@ impl Runner {
         })
     }
 
-    /// Whether another broker plays the part of the leader, not only by the metadata, waits no more
-    /// for the dead one, and knows everything to be committed, if enough are in sync for that.
+    /// Whether another broker acts as the leader, and not only in the metadata, no longer waits for
+    /// the victim, and knows that its whole log is committed, provided that enough replicas are in
+    /// sync.
     fn is_served_by_others(&self, id: PartitionId, victim: u32) -> bool {
         let mut others = self
             .plan

@@ -19,7 +19,7 @@ impl Runner {
         (self.fault_time, self.rng) = (time, self.chance.rng(Matter::Strike { at: time }));
         let now = self.mesh.now();
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
-        // The metadata of the active controller is never old.
+        // The metadata of the active controller is never stale.
         let is_exempt =
             matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
         let node = if is_exempt { self.another(node) } else { node };
@@ -42,7 +42,7 @@ impl Runner {
                 self.mesh.crash_after(node, after, matches!(fault, Fault::PowerLoss { .. }));
                 self.state(node).ledger.bit(fault.name());
             }
-            // While it recovers there are no effects to count: it dies at once.
+            // There are no effects to count during recovery, so it crashes immediately.
             Fault::Kill { down, .. } | Fault::PowerLoss { down, .. } => {
                 self.state(node).down = down;
                 self.mesh.crash(node, matches!(fault, Fault::PowerLoss { .. }));
@@ -198,7 +198,7 @@ impl Runner {
         }
     }
 
-    /// What strikes several nodes, or what is between them.
+    /// Injects a fault that affects several nodes or the network between them.
     #[expect(clippy::wildcard_enum_match_arm, reason = "`inject` keeps those that strike one node")]
     fn inject_into_cluster(&mut self, fault: Fault, node: u32) {
         let now = self.mesh.now();
@@ -214,7 +214,8 @@ impl Runner {
             }
             Fault::LateMetadata(lasts) => {
                 self.mesh.hold_metadata(node, now..now + lasts);
-                // So it may have followers that lag, and decide on them by what is no longer true.
+                // It may then have lagging followers, and make decisions about them from stale
+                // metadata.
                 if self.rng.random_bool(0.5) {
                     self.mesh.cut_nodes(node, other, now + lasts);
                 }
@@ -273,7 +274,7 @@ impl Runner {
         self.state(node).ledger.bit(fault.name());
     }
 
-    /// A node loses its disk, if that takes nothing from the cluster for ever.
+    /// Destroys a node's disk, unless that would lose data permanently.
     fn wipe(&mut self, node: u32, down: u64, name: &'static str) {
         if !self.can_spare(node) || self.mesh.node(node).broker().is_none() {
             return;
@@ -312,7 +313,8 @@ impl Runner {
         }
     }
 
-    /// A second disk is to be lost when a replica has moved there, and nobody was told yet.
+    /// Destroys a second disk when a replica has moved to it and the move has not been reported
+    /// yet.
     pub(super) fn lose_second_disk(&mut self) {
         let Some((until, down)) = self.second_disk_goes else { return };
         if self.healed || self.mesh.now() > until {
@@ -356,7 +358,7 @@ impl Runner {
         self.state(node).ledger.another_disk(left);
     }
 
-    /// A node is about to start: what has waited for that strikes.
+    /// Injects the faults that were waiting for a node to start.
     pub(super) fn inject_before_start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
@@ -372,7 +374,7 @@ impl Runner {
         }
     }
 
-    /// A node that has a wrong file restarts with the correct one.
+    /// Restarts a misconfigured node with the correct configuration file.
     pub(super) fn correct(&mut self, node: u32) {
         if self.mesh.set_mistake(node, None) {
             self.restart(node, injection::HALTED_DOWN);
@@ -389,7 +391,7 @@ impl Runner {
         is_there
     }
 
-    /// The node's disks from that one on are full, until then.
+    /// Makes the node's disks, from the given one on, full until the given time.
     fn fill_disks(
         &mut self,
         node: u32,
@@ -407,8 +409,8 @@ impl Runner {
         self.state(node).ledger.bit(fault.name());
     }
 
-    /// Up to where the log in that folder of a node has a good copy on another one. What is not
-    /// committed may have none.
+    /// The offset up to which the log in that folder has an intact copy on another node.
+    /// Uncommitted records may have none.
     fn copied_below(&mut self, folder: &str, node: u32) -> Offset {
         // A broker that does not vote can always fetch the metadata again; a voter needs a majority
         // without itself.
@@ -424,16 +426,15 @@ impl Runner {
         }
     }
 
-    /// Whether every broker that is up knows of another holder of all that is committed: in ISR or
-    /// ELR.
+    /// Whether every running broker knows of another ISR or ELR member that has all committed
+    /// records.
     fn is_held_elsewhere(&self, folder: &str, node: u32) -> bool {
         let mut up = self.plan.brokers().filter_map(|id| self.mesh.node(id).broker()).peekable();
         up.peek().is_some()
             && up.all(|broker| broker.holders(folder).iter().any(|holder| holder.0 != node as i32))
     }
 
-    /// A node is back, and has not learned yet what it missed: another one dies meanwhile, or all
-    /// others do.
+    /// Crashes one or all other nodes while a restarted node has not caught up yet.
     pub(super) fn pass_on(&mut self, node: u32) {
         if self.healed || self.mesh.now() < SECOND {
             return;
@@ -453,7 +454,7 @@ impl Runner {
         }
     }
 
-    /// A node is back, and is told to stop: perhaps before it has read what it had.
+    /// Asks a restarted node to stop again, possibly before it has loaded its logs.
     pub(super) fn recall(&mut self, node: u32) {
         let now = self.mesh.now();
         if self.healed || now < SECOND {
@@ -464,21 +465,21 @@ impl Runner {
         self.alarm(now + wait, Alarm::Recall(node, down));
     }
 
-    /// A node, by chance.
+    /// A random node.
     fn some_node(&mut self) -> u32 {
         let nodes = self.plan.nodes;
         let drawn = if nodes == 1 { NODE } else { self.rng.random_range(1..=nodes) };
         self.victim(drawn, |_| true)
     }
 
-    /// Another one than this, unless a plan was shrunk to one node.
+    /// A different node, unless the plan was shrunk to one node.
     fn another(&mut self, node: u32) -> u32 {
         let drawn =
             (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
         self.victim(drawn, |other| other != node)
     }
 
-    /// The node that a tape names, if it is there and fits; else the one that was drawn.
+    /// The node that a tape names, if it exists and fits. Otherwise the one that was drawn.
     fn victim(&self, drawn: u32, fits: impl Fn(u32) -> bool) -> u32 {
         let named = u32::try_from(
             self.chance.decide(Matter::Victim { at: self.fault_time }, |_| drawn.into()),
@@ -487,7 +488,7 @@ impl Runner {
         named.filter(|node| (1..=self.plan.nodes).contains(node) && fits(*node)).unwrap_or(drawn)
     }
 
-    /// In a cluster one cut in two is between nodes.
+    /// In a cluster, half of the network partitions are between nodes.
     fn some_other(&mut self, node: u32) -> Option<u32> {
         if self.plan.nodes == 1 || self.rng.random_bool(0.5) {
             return None;
@@ -495,8 +496,8 @@ impl Runner {
         Some(self.some_node()).filter(|other| *other != node)
     }
 
-    /// Whether a node's disk may go: everything is on another node too, and none of those has a
-    /// broken disk.
+    /// Whether a node's disk may be lost: all of its data is also on other nodes, none of which has
+    /// a broken disk.
     fn can_spare(&mut self, node: u32) -> bool {
         let others = self
             .plan
@@ -508,8 +509,8 @@ impl Runner {
         !fails && self.mesh.oracle().can_spare(node)
     }
 
-    /// A disk of a node fails. Without the one of its metadata it stops; without another one it
-    /// goes on, until it is started anew.
+    /// Fails a disk of a node. The node stops if the disk holds its metadata. Otherwise it
+    /// continues without the disk until it is restarted.
     fn fail(
         &mut self,
         node: u32,

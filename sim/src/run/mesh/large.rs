@@ -18,7 +18,7 @@ const CONTROLLERS: u32 = 3;
 const RACKS: u32 = 4;
 /// No phase may take longer.
 const PHASE_LIMIT: u64 = 60 * SECOND;
-/// How often the runner looks at what it waits for.
+/// How often the runner polls its condition.
 const POLL: u64 = SECOND / 10;
 
 /// The size of the cluster.

@@ -40,7 +40,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// Something the runner set for later.
+/// An action that the runner has scheduled.
 #[derive(Clone, Copy, Debug)]
 enum Alarm {
     Inject(usize),
@@ -61,7 +61,7 @@ struct Runner {
     mesh: Mesh,
     plan: Plan,
     book: Book,
-    /// What producers that are not idempotent do: judged by the broker's own invariants only.
+    /// The history of the non-idempotent producers, which only the broker's own invariants check.
     side: Book,
     alarms: SortedMap<u64, Alarm>,
     next_alarm: u64,
@@ -69,50 +69,50 @@ struct Runner {
     states: SortedMap<u32, NodeState>,
     violations: Vec<String>,
     healed: bool,
-    /// Some partition has nobody left who may lead it, and that by right: what clients want of the
-    /// healed cluster is not asked for.
+    /// A partition legitimately has no electable replica, so clients are not required to make
+    /// progress on the healed cluster.
     is_stranded: bool,
     chance: Chance,
     /// The random stream of the latest fault.
     rng: rng::Rng,
     /// The planned time of the latest fault.
     fault_time: u64,
-    /// Until when a second disk may be lost with what has just moved there, and for how long its
-    /// node is down then.
+    /// The time until which a second disk may be lost with a replica that has just moved to it, and
+    /// the node's downtime in that case.
     second_disk_goes: Option<(u64, u64)>,
-    /// A machine is to lose power as its broker is about to be in sync again, or just did.
+    /// A planned power loss of a broker that is about to rejoin an ISR, or has just rejoined one.
     reboot: Option<Reboot>,
     old_disks: OldDisks,
-    /// What the next node that starts is to find.
+    /// The faults to inject into the next node that starts.
     at_start: Vec<Fault>,
-    /// What the mesh had counted when the ledger was last told.
+    /// The mesh's counts when the ledger was last updated.
     counted: Counts,
-    /// How long it took until others led what a dead broker had led.
+    /// How long other brokers took to lead the partitions of a crashed broker.
     failover_ns: Option<u64>,
-    /// A disk broke while the loss of another one was not known yet: both replicas of a partition
-    /// may leave ISR and ELR.
+    /// A disk failed before the loss of another one was known, so both replicas of a partition may
+    /// leave the ISR and the ELR.
     has_two_losses: bool,
-    /// Keeps what happens, if anybody wants a report.
+    /// Records events, if a report was requested.
     recorder: Recorder,
-    /// Applications that are at work instead of the usual clients.
+    /// Applications that run instead of the usual clients.
     apps: Vec<ClientId>,
 }
 
-/// What the runner keeps of one node.
+/// The runner's state for one node.
 #[derive(Default)]
 struct NodeState {
     start_is_set: bool,
     /// How long the node stays down when it goes down next.
     down: u64,
-    /// How often its disk was formatted anew.
+    /// How often its disk was reformatted.
     formats: u32,
-    /// How often it got another second disk.
+    /// How often its second disk was replaced.
     second_disks: u32,
     ledger: Ledger,
 }
 
 impl Plan {
-    /// Runs the plan on the mesh; what chance decides comes from its seed.
+    /// Runs the plan on the mesh. All random decisions come from its seed.
     #[must_use]
     pub fn run(self) -> Outcome {
         let chance = Chance::of_seed(self.seed);
@@ -120,8 +120,8 @@ impl Plan {
     }
 }
 
-/// Runs a plan as chance decides, and keeps what happens. Nothing happens otherwise because it is
-/// kept.
+/// Runs a plan with the given random decisions, and records its events. Recording does not affect
+/// the run.
 #[must_use]
 pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
     run_with_features(plan, chance, recorder).0
@@ -196,7 +196,7 @@ impl Runner {
         runner.mesh.die_in_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
         runner.plan.nodes().for_each(|node| runner.tell_disk(node, 0));
         if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
-            // Else the first address that a node leaves would be its name.
+            // Otherwise the first address that a node gives up would be its host name.
             runner.plan.nodes().for_each(|node| runner.mesh.relocate(node));
         }
         runner.plan.nodes().for_each(|node| runner.mesh.start(node));
@@ -216,7 +216,7 @@ impl Runner {
         initial.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
     }
 
-    /// The operators know the disks of the nodes, as often as they formatted them.
+    /// Gives the operators the node's directory id after `formats` reformats.
     fn tell_disk(&mut self, node: u32, formats: u32) {
         let (mut book, id) = (self.book.borrow_mut(), BrokerId(node as i32));
         book.disks.insert(id, nodes::metadata_directory(node, formats));
@@ -225,7 +225,7 @@ impl Runner {
         }
     }
 
-    /// Where clients find the nodes.
+    /// The nodes' addresses for clients.
     fn addresses(&self) -> Vec<Address> {
         self.plan.brokers().map(Mesh::address).collect()
     }
@@ -236,16 +236,15 @@ impl Runner {
         self.next_alarm += 1;
     }
 
-    // --- phases
-    // ---------------------------------------------------------------------------------------------------------------------------
+    // --- phases ---
 
     fn load(&mut self) {
         let until = self.plan.load;
         while self.mesh.now() < until && self.step(until) {}
     }
 
-    /// Goes on by one event; false when nothing more comes before `limit`, or a violation ends the
-    /// run.
+    /// Processes one event. Returns false if none is due before `limit`, or when a violation ends
+    /// the run.
     fn step(&mut self, limit: u64) -> bool {
         match self.mesh.step(limit) {
             Step::Idle if self.mesh.is_dead() => {
@@ -293,14 +292,13 @@ impl Runner {
         self.states.get_mut(&node).expect("a node of this run")
     }
 
-    /// Injected errors that a node's disks have made are counted, at the latest before they are
-    /// replaced.
+    /// Counts the injected errors of a node's disks. This must happen before they are replaced.
     fn count_bites(&mut self, node: u32) {
         let bites = self.mesh.node(node).bites();
         self.state(node).ledger.count(bites);
     }
 
-    /// Who is down starts again in time; what bit is counted.
+    /// Schedules restarts for the nodes that are down, and counts the faults that took effect.
     fn look_at_nodes(&mut self) {
         let now = self.mesh.now();
         let before = std::mem::replace(&mut self.counted, self.mesh.counts());
@@ -369,7 +367,7 @@ impl Runner {
         }
     }
 
-    /// A node stopped itself: as it was asked to, or since a disk failed.
+    /// Handles a node that has shut down, on request or because a disk failed.
     fn halted(&mut self, node: u32, why: &str) {
         if why == "stopped" {
             return;
@@ -389,10 +387,9 @@ impl Runner {
         }
     }
 
-    // --- the end
-    // --------------------------------------------------------------------------------------------------------------------------
+    // --- end of the run ---
 
-    /// Where a node stands.
+    /// Describes a node's state.
     fn stands(&self, node: u32) -> String {
         let summary = self
             .mesh
@@ -412,7 +409,7 @@ impl Runner {
         self.violations.extend(self.mesh.oracle().found());
         self.plan.nodes().for_each(|node| self.count_bites(node));
         let mut notes = self.mesh.notes().to_vec();
-        // For `--notes` of a run that went wrong: where the nodes stand.
+        // Record the nodes' states for `--notes` of a failed run.
         for node in self.plan.nodes().filter(|_| !self.violations.is_empty()) {
             notes.push((self.mesh.now(), node, Level::Info, self.stands(node)));
         }
@@ -437,14 +434,14 @@ impl Runner {
     }
 }
 
-/// A node on disks that were formatted for the so manieth time.
+/// A node whose disks have been reformatted `formats` times.
 fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     let pace = DiskPace::new(chance.clone(), node);
     let disks: Vec<Disk> = (0..plan.disks)
         .map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone())))
         .collect();
     let directories = nodes::directories(plan, node, formats, 0);
-    // Later it is one that joins the quorum, if it is made a voter.
+    // After a reformat it has to join the quorum like a new node, if it is made a voter.
     let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
     wait_for(&pace, async {
         if let Some(bytes) = checkpoint {
@@ -460,7 +457,7 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     Node::new(spec(plan, node, &directories), disks, pace)
 }
 
-/// A node that has another second disk, for the so manieth time.
+/// A node whose second disk has been replaced the given number of times.
 fn with_second(
     plan: &Plan,
     chance: &Chance,
@@ -525,13 +522,13 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
     }
 }
 
-/// Formats a disk, before time begins.
+/// Formats a disk before the run starts.
 fn format(node: u32, directory: Uuid, disk: &Disk, pace: &DiskPace) {
     let properties = MetaProperties { directory, ..nodes::meta(node) };
     wait_for(pace, klamm_store::format(disk, &properties));
 }
 
-/// Has a disk do something, in no time.
+/// Runs disk operations without advancing time.
 pub(crate) fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
     let mut work = Box::pin(work);
     let mut cx = Context::from_waker(Waker::noop());

@@ -1,7 +1,7 @@
-//! A machine loses power in the moment when a leader asks the controller to take its broker into an
-//! ISR, and is back before the controller hears of that (KIP-903). What the former life had fetched
-//! is gone by then, and by the metadata nothing has changed but the broker's epoch: it was neither
-//! in the ISR nor eligible, so the partition's epoch is still the one that was asked under.
+//! A machine loses power just as a leader asks the controller to add its broker to an ISR, and is
+//! back before the controller receives the request (KIP-903). What the previous incarnation had
+//! fetched is lost by then, and only the broker epoch has changed in the metadata: the broker was
+//! in neither the ISR nor the ELR, so the partition epoch still matches the request.
 //!
 //! ```text
 //!   leader ── take in broker, of epoch 7 ──┤ held ├──────────────────────────────► controller   must be refused
@@ -19,45 +19,46 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::wire::api::alter_partition::PartitionData;
 
-/// So often a broker stops and starts until such a moment comes, and so long it has for that.
+/// How many times a broker is restarted to reach that moment, and the time allowed for it.
 const TRIES: u32 = 4;
 const TRY_EVERY: u64 = 3 * SECOND;
-/// So long the question is held at most: less than its leader waits for the answer.
+/// The longest time for which the request is held: less than the leader's request timeout.
 const HELD_MAX: u64 = 3 * SECOND;
-/// And so long it is waited for that the next life fetches, once it is unfenced.
+/// How long to wait for the new incarnation to fetch, once it is unfenced.
 const FETCHES_WITHIN: u64 = SECOND / 2;
-/// How often it is looked whether the broker is back, and for how much longer everything is held
-/// then.
+/// How often to check whether the broker is back, and how much longer each check holds the
+/// messages.
 const LOOK_EVERY: u64 = SECOND / 1_000;
 const HOLD_FOR: u64 = 3 * LOOK_EVERY;
-/// So long the broker and the leader stay apart behind that: a question that is asked again takes a
-/// retry, a few messages and a commit.
+/// How long the broker and the leader stay partitioned afterwards: a resent request needs a retry,
+/// a few messages and a commit.
 const APART: u64 = SECOND / 2;
 
-/// How far it has come.
+/// The progress of the fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reboot {
-    /// Nobody was asked for yet.
+    /// No leader has proposed a broker yet.
     Awaited { away: u64, down: u64, is_lost: bool, first: u32, tries: u32 },
-    /// The question is held, and the broker not in its next life.
+    /// The request is held, and the broker's new incarnation is not up yet.
     Held { joiner: Joiner, until: u64, is_lost: bool },
 }
 
-/// Who is asked for, and of whom.
+/// The broker that is proposed for an ISR, and the nodes involved in the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joiner {
     leader: u32,
     controller: u32,
     broker: u32,
-    /// The life that is asked for.
+    /// The broker epoch in the request.
     epoch: i64,
     partition: PartitionId,
-    /// What it has by what its leader knows.
+    /// Its log end offset, as known to its leader.
     end: Offset,
 }
 
 impl Runner {
-    /// A machine is to lose power as its broker joins: brokers stop and start, so that one will.
+    /// Plans a power loss of a broker as it joins an ISR, and restarts brokers so that one will
+    /// join.
     pub(super) fn await_joiner(&mut self, away: u64, down: u64, is_lost: bool) {
         self.mesh.watch_proposals(true);
         self.reboot = Some(Reboot::Awaited {
@@ -70,7 +71,7 @@ impl Runner {
         self.go_on_to_reboot();
     }
 
-    /// Has another broker join, or holds what was asked for longer.
+    /// Makes another broker join, or holds the request for longer.
     pub(super) fn go_on_to_reboot(&mut self) {
         match self.reboot {
             Some(Reboot::Awaited { away, down, is_lost, first, tries }) if tries < TRIES => {
@@ -86,8 +87,8 @@ impl Runner {
         }
     }
 
-    /// A broker on another node than the active controller's stops and starts: each time another
-    /// one, since who leads what it joins may be that node.
+    /// Restarts a broker that is not on the active controller's node. It is a different one each
+    /// time, because that node may lead the partitions that the broker joins.
     fn have_one_join(&mut self, number: u32, away: u64) {
         let controller = self.active_controller();
         let others: Vec<u32> =
@@ -100,7 +101,7 @@ impl Runner {
         self.plan.voters().filter_map(led).max().map(|(_, node)| node)
     }
 
-    /// Looks whether a leader has asked for a broker that may lose its power.
+    /// Checks whether a leader has proposed a broker that may lose power.
     pub(super) fn look_for_joiner(&mut self) {
         let Some(Reboot::Awaited { down, is_lost, .. }) = self.reboot else { return };
         if self.healed {
@@ -128,8 +129,8 @@ impl Runner {
             .bit(Fault::RebootInProposal { away: 0, down, is_lost }.name());
     }
 
-    /// The broker that is asked for, if nothing but its epoch will tell that it has been away: who
-    /// is in the ISR or eligible leaves it by registering anew, which moves the partition's epoch.
+    /// The proposed broker, if only its broker epoch will show that it has restarted. A member of
+    /// the ISR or ELR is removed when it registers again, which bumps the partition epoch.
     fn joiner_of(&mut self, proposal: &Proposal) -> Option<Joiner> {
         let Proposal { leader, controller, ref asked } = *proposal;
         let all = asked
@@ -171,7 +172,7 @@ impl Runner {
         Some((joins.broker_id.0 as u32, joins.broker_epoch))
     }
 
-    /// Whether a broker that is up would lose something of a replica with its power.
+    /// Whether a running broker would lose part of a replica in a power loss.
     fn may_lose(&self, broker: u32, id: PartitionId) -> bool {
         let node = self.mesh.node(broker);
         let folder = node.broker().and_then(|broker| {
@@ -185,8 +186,8 @@ impl Runner {
         partitions.find(|partition| partition.id == id)?.leader().and_then(Leader::isr)
     }
 
-    /// Holds what was asked a little longer, until the broker is there in its next life, or that
-    /// takes too long. Meanwhile it is not filled again.
+    /// Holds the request a little longer, until the broker's new incarnation is up or the time
+    /// limit is reached. Meanwhile the replica cannot catch up.
     fn hold_proposal(&mut self, joiner: Joiner, mut until: u64, is_lost: bool) {
         let Joiner { leader, controller, broker, .. } = joiner;
         let now = self.mesh.now();
@@ -197,8 +198,8 @@ impl Runner {
         self.reboot = Some(Reboot::Held { joiner, until, is_lost });
         let is_over =
             self.healed || now > until || (is_back && (!is_lost || self.has_fetched_again(joiner)));
-        // What the next life fetches may arrive where it is to be heard, and what it is answered
-        // may not.
+        // The new incarnation's fetch requests may reach the leader unless `is_lost` is set, but
+        // the responses may not arrive.
         let apart_until = now + if is_over { APART } else { HOLD_FOR };
         self.mesh.cut_one_way(leader, broker, apart_until);
         if !is_lost {
@@ -218,13 +219,13 @@ impl Runner {
         }
     }
 
-    /// Whether the broker is registered anew, and unfenced.
+    /// Whether the broker has registered again and is unfenced.
     fn is_in_next_life(&mut self, joiner: Joiner) -> bool {
         let registered = self.mesh.oracle().image().brokers().get(&BrokerId(joiner.broker as i32));
         registered.is_some_and(|known| known.epoch > joiner.epoch && !known.is_fenced)
     }
 
-    /// Whether the leader knows that it has less.
+    /// Whether the leader knows that the replica's log is now shorter.
     fn has_fetched_again(&self, joiner: Joiner) -> bool {
         let end = self
             .isr_of(joiner.leader, joiner.partition)

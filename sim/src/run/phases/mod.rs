@@ -12,7 +12,7 @@ use crate::workload::Book;
 use klamm_protocol::address::Address;
 use tier::Tier;
 
-/// How often a phase looks at what it waits for.
+/// How often a phase polls its condition.
 const POLL: u64 = SECOND / 10;
 /// The time that nodes get to start. A disk may hold more than a hundred thousand segments.
 const UP_LIMIT: u64 = 400 * SECOND;

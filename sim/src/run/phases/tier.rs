@@ -39,7 +39,7 @@ pub(crate) trait Tier {
 
     fn now(&self) -> u64;
     fn oracle<T>(&mut self, with: impl FnOnce(&mut Oracle) -> T) -> T;
-    /// Looks into a node, if it is running.
+    /// Inspects a node, if it is running.
     async fn inspect<T: Send + 'static>(
         &mut self,
         node: u32,

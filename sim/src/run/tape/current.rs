@@ -6,31 +6,31 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A run as it was, or as it is to be.
+/// A recorded run, or one to be replayed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tape {
     /// Why it is kept.
     #[serde(default)]
     pub about: String,
-    /// The guard that was taken away, if one was.
+    /// The guard that was disabled, if any.
     #[serde(default)]
     pub mutant: Option<String>,
-    /// The rule that it broke, without what differs from run to run.
+    /// The rule that it violated, without the details that differ between runs.
     #[serde(default)]
     pub breaks: Option<String>,
     /// Knobs, clients and faults.
     pub plan: Plan,
-    /// By the first word of a matter's name, what is decided wherever nothing is written.
+    /// The default for decisions that are not recorded, by the first word of the stream's name.
     #[serde(default)]
     pub usual: BTreeMap<String, u64>,
-    /// By matter, what was decided, in order.
+    /// The recorded decisions of each stream, in order.
     #[serde(default)]
     pub decisions: Decisions,
 }
 
 impl Tape {
-    /// A tape on which nothing is written but the plan.
+    /// A tape that contains only the plan.
     #[must_use]
     pub fn of(plan: Plan, mutant: Option<String>) -> Self {
         Self {
@@ -43,13 +43,14 @@ impl Tape {
         }
     }
 
-    /// What chance decides when it is replayed; what that was can be asked for in the end.
+    /// The source of random decisions for a replay. The decisions made can be read from it
+    /// afterwards.
     #[must_use]
     pub fn chance(&self) -> Chance {
         Chance::of_tape(self.plan.seed, self.decisions.clone(), self.usual.clone())
     }
 
-    /// The same with everything written down that a replay decided, but for what is as usual.
+    /// Records all decisions of a replay, except those that equal the default.
     #[must_use]
     pub fn with(self, decisions: Decisions) -> Self {
         let is_usual = |name: &str, made: &[Option<u64>]| {
@@ -62,7 +63,7 @@ impl Tape {
         Self { decisions, ..self }
     }
 
-    /// The same with `value` for all decisions of a kind, whatever was written of them.
+    /// Sets all decisions of a kind to `value`, replacing the recorded ones.
     #[must_use]
     pub(crate) fn with_usual(mut self, kind: &str, value: u64) -> Self {
         self.decisions.retain(|name, _| kind_of(name) != kind);
@@ -81,7 +82,7 @@ impl Tape {
             .collect()
     }
 
-    /// The file's text: JSON, a fault a line, the decisions of a matter in one.
+    /// The file's text: JSON with one line for each fault and one for each stream's decisions.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = String::new();
@@ -94,10 +95,10 @@ impl Tape {
         text
     }
 
-    /// Reads a file's text.
+    /// Parses a file's text.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// Describes what is wrong, and where.
     pub fn decode(text: &str) -> Result<Self, String> {
         serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| format!("invalid tape: {error}"))

@@ -1,5 +1,5 @@
-//! The tape of a run on the mesh: its plan, and what chance decided. It is a file that can be read
-//! and edited, and is replayed after the code has changed: what it does not say is drawn from the
+//! The tape of a run on the mesh: its plan and its random decisions. The file can be read and
+//! edited, and replayed after the code has changed. Decisions that it lacks are drawn from the
 //! seed, and counted.
 
 pub mod current;

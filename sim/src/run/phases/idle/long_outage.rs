@@ -34,7 +34,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
     }
 
-    /// Takes any nodes but one away for minutes, so the quorum may be lost.
+    /// Takes any nodes but one down for minutes, so the quorum may be lost.
     async fn long_outage(&mut self, rng: &mut Rng) -> Option<()> {
         let mut nodes: Vec<u32> = self.plan.nodes().collect();
         nodes.shuffle(rng);

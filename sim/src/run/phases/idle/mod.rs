@@ -4,7 +4,7 @@
 //! 1. All clients leave. After a long outage in some runs, scenarios talk to the idle cluster.
 //! 2. Every node must return to its baseline.
 //! 3. A generated sequence runs, with restarts between its steps.
-//! 4. A fault strikes that is never healed, and canaries must make progress without its victim.
+//! 4. A fault is injected that is never healed, and canaries must make progress without its victim.
 
 mod long_outage;
 mod sequence;

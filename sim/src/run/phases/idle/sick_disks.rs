@@ -1,5 +1,5 @@
-//! Disks that hang, are slow or are full while their nodes keep running. Work must leave one such
-//! disk, and stay where it is if all are slow.
+//! Disks that hang, are slow or are full while their nodes keep running. Work must move off a
+//! single such disk, and stay where it is if all are slow.
 
 use super::{IdlePhases, POLL, Tier};
 use crate::check::Oracle;
@@ -20,7 +20,7 @@ use std::time::Duration;
 const PULSE: u64 = 6;
 
 impl<T: Tier> IdlePhases<'_, T> {
-    /// In some runs, a sick disk takes the place of another outage of the same node.
+    /// In some runs, a degraded disk replaces another outage of the same node.
     pub(super) fn with_sick_disk(&self, outage: Outage) -> Outage {
         let mut rng = rng::stream(self.plan.seed, "sick disk");
         let has_writers = (canary::AT_THE_END..)
@@ -138,7 +138,7 @@ impl<T: Tier> IdlePhases<'_, T> {
 }
 
 /// What the node still does for a partition that a canary writes to, although the replica is on its
-/// sick disk.
+/// degraded disk.
 fn undemoted<const DISK: u16>(oracle: &mut Oracle, view: View<'_>, _: &[Disk]) -> Option<String> {
     let (image, me) = (oracle.image(), view.id());
     view.partitions()
