@@ -1,51 +1,52 @@
-//! The canonical form of a state machine of core's: what its `Debug` shows, without what differs
-//! between states that are the same.
+//! The canonical form of a core state machine: its `Debug` output, without the parts that differ
+//! between equivalent states.
 //!
-//! `derive(Debug)` visits each field, a new one too: so nothing that could matter is forgotten, and
-//! two states that differ are never taken for one. An instant counts by how far off it is, a name
-//! (of a call, of a ticket) by what it stands for, and what only counts up not at all. Which words
-//! of the text are which, the model says.
+//! `derive(Debug)` visits every field, including new ones, so nothing relevant is omitted and two
+//! different states are never merged. An instant is represented by its distance from now, an id (of
+//! a call or a ticket) by what it refers to, and a plain counter not at all. The model classifies
+//! the words of the text.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::{Debug, Write as _};
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// How a value is taken, by the word before it: a type's name (`CallId(7)`), or a field's
-/// (`next_call: 7`); `(` is that of a tuple (`(7, …)`).
+/// How a value is canonicalized, chosen by the word before it: a type name (`CallId(7)`), a field
+/// name (`next_call: 7`), or `(` for a tuple (`(7, …)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Take {
-    /// As it is.
+    /// Unchanged.
     Plain,
-    /// Nanoseconds of the machine's clock: as the distance from now.
+    /// Nanoseconds on the machine's clock, converted to the distance from now.
     Instant,
-    /// Of a field: its instant, of which does not matter how long it has been over.
+    /// A field with a deadline, where it does not matter how long ago it passed.
     Due,
-    /// A number of which only matters which others of its kind it is the same as: by the order in
-    /// which they come.
+    /// An id for which only equality with others of its kind matters. Ids are renumbered in order
+    /// of appearance.
     Name(u8),
-    /// As it is; and the names that follow are its own.
+    /// Unchanged. It also starts a scope for the ids that follow.
     Scope,
-    /// A name that means something only together with the last scope.
+    /// An id that is meaningful only within the last scope.
     Scoped,
-    /// Not at all: the value ends with its field.
+    /// Ignored, up to the end of the field.
     Skip,
-    /// For the model to resolve: it goes into the form as `Word::Open`.
+    /// Left for the model to resolve. It appears in the form as `Word::Open`.
     Open(u8),
 }
 
 /// A piece of a form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// The digest of a stretch of text.
+    /// The digest of a span of text.
     Text(u128),
-    /// What the model resolves when it knows the whole state: of which kind, and the number.
+    /// A value that the model resolves once it knows the whole state: its kind and its number.
     Open(u8, u64),
 }
 
 /// The canonical form of one machine.
 pub type Form = Vec<Word>;
 
-/// A digest of 128 bits, the same on every machine: two states are one if theirs are.
+/// A 128-bit digest that is the same on every platform. States with equal digests are treated as
+/// equal.
 #[derive(Clone, Copy, Debug)]
 pub struct Digest(u64, u64);
 
@@ -62,20 +63,20 @@ fn fold(a: u64, b: u64) -> u64 {
 }
 
 impl Digest {
-    /// Takes in one word.
+    /// Hashes one word.
     pub fn word(&mut self, word: u64) {
         self.0 = fold(self.0 ^ word, 0xa076_1d64_78bd_642f) ^ self.0.rotate_left(23);
         self.1 =
             fold(self.1 ^ word.rotate_left(32), 0xe703_7ed1_a0b4_28db) ^ self.1.rotate_left(29);
     }
 
-    /// Takes in a value of 128 bits.
+    /// Hashes a 128-bit value.
     pub fn wide(&mut self, value: u128) {
         self.word(value as u64);
         self.word((value >> 64) as u64);
     }
 
-    /// Takes in bytes.
+    /// Hashes bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         words.iter().for_each(|word| self.word(u64::from_le_bytes(*word)));
@@ -84,7 +85,7 @@ impl Digest {
         self.word(u64::from_le_bytes(last) ^ ((bytes.len() as u64) << 56));
     }
 
-    /// What it came to.
+    /// The final digest.
     #[must_use]
     pub fn end(self) -> u128 {
         u128::from(self.0) << 64 | u128::from(self.1)
@@ -124,7 +125,7 @@ pub fn digest(value: &impl std::hash::Hash) -> u128 {
     digest.end()
 }
 
-/// Digests are as good as random already.
+/// An identity hasher, because digests are already uniformly distributed.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AsIs(u64);
 
@@ -145,13 +146,13 @@ impl Hasher for AsIs {
 pub(super) type ByDigest<T> = HashMap<u128, T, BuildHasherDefault<AsIs>>;
 pub(super) type Digests = HashSet<u128, BuildHasherDefault<AsIs>>;
 
-/// Makes `text` that of a value.
+/// Replaces `text` with the `Debug` output of a value.
 pub fn write(value: &impl Debug, text: &mut String) {
     text.clear();
     write!(text, "{value:?}").expect("a string grows");
 }
 
-/// What of a value matters: the form of its text, seen at `now` of its own clock.
+/// The canonical form of a value's text, at `now` on its own clock.
 pub fn form(text: &str, now: u64, take: impl Fn(&str) -> Take) -> Form {
     let mut scan = Scan {
         now,
@@ -173,7 +174,7 @@ struct Scan<F> {
     digest: Digest,
     dirty: bool,
     scope: u64,
-    /// Of which kind, in which scope, which number.
+    /// The kind, scope and number of each id.
     names: Vec<(Take, u64, u64)>,
 }
 
@@ -182,11 +183,11 @@ fn is_word(byte: u8) -> bool {
 }
 
 impl<F: Fn(&str) -> Take> Scan<F> {
-    /// A word says how the value behind it is taken: `Name(7)`, `field: 7`; and a bracket without a
-    /// word is that of a tuple. What is in between is plain.
+    /// A word determines how the value after it is treated: `Name(7)`, `field: 7`. A bracket
+    /// without a word starts a tuple. All other text is plain.
     fn run(&mut self, text: &[u8]) {
-        // Text from there on is not taken in yet; and where the value of a field begins whose
-        // instant is taken as due.
+        // The start of the text that is not hashed yet, and the start of the value of a field that
+        // holds a deadline.
         let (mut from, mut at, mut due_at) = (0, 0, usize::MAX);
         while at < text.len() {
             let opening = match text[at] {
@@ -282,7 +283,7 @@ impl<F: Fn(&str) -> Take> Scan<F> {
     }
 }
 
-/// Where the value that begins at `at` ends: at the comma or bracket that its field ends with.
+/// The end of the value that starts at `at`: the comma or bracket that ends its field.
 fn end_of_value(text: &[u8], mut at: usize) -> usize {
     let mut depth = 0;
     while at < text.len() {
@@ -302,7 +303,7 @@ fn end_of_value(text: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// Behind the string that begins at `at`.
+/// The position after the string that starts at `at`.
 fn end_of_string(text: &[u8], at: usize) -> usize {
     let mut end = at + 1;
     while end < text.len() && text[end] != b'"' {

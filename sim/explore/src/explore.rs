@@ -1,36 +1,36 @@
-//! Every state that can be reached, the nearest first, each looked at once.
+//! Breadth-first search that visits every reachable state once.
 //!
-//! Of a state only its key is kept, and the last step of the way to it. Who is to look at one goes
-//! that way again: neighbours in the order share most of theirs.
+//! Only a state's key and the last step of its path are stored. To expand a state, its path is
+//! replayed. Consecutive states share most of their paths.
 
 use super::canon::Digests;
 use std::ops::Range;
 use std::sync::RwLock;
 use std::sync::mpsc;
 
-/// What is explored.
+/// The system to explore.
 pub trait Model: Sync {
-    /// The whole of a small world.
+    /// The complete state of the system.
     type State;
-    /// What may happen next.
+    /// A possible transition.
     type Choice;
 
-    /// Where it begins.
+    /// The initial state.
     fn start(&self) -> Self::State;
 
-    /// All that may happen in a state, always in the same order.
+    /// All transitions that are enabled in a state, always in the same order.
     fn choices(&self, state: &Self::State) -> Vec<Self::Choice>;
 
-    /// What becomes of a state by a choice.
+    /// Applies a choice to a state.
     fn take(&self, state: &Self::State, choice: &Self::Choice) -> Taken<Self::State>;
 
-    /// The digest of what matters of a state: those of one key have the same future.
+    /// The digest of a state's relevant parts. States with the same key have the same future.
     fn key(&self, state: &Self::State) -> u128;
 
-    /// A choice in words.
+    /// Describes a choice.
     fn tell(&self, state: &Self::State, choice: &Self::Choice) -> String;
 
-    /// A state in words.
+    /// Describes a state.
     fn show(&self, state: &Self::State) -> String;
 }
 
@@ -38,55 +38,55 @@ pub trait Model: Sync {
 pub enum Taken<S> {
     /// Another state.
     To(S),
-    /// One beyond the bound, which is not looked at.
+    /// A state outside the bounds, which is not explored.
     Beyond,
-    /// Something that must not be.
+    /// An invariant violation.
     Broken(String),
 }
 
-/// When to stop before everything was seen.
+/// Limits that stop the exploration early.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// After so many states.
+    /// The maximum number of states.
     pub states: u64,
-    /// When the process holds so many bytes.
+    /// The maximum memory of the process, in bytes.
     pub bytes: u64,
 }
 
-/// How far an exploration is.
+/// The progress of an exploration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Different states seen.
+    /// Distinct states seen.
     pub states: u64,
     /// Choices taken in them.
     pub transitions: u64,
     /// Choices that led beyond the bound.
     pub beyond: u64,
-    /// How many choices lead to the state that is farthest from the start.
+    /// The distance, in choices, of the state that is farthest from the start.
     pub depth: u32,
-    /// States that were seen and not looked at yet.
+    /// States that were seen but not yet expanded.
     pub frontier: u64,
-    /// The most there were at one distance.
+    /// The largest number of states at one depth.
     pub widest: u64,
 }
 
 /// How an exploration ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Nothing is left to be looked at.
+    /// All states were explored.
     Whole,
-    /// A limit was reached: which.
+    /// The named limit was reached.
     Short(&'static str),
-    /// Something that must not be: what, and the shortest way there, in words.
+    /// A violation, with a description of the shortest path to it.
     Broken {
         /// The rule.
         what: String,
-        /// Each step, and what it left.
+        /// Each step, and the resulting state.
         steps: Vec<String>,
     },
 }
 
-/// How each state was reached: from which, by which of its choices.
+/// How each state was reached: its predecessor, and the index of the choice.
 #[derive(Default)]
 struct Ways(Vec<(u32, u16)>);
 
@@ -111,12 +111,11 @@ impl Ways {
     }
 }
 
-/// So many states are looked at by one thread before what they lead to is compared with what was
+/// How many states one thread expands before their successors are compared with the states already
 /// seen.
 const AT_ONCE: u32 = 2048;
 
-/// All states that were seen. They are numbered in that order, so that those of one depth follow
-/// each other.
+/// All states seen, numbered in discovery order, so that the states of one depth are consecutive.
 #[derive(Default)]
 struct Seen {
     keys: Digests,
@@ -129,23 +128,23 @@ struct Part {
     depth: u32,
 }
 
-/// What all choices of a part lead to, in their order, up to the first thing that must not be.
+/// The results of all choices in a part, in order, up to the first violation.
 #[derive(Default)]
 struct Sight {
     transitions: u64,
     beyond: u64,
-    /// From which state by which choice, to what was not seen before.
+    /// The predecessor, choice and key of each new state.
     new: Vec<(u32, usize, u128)>,
     broken: Option<(u32, usize, String)>,
 }
 
-/// So many threads explore.
+/// The number of worker threads.
 pub(super) fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Explores `model` to the end, or to a limit, or to the first thing that must not be. `tell` hears
-/// now and then how far it is.
+/// Explores `model` completely, or up to a limit or the first violation. `tell` is called
+/// periodically with the progress.
 pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) -> (Count, End) {
     let mut seen = Seen::default();
     seen.keys.insert(model.key(&model.start()));
@@ -186,8 +185,8 @@ pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) ->
     })
 }
 
-/// One depth after the other. `look_at` takes the next few parts, and tells of them in their order:
-/// so the same comes out on any number of cores.
+/// Explores one depth at a time. `look_at` expands the next few parts and reports them in order, so
+/// the result is the same on any number of cores.
 fn levels<M: Model>(
     model: &M,
     limits: Limits,
@@ -242,17 +241,17 @@ fn levels<M: Model>(
     (count, End::Whole)
 }
 
-/// A state on a way, with its number and its choices.
+/// A state on a path, with its number and its choices.
 struct Stop<M: Model> {
     number: u32,
     state: M::State,
     choices: Vec<M::Choice>,
 }
 
-/// Goes from one state to the next by the ways that lead to them.
+/// Moves between states by replaying their paths.
 struct Walker<'a, M: Model> {
     model: &'a M,
-    /// From the start to where it stands: one for each depth.
+    /// The path from the start to the current state, one entry for each depth.
     way: Vec<Stop<M>>,
 }
 
@@ -262,7 +261,8 @@ impl<'a, M: Model> Walker<'a, M> {
         Self { model, way: vec![Stop { number: 0, choices: model.choices(&state), state }] }
     }
 
-    /// Goes back to where the way to a state leaves its own, and on from there.
+    /// Backtracks to where the target's path diverges from the current one, and continues from
+    /// there.
     fn go_to(&mut self, mut number: u32, mut depth: usize, ways: &Ways) -> &Stop<M> {
         let mut ahead = Vec::new();
         while self.way.get(depth).is_none_or(|stop| stop.number != number) {
@@ -304,7 +304,7 @@ impl<'a, M: Model> Walker<'a, M> {
     }
 }
 
-/// A way in words.
+/// Describes a path.
 fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
     let mut state = model.start();
     let mut steps = Vec::new();
@@ -320,7 +320,7 @@ fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
     steps
 }
 
-/// The bytes that this process holds, where the system tells.
+/// The resident memory of this process in bytes, if the system reports it.
 fn resident() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     text.split_whitespace().nth(1)?.parse::<u64>().ok().map(|pages| pages * 4096)
@@ -387,8 +387,8 @@ mod tests {
         assert_eq!((what.as_str(), steps.len()), ("2 and 3", 5));
     }
 
-    /// Each number leads to two others: the widest depths have more states than all threads take at
-    /// once.
+    /// Each number has two successors, so the widest depths have more states than all threads take
+    /// at once.
     struct Tree;
 
     impl Model for Tree {

@@ -11,7 +11,7 @@ pub mod partition;
 pub mod quorum;
 pub mod show;
 
-/// What a panic says.
+/// The message of a panic.
 fn words_of(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())

@@ -1,8 +1,8 @@
-//! A state machine of core's whose steps are remembered.
+//! A core state machine with memoized steps.
 //!
-//! A world has far more states than any of its machines, so nearly every step of one was taken
-//! before, in another state of the whole. A machine is deterministic: what it became and wanted
-//! then is looked up, and so it is neither copied nor put into its canonical form again.
+//! The system has far more states than any of its machines, so nearly every step of a machine was
+//! already taken in another global state. A machine is deterministic, so its next state and effects
+//! are looked up, and it is neither copied nor canonicalized again.
 
 use super::canon::{self, Digest, Form, Take};
 use klamm_protocol::rng::{self, Rng};
@@ -14,25 +14,25 @@ use std::hash::Hash;
 use std::ops::Deref;
 use std::rc::Rc;
 
-/// What is stepped. Its `Debug` shows all of it, but for its chance.
+/// A state machine. Its `Debug` output shows all of its state except its random number generator.
 pub(super) trait Machine: Clone + Debug {
     type Effect;
 
-    /// So many of its states are kept, by all threads together.
+    /// How many of its states are cached, by all threads together.
     const KEPT: usize;
 
-    /// Chance goes on from there.
+    /// Replaces its random number generator.
     fn draw_from(&mut self, rng: Rng);
 
-    /// What it wants next.
+    /// Its next effect.
     fn effect(&mut self) -> Option<Self::Effect>;
 
-    /// How the words of its text are taken.
+    /// How the words of its `Debug` output are canonicalized.
     fn take(word: &str) -> Take;
 }
 
-/// Chance is the same in each step, so that equal states have equal futures: what it decides is by
-/// how much a node's own timers are apart.
+/// Every step uses the same random numbers, so that equal states have equal futures. They decide
+/// only the spacing of a node's own timers.
 pub(super) fn chance() -> Rng {
     rng::stream(0, "model")
 }
@@ -40,19 +40,20 @@ pub(super) fn chance() -> Rng {
 /// One state of a machine, at one instant.
 struct Known<M> {
     machine: M,
-    /// The digest of all of it, with its names and counts as they are.
+    /// The digest of the whole state, with its ids and counters unchanged.
     identity: u128,
     form: Form,
 }
 
-/// What came of a step.
+/// The result of a step.
 pub(super) struct Step<M: Machine> {
     to: Rc<Known<M>>,
     pub(super) effects: Vec<M::Effect>,
     answer: Box<dyn Any>,
 }
 
-/// Keeps what was used lately: when half of its room is taken anew, the rest goes.
+/// A cache of recently used entries. When new entries fill half of its capacity, the rest are
+/// evicted.
 struct Lately<T> {
     new: canon::ByDigest<Rc<T>>,
     old: canon::ByDigest<Rc<T>>,
@@ -81,10 +82,10 @@ impl<T> Lately<T> {
 struct Memory<M: Machine> {
     known: Lately<Known<M>>,
     steps: Lately<Step<M>>,
-    /// How many states were made since the last ones went, and how many may be.
+    /// How many states were created since the last eviction, and the limit.
     made: usize,
     room: usize,
-    /// Room for the text of a machine.
+    /// A buffer for a machine's `Debug` output.
     text: String,
 }
 
@@ -107,7 +108,7 @@ impl<M: Machine> Memory<M> {
     }
 }
 
-/// A machine as it is now. Its copies share what is remembered.
+/// The current state of a machine. Clones share the cache.
 #[derive(Clone)]
 pub(super) struct Memo<M: Machine> {
     known: Rc<Known<M>>,
@@ -127,18 +128,18 @@ impl<M: Machine> Memo<M> {
         Self { known: memory.know(machine, now), memory: Rc::new(RefCell::new(memory)) }
     }
 
-    /// Another machine takes its place.
+    /// Replaces the machine.
     pub(super) fn replace(&mut self, machine: M, now: Instant) {
         self.known = self.memory.borrow_mut().know(machine, now);
     }
 
-    /// What matters of it, seen at the instant of its last step.
+    /// Its canonical form at the instant of its last step.
     pub(super) fn form(&self) -> &Form {
         &self.known.form
     }
 
-    /// Takes one step: its answer, and what else came of it. `act` is no closure, so that `what` is
-    /// all that it can know.
+    /// Takes one step, and returns its result and its other outputs. `act` is not a closure, so it
+    /// can depend only on `what`.
     pub(super) fn tell<A: Hash, T: Copy + 'static>(
         &mut self,
         now: Instant,

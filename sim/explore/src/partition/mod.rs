@@ -1,12 +1,12 @@
-//! One partition on three brokers, explored to the end, with a controller by a script.
+//! Exhaustive exploration of one partition on three brokers, with a scripted controller.
 //!
-//! The step function is the whole of core's `Broker`: what replication does is decided in many of
-//! its files, and the seams between them are where it was wrong before. Its metadata comes from the
-//! script, a batch at a time, as the real controller's would. Of the store only the syncs of the
-//! partition's log take time; registrations and heartbeats are answered at once.
+//! The step function is the core's whole `Broker`, because replication is spread over many of its
+//! files and past bugs were at the boundaries between them. Metadata comes from the script one
+//! batch at a time, as it would from the real controller. The only store operations that take time
+//! are syncs of the partition's log. Registrations and heartbeats are answered immediately.
 //!
-//! Time is each broker's own and passes only by choice, a timer at a time, but for tries to do
-//! again what failed.
+//! Each broker has its own clock, which advances only by a choice, one timer at a time, except for
+//! retries.
 
 mod net;
 mod node;
@@ -29,13 +29,13 @@ use std::rc::Rc;
 use truth::Truth;
 
 const BROKERS: usize = 3;
-/// The controller's place.
+/// The controller's node index.
 const CONTROLLER: usize = 3;
 
-/// How far is explored. What leads beyond is not looked at.
+/// The bounds of the exploration. States outside them are not explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Messages on their way.
+    /// Messages in flight.
     pub flight: usize,
     /// Timers that fire.
     pub timers: u8,
@@ -47,10 +47,9 @@ pub struct Bounds {
     pub writes: u8,
     /// Elections by the controller.
     pub elections: u8,
-    /// Followers that the controller takes out of the ISR.
+    /// Followers that the controller removes from the ISR.
     pub shrinks: u8,
-    /// Tries to do again at once what failed. Each lets time pass, and so leads to states that
-    /// there were not before.
+    /// Immediate retries. Each advances time, and so leads to new states.
     pub retries: u8,
 }
 
@@ -66,7 +65,7 @@ impl fmt::Display for Bounds {
 }
 
 impl Bounds {
-    /// One that takes a second.
+    /// Bounds that take about a second to explore.
     pub const USUAL: Self = Self {
         flight: 3,
         timers: 0,
@@ -79,7 +78,7 @@ impl Bounds {
     };
 }
 
-/// What may still happen.
+/// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Left {
     timers: u8,
@@ -91,7 +90,7 @@ struct Left {
     retries: u8,
 }
 
-/// All brokers, the controller, and what is on its way between them.
+/// All brokers, the controller, and the messages in flight.
 #[derive(Clone)]
 pub struct State {
     nodes: Vec<Rc<Node>>,
@@ -99,13 +98,13 @@ pub struct State {
     script: Rc<Script>,
     truth: Rc<Truth>,
     left: Left,
-    /// The brokers that the step under way has touched, as bits.
+    /// A bit set of the brokers that the current step has touched.
     touched: u32,
-    /// What it has acknowledged: the record's number, and where it is.
+    /// The number and offset of each acknowledged record.
     acknowledged: Vec<(u8, klamm_protocol::id::Offset)>,
 }
 
-/// What happens next. Brokers and messages by their place.
+/// The next event. Brokers and messages are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     /// A message arrives.
@@ -116,24 +115,24 @@ pub enum Choice {
     Inform(usize),
     /// The store has synced a broker's log.
     Synced(usize),
-    /// A client sends a record to a broker that takes itself for the leader.
+    /// A client sends a record to a broker that considers itself the leader.
     Write(usize),
-    /// Another member of the ISR leads; the one that led stays in sync, or does not.
+    /// Another ISR member is elected. The former leader may stay in the ISR.
     Elect {
-        /// Who.
+        /// The new leader.
         leader: BrokerId,
         /// Whether the former leader stays in sync.
         keeps: bool,
     },
-    /// The controller takes a follower out of the ISR.
+    /// The controller removes a follower from the ISR.
     Shrink(BrokerId),
     /// A broker's next timer fires.
     Tick(usize),
-    /// A broker loses power and starts again, with so many batches left.
+    /// A broker loses power and restarts with `kept` batches.
     Crash {
-        /// Which.
+        /// The broker's index.
         node: usize,
-        /// Batches that are left.
+        /// The number of batches that survive.
         kept: usize,
     },
 }
@@ -141,7 +140,6 @@ pub enum Choice {
 /// The partition within bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionModel {
-    /// How far.
     pub bounds: Bounds,
 }
 
@@ -188,7 +186,7 @@ impl State {
         self.judge()
     }
 
-    /// Lets all happen that is under way, in whatever order.
+    /// Completes everything in progress, in any order.
     fn settle(&mut self) -> Verdict {
         loop {
             if let Some(i) = (0..BROKERS).find(|i| self.lags(*i)) {
@@ -225,8 +223,8 @@ impl Model for PartitionModel {
     type State = State;
     type Choice = Choice;
 
-    /// All have the partition, with nothing in it, and the two followers wait for their leader to
-    /// have something.
+    /// All brokers have the empty partition, and the two followers' fetches are waiting at the
+    /// leader.
     fn start(&self) -> State {
         let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } =
             self.bounds;

@@ -1,4 +1,4 @@
-//! What is on its way between brokers, and to the controller and back. It arrives in any order.
+//! Messages in flight between brokers, and to and from the controller. They arrive in any order.
 
 use super::node::Node;
 use crate::canon::{self, Digest};
@@ -14,13 +14,13 @@ pub(super) enum Body {
     Answer(Response),
 }
 
-/// One message; the controller is the node behind the last.
+/// One message. The controller's index follows those of the brokers.
 #[derive(Clone, Debug)]
 pub(super) struct Message {
     pub(super) from: usize,
     pub(super) to: usize,
-    /// The call, and the life of its node in which it was made; `None`: nobody waits for it any
-    /// more.
+    /// The call, and the incarnation of the node that made it. `None` if the caller no longer waits
+    /// for it.
     pub(super) call: Option<(u64, CallId)>,
     pub(super) body: Body,
     digest: u128,
@@ -32,7 +32,7 @@ impl Message {
         Self { from, to, call, body, digest }
     }
 
-    /// The node whose call this is of.
+    /// The node that made the call.
     pub(super) fn caller(&self) -> usize {
         match self.body {
             Body::Ask { .. } => self.from,
@@ -40,7 +40,7 @@ impl Message {
         }
     }
 
-    /// What matters of it.
+    /// The digest of its relevant parts.
     pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
         let mut digest = Digest::default();
         digest.wide(self.digest);
@@ -52,7 +52,7 @@ impl Message {
         digest.end()
     }
 
-    /// In words.
+    /// Describes the message.
     pub(super) fn tell(&self) -> String {
         let what = match &self.body {
             Body::Ask { body: Request::Fetch(fetch), .. } => {

@@ -1,5 +1,5 @@
-//! One broker of the model, the whole of it, over a store in memory: of what it asks of the store,
-//! only the syncs of the partition's log take time.
+//! One complete broker of the model, on an in-memory store. The only store operations that take
+//! time are syncs of the partition's log.
 
 use crate::canon::{Digest, Take, Word};
 use crate::memo::{Machine, Memo};
@@ -23,11 +23,11 @@ use std::hash::Hash as _;
 use std::rc::Rc;
 
 const DIR: DirId = DirId(0);
-/// Clients produce by this connection.
+/// The connection on which clients produce.
 pub(super) const CLIENT: ConnId = ConnId(1);
-/// Brokers ask by these, by their place.
+/// The first connection id for requests from brokers, which add their index.
 const PEERS: u64 = 10;
-/// What they have given up to ask for comes by these.
+/// The first connection id for requests that their senders have abandoned.
 const GHOSTS: u64 = 20;
 
 pub(super) fn peer(i: usize) -> ConnId {
@@ -46,13 +46,13 @@ pub(super) fn directory(i: usize) -> Uuid {
     Uuid([u8::try_from(i + 1).expect("few"); 16])
 }
 
-/// A log, by its batches.
+/// A log, as a list of batches.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Log {
     pub(super) name: String,
     topic: Uuid,
     pub(super) batches: Vec<Batch>,
-    /// Batches that survive a loss of power.
+    /// Batches that survive a power loss.
     pub(super) synced: usize,
 }
 
@@ -84,22 +84,22 @@ impl Log {
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) broker: Memo<Broker>,
-    /// Each node has a time of its own, which passes only by choice.
+    /// Each node has its own clock, which advances only by a choice.
     pub(super) clock: Instant,
     pub(super) life: u64,
     logs: SortedMap<LogId, Rc<Log>>,
     saved: Rc<BTreeMap<String, Bytes>>,
-    /// Syncs of the partition's log under way, and how many batches each covers.
+    /// Syncs of the partition's log in progress, and how many batches each covers.
     pub(super) syncs: VecDeque<(Ticket, LogId, usize)>,
-    /// Its calls that nobody has answered.
+    /// Its outstanding calls.
     pub(super) open: SortedSet<CallId>,
-    /// Its fetch of the metadata log, and from where.
+    /// Its metadata fetch in flight, and the fetch offset.
     pub(super) metadata: Option<(CallId, Offset)>,
-    /// Calls of others that it owes an answer: by whom, in which of its lives.
+    /// Calls of other nodes that it has yet to answer, each with the caller and its incarnation.
     pub(super) owed: SortedMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
-    /// What it counted as committed last in this life.
+    /// Its last high watermark in this incarnation.
     pub(super) high: Offset,
-    /// Whoever changes it takes this away.
+    /// The cached canonical form. Any change to the node must clear it.
     pub(super) form: OnceCell<u128>,
 }
 
@@ -124,7 +124,7 @@ fn config(i: usize) -> BrokerConfig {
 
 fn born(i: usize, life: u64, dirs: Vec<FoundDir>) -> Broker {
     let config = Config::of(config(i), DIR, &dirs).expect("valid");
-    // Each process has an id of its own, drawn by chance.
+    // Each process has its own random id.
     Broker::new(config, life * 8 + i as u64, RecoveredNode { dirs, ..Default::default() })
 }
 
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    /// A new process on the same disk, of whose partition's log so many batches are left.
+    /// Starts a new process on the same disk, with `kept` batches left in the partition's log.
     pub(super) fn restart(&mut self, i: usize, kept: usize) {
         self.life += 1;
         for log in self.logs.values_mut().map(Rc::make_mut) {
@@ -170,7 +170,7 @@ impl Node {
         self.owed.clear();
     }
 
-    /// What tells a new process of its connections.
+    /// The inputs that notify a new process of its connections.
     pub(super) fn openings(&self, count: usize) -> Vec<Input> {
         let conns = [CLIENT].into_iter().chain((0..count).flat_map(|j| [peer(j), ghost(j)]));
         conns.map(opening).collect()
@@ -181,7 +181,7 @@ impl Node {
         self.logs.values().map(Rc::as_ref).find(|log| is_timed(&log.name))
     }
 
-    /// Does what the store is asked to; a sync of the partition's log ends later.
+    /// Executes a store operation. A sync of the partition's log completes later.
     pub(super) fn execute(
         &mut self,
         ticket: Ticket,
@@ -196,7 +196,7 @@ impl Node {
         Some(self.execute_now(op))
     }
 
-    /// The oldest sync ends.
+    /// Completes the oldest sync.
     pub(super) fn sync(&mut self) -> Option<Input> {
         let (ticket, log, covered) = self.syncs.pop_front()?;
         let held = self.log_mut(log).ok()?;
@@ -234,7 +234,7 @@ impl Node {
             StoreOp::Truncate { log, to } => {
                 let log = self.log_mut(log)?;
                 log.batches.retain(|batch| batch.header().next_offset() <= to);
-                // A cut is durable, and what is left with it.
+                // A truncation is durable, and so is the rest of the log.
                 log.synced = log.batches.len();
                 Stored::Reopened(Box::new(log.recovered()))
             }
@@ -266,7 +266,7 @@ impl Node {
         })
     }
 
-    /// A region names batches: the first one's offset, and how many.
+    /// A region identifies batches by the offset of the first one and their count.
     fn locate(&self, log: LogId, from: Offset, until: Offset) -> Option<Located> {
         let batches: Vec<&Batch> = self.logs.get(&log)?.inside(from, until).collect();
         let (first, last) = batches.first().zip(batches.last())?;
@@ -293,7 +293,7 @@ impl Node {
             .collect()
     }
 
-    /// What matters of it.
+    /// The digest of its canonical form.
     pub(super) fn form(&self) -> u128 {
         *self.form.get_or_init(|| self.form_anew())
     }
@@ -316,7 +316,7 @@ impl Node {
         digest.end()
     }
 
-    /// Which of its open calls this is.
+    /// The index of this call among its outstanding calls.
     pub(super) fn rank(&self, call: CallId) -> Option<usize> {
         self.open.iter().position(|open| *open == call)
     }
@@ -342,7 +342,7 @@ pub(super) fn opening(conn: ConnId) -> Input {
 
 impl Machine for Broker {
     type Effect = Effect;
-    /// Of some 40 KiB each.
+    /// Each takes about 40 KiB.
     const KEPT: usize = 16_000;
 
     fn draw_from(&mut self, rng: Rng) {

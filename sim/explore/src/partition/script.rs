@@ -1,5 +1,5 @@
-//! The controller by a script: it registers brokers, decides who leads and who is in sync, and
-//! writes that into a metadata log which each broker reads when it is its turn.
+//! A scripted controller. It registers brokers, decides the leader and the ISR, and writes that to
+//! a metadata log, which each broker reads when it is chosen to.
 
 use klamm_metadata::controller::Record;
 use klamm_metadata::controller::record::batch;
@@ -83,7 +83,7 @@ impl Script {
         ]);
     }
 
-    /// Each decision: a new leadership, or only another ISR.
+    /// The record for a decision: a new leader epoch, or only a new ISR.
     fn change(&self, leader: Option<BrokerId>) -> Record {
         Record::PartitionChange(PartitionChangeRecord {
             partition_id: PartitionIndex(0),
@@ -94,8 +94,9 @@ impl Script {
         })
     }
 
-    /// A process registers; its epoch. Whatever the one before was for the partition has ended: it
-    /// is in sync no more, unless nobody else is, and leads anew if it does.
+    /// Registers a process and returns its broker epoch. The previous process loses its roles in
+    /// the partition: it leaves the ISR unless it is the last member, in which case it leads in a
+    /// new epoch.
     pub(super) fn register(&mut self, request: &BrokerRegistrationRequest) -> i64 {
         let (id, epoch) = (request.broker_id, self.end.0);
         self.brokers.insert(id, epoch);
@@ -139,7 +140,7 @@ impl Script {
         }
     }
 
-    /// Another member of the ISR leads from now on; the one that led stays in sync or does not.
+    /// Elects another ISR member. `keeps` is whether the former leader stays in the ISR.
     pub(super) fn elect(&mut self, leader: BrokerId, keeps: bool) {
         if !keeps {
             self.isr.remove(&self.leader);
@@ -149,7 +150,7 @@ impl Script {
         self.append(&[change]);
     }
 
-    /// A follower is in sync no more.
+    /// Removes a follower from the ISR.
     pub(super) fn shrink(&mut self, follower: BrokerId) {
         self.isr.remove(&follower);
         self.move_on(None);
@@ -157,7 +158,7 @@ impl Script {
         self.append(&[change]);
     }
 
-    /// A leader asks for another ISR (KIP-497).
+    /// Handles a leader's request to change the ISR (KIP-497).
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
         let judged = request.topics.iter().map(|topic| TopicResult {
             topic_id: topic.topic_id,

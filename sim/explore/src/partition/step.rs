@@ -1,4 +1,4 @@
-//! What becomes of what a broker wants, and of what reaches it.
+//! Executes a broker's effects and delivers its inputs.
 
 use super::net::{Body, Message};
 use super::node::{CLIENT, Node, ghost, id, opening, peer};
@@ -25,12 +25,12 @@ use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// These timers fire of themselves as soon as they are next, while the bound allows: somebody tries
-/// again, and it does not matter when.
+/// These timers fire automatically as soon as they are next, while the bound allows. They are
+/// retries, whose timing does not matter.
 const FREE: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
 /// It repeats while a sync is outstanding, so it does not count towards the bound on timers.
 const HEALTH_CHECK: &str = "log directory health check";
-/// A process that has started is up by then.
+/// A new process is up within this many steps.
 const BOOT_STEPS: usize = 64;
 
 type Queue = VecDeque<(usize, Input)>;
@@ -43,7 +43,7 @@ impl State {
         node
     }
 
-    /// An input, and all that follows from it at once.
+    /// Handles an input and all of its immediate consequences.
     pub(super) fn feed(&mut self, i: usize, input: Input) -> Verdict {
         let mut queue = Queue::from([(i, input)]);
         loop {
@@ -102,8 +102,7 @@ impl State {
         Ok(())
     }
 
-    // --- calls
-    // ----------------------------------------------------------------------------------------------------------------------------
+    // --- calls ---
 
     #[expect(
         clippy::wildcard_enum_match_arm,
@@ -186,8 +185,7 @@ impl State {
         self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Answer(body))));
     }
 
-    /// Nobody waits for a call any more: the connection that it hangs on is closed. A question on
-    /// its way may arrive all the same.
+    /// Abandons a call by closing its connection. A request in flight may still arrive.
     fn hang_up(&mut self, i: usize, call: CallId, queue: &mut Queue) {
         let node = self.node(i);
         node.open.remove(&call);
@@ -211,7 +209,7 @@ impl State {
         }
     }
 
-    /// A message arrives.
+    /// Delivers a message.
     pub(super) fn arrive(&mut self, message: &Message) -> Verdict {
         let (from, to) = (message.from, message.to);
         match &message.body {
@@ -266,7 +264,7 @@ impl State {
         }
     }
 
-    /// A message is lost with its connection, which whoever waits for the answer hears.
+    /// Drops a message with its connection, and notifies the caller if it is still waiting.
     pub(super) fn lose(&mut self, message: &Message) -> Verdict {
         let i = message.caller();
         let Some((life, call)) = message.call else { return Ok(()) };
@@ -276,15 +274,14 @@ impl State {
         self.feed(i, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() })
     }
 
-    // --- metadata
-    // -------------------------------------------------------------------------------------------------------------------------
+    // --- metadata ---
 
-    /// Whether a broker can be told more of the metadata.
+    /// Whether there is more metadata to deliver to a broker.
     pub(super) fn lags(&self, i: usize) -> bool {
         self.nodes[i].metadata.is_some_and(|(_, from)| from < self.script.end())
     }
 
-    /// A broker reads one more batch of the metadata log, or hears that there is nothing.
+    /// Gives a broker one more batch of the metadata log, or an empty response.
     pub(super) fn inform(&mut self, i: usize) -> Verdict {
         let Some((call, from)) = self.node(i).metadata.take() else { return Ok(()) };
         self.node(i).open.remove(&call);
@@ -292,10 +289,9 @@ impl State {
         self.feed(i, answer_of(call, metadata(ErrorCode::NONE, Some((from, batch)))))
     }
 
-    // --- clients
-    // --------------------------------------------------------------------------------------------------------------------------
+    // --- clients ---
 
-    /// Whether a broker takes itself for the leader.
+    /// Whether a broker considers itself the leader.
     pub(super) fn leads(&self, i: usize) -> bool {
         self.nodes[i]
             .broker
@@ -349,15 +345,15 @@ impl State {
         if !answer.error_code.is_none() {
             return Ok(());
         }
-        // What it counts as committed is looked at when the step is over; the answer came with it.
+        // The high watermark is checked at the end of the step, since the response was sent
+        // together with its advance.
         self.acknowledged.push((correlation.0.try_into().expect("few"), answer.base_offset));
         Ok(())
     }
 
-    // --- processes
-    // ------------------------------------------------------------------------------------------------------------------------
+    // --- processes ---
 
-    /// A process starts: it registers, and reads all the metadata.
+    /// Starts a process, which registers and reads all the metadata.
     pub(super) fn boot(&mut self, i: usize) -> Verdict {
         for input in self.nodes[i].openings(BROKERS) {
             self.feed(i, input)?;
@@ -391,11 +387,11 @@ impl State {
         Ok(())
     }
 
-    /// A process dies, and another one starts over what is left.
+    /// Crashes a process, and starts another on the surviving data.
     pub(super) fn crash(&mut self, i: usize, kept: usize) -> Verdict {
         let mut heard: Vec<(usize, Input)> = Vec::new();
         let life = self.nodes[i].life;
-        // Answers to it go nowhere; what it has asked may arrive.
+        // Responses to it are dropped. Its requests may still arrive.
         self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
         for message in self
             .net
@@ -404,7 +400,7 @@ impl State {
         {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
-        // Whoever waits for an answer of it hears that the connection is gone.
+        // Nodes that wait for a response from it see the connection close.
         let lost: Vec<(usize, CallId)> =
             self.nodes[i].owed.values().map(|(from, _, call)| (*from, *call)).collect();
         for (from, call) in lost {
@@ -427,7 +423,7 @@ impl State {
 }
 
 impl Node {
-    /// An answer with what its regions stand for.
+    /// Replaces the regions of a response with their bytes.
     fn in_memory(&self, mut body: Response) -> Response {
         let Response::Fetch(fetch) = &mut body else { return body };
         for answer in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -456,7 +452,7 @@ fn answer_of(call: CallId, body: Response) -> Input {
     Input::Answer { call, outcome: Ok(body), batches }
 }
 
-/// The controller's answer to a fetch of the metadata log: one batch, all of which is committed.
+/// The controller's response to a fetch of the metadata log: one batch, all of which is committed.
 fn metadata(error_code: ErrorCode, batch: Option<(Offset, Option<Batch>)>) -> Response {
     let mut answer = PartitionData {
         partition_index: View::METADATA.index,

@@ -1,5 +1,5 @@
-//! What must hold of the partition, whoever looks: the rules of core's `invariant`, and what they
-//! need to know of the past.
+//! The partition's global invariants: the rules in the core's `invariant`, and the history that
+//! they need.
 
 use super::node::{Log, Node, id};
 use super::script::TOPIC;
@@ -12,7 +12,7 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::Batch;
 use std::collections::BTreeSet;
 
-/// A batch by what it holds and who wrote it.
+/// Identifies a batch by its leader epoch and its content.
 type Mark = (LeaderEpoch, u32);
 
 /// Formats a log for a violation message.
@@ -20,16 +20,16 @@ fn marks(log: &[Mark]) -> String {
     show::list(log.iter().map(|(epoch, crc)| format!("epoch {epoch} checksum {crc}")))
 }
 
-/// What was decided for ever.
+/// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Truth {
-    /// What leaders count as committed: each batch has one record.
+    /// The batches that leaders have committed. Each has one record.
     committed: Vec<Mark>,
-    /// What is durable somewhere in an epoch at an offset.
+    /// The batch that is durable on some node for each epoch and offset.
     batches: Given<(LeaderEpoch, Offset), u32>,
-    /// What clients sent, by number.
+    /// The records that clients sent, by number.
     sent: SortedMap<u8, u32>,
-    /// Where each is that was acknowledged.
+    /// The acknowledged records, by offset.
     acknowledged: SortedMap<Offset, u32>,
 }
 
@@ -59,7 +59,7 @@ impl Truth {
         self.sent.insert(number, batch.header().crc);
     }
 
-    /// Up to where a log agrees with what is committed.
+    /// The length of the prefix in which a log matches the committed batches.
     fn agrees(&self, batches: &[Batch]) -> usize {
         batches
             .iter()
@@ -69,7 +69,7 @@ impl Truth {
             .count()
     }
 
-    /// Below `high`, a log holds what is committed.
+    /// Checks that a log has the committed batches below `high`.
     fn holds(&self, who: BrokerId, log: &Log, high: Offset) -> Verdict {
         if place(high) <= self.agrees(&log.batches) {
             return Ok(());
@@ -88,7 +88,7 @@ fn partition(node: &Node) -> Option<&Partition> {
 }
 
 impl State {
-    /// What must hold after a step.
+    /// Checks the invariants after a step.
     pub(super) fn judge(&mut self) -> Verdict {
         let touched = self.touched;
         for i in (0..BROKERS).filter(|i| touched >> i & 1 == 1) {
@@ -113,7 +113,7 @@ impl State {
         })
     }
 
-    /// What a broker counts as committed.
+    /// Checks a broker's high watermark.
     fn look(&mut self, i: usize) -> Verdict {
         let node = std::rc::Rc::clone(&self.nodes[i]);
         let (Some(partition), Some(log)) = (partition(&node), node.log()) else { return Ok(()) };
@@ -147,7 +147,7 @@ impl State {
         self.truth.holds(id(i), log, high.min(offset(log.batches.len())))
     }
 
-    /// What a client was told is committed there.
+    /// Each acknowledged record is committed at the acknowledged offset.
     fn acknowledged_is_committed(&mut self) -> Verdict {
         for (number, at) in std::mem::take(&mut self.acknowledged) {
             let sent = self.truth.sent.get(&number).copied();
@@ -165,7 +165,7 @@ impl State {
         Ok(())
     }
 
-    /// Whoever may be elected has everything that is committed, durably.
+    /// Every electable replica durably has all committed records.
     fn candidates_hold_everything(&self) -> Verdict {
         let ends = self.script.isr.iter().map(|member| {
             let node = &self.nodes[usize::try_from(member.0 - 1).expect("ids count from 1")];

@@ -1,13 +1,13 @@
-//! A metadata quorum, explored to the end: three voters, what they say to each other, and their
-//! disks.
+//! Exhaustive exploration of a metadata quorum: three voters, their messages and their disks.
 //!
-//! The step function is core's `Quorum`, which the node's broker drives in the same way. The whole
-//! broker is not taken: of it only the log matters here, and a state must be small, for there are
-//! millions of them. So the log and the fetches are the model's, as small as can be.
+//! The step function is the core's `Quorum`, driven in the same way as by a node's broker. The
+//! whole broker is not used: only its log matters here, and a state must be small, because there
+//! are millions. So the model has its own minimal log and fetches.
 //!
-//! Time is each node's own and passes only by choice, a timer at a time. So every order of
-//! time-outs and messages is walked, also those that no clock would show. Chance decides only how
-//! far apart a node's own timers are, and is the same in each step.
+//! Each node has its own clock, which advances only by a choice, one timer at a time. Every order
+//! of timeouts and messages is therefore explored, including those that real clocks could not
+//! produce. Randomness decides only the spacing of a node's own timers, and is the same in each
+//! step.
 
 mod net;
 mod node;
@@ -26,18 +26,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use truth::Truth;
 
-/// How far is explored. What leads beyond is not looked at.
+/// The bounds of the exploration. States outside them are not explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Nodes that vote.
     pub voters: usize,
     /// Nodes that only fetch.
     pub observers: usize,
-    /// The newest epoch.
+    /// The highest epoch.
     pub epochs: i32,
     /// Records in a log.
     pub log: usize,
-    /// Messages on their way.
+    /// Messages in flight.
     pub flight: usize,
     /// Timers that fire.
     pub timers: u8,
@@ -62,7 +62,7 @@ impl fmt::Display for Bounds {
 }
 
 impl Bounds {
-    /// One that takes a second.
+    /// Bounds that take about a second to explore.
     pub const USUAL: Self = Self {
         voters: 3,
         observers: 0,
@@ -76,7 +76,7 @@ impl Bounds {
     };
 }
 
-/// What may still happen.
+/// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Left {
     timers: u8,
@@ -85,7 +85,7 @@ struct Left {
     writes: u8,
 }
 
-/// All nodes, and what is on its way between them.
+/// All nodes, and the messages in flight.
 #[derive(Clone)]
 pub struct State {
     nodes: Vec<Rc<Node>>,
@@ -95,7 +95,7 @@ pub struct State {
     voters: usize,
 }
 
-/// What happens next. Nodes and messages by their place.
+/// The next event. Nodes and messages are identified by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     /// A message arrives.
@@ -104,19 +104,19 @@ pub enum Choice {
     Lose(usize),
     /// A node's next timer fires.
     Tick(usize),
-    /// The store is done with a node's oldest election.
+    /// The store completes a node's oldest save of its election state.
     Saved(usize),
     /// The store has synced a node's log.
     Synced(usize),
     /// A leader appends a record.
     Write(usize),
-    /// A node loses power and starts again.
+    /// A node loses power and restarts.
     Crash {
-        /// Which.
+        /// The node's index.
         node: usize,
-        /// Records that are left.
+        /// The number of records that survive.
         kept: usize,
-        /// Elections on their way to the disk that have reached it.
+        /// How many of the pending saves of the election state have reached the disk.
         landed: usize,
     },
 }
@@ -124,7 +124,6 @@ pub enum Choice {
 /// The quorum within bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumModel {
-    /// How far.
     pub bounds: Bounds,
 }
 
@@ -163,7 +162,8 @@ impl State {
         self.judge()
     }
 
-    /// Whether each message of the same kind, from and to the same, comes once in the choices.
+    /// Whether this is the first of the equal messages between the same nodes, so that they appear
+    /// only once in the choices.
     fn is_first(&self, at: usize) -> bool {
         let key = self.net[at].key(&self.nodes);
         self.net[..at].iter().all(|message| message.key(&self.nodes) != key)
@@ -197,7 +197,7 @@ impl Model for QuorumModel {
             all.push(Choice::Deliver(at));
             all.extend((left.losses > 0).then_some(Choice::Lose(at)));
         }
-        // Voters are all alike before anything has happened, so that the first one's timer fires
+        // Voters are symmetric in the initial state, so only the first one's timer needs to fire
         // first.
         let is_fresh = left.timers == self.bounds.timers && left.crashes == self.bounds.crashes;
         for (i, node) in state.nodes.iter().enumerate() {
@@ -210,7 +210,7 @@ impl Model for QuorumModel {
             all.extend((disk.durable < disk.log.len()).then_some(Choice::Synced(i)));
             all.extend((left.writes > 0 && node.quorum.is_leader()).then_some(Choice::Write(i)));
             if left.crashes > 0 && !is_fresh {
-                // Of the log what was synced is left, or all.
+                // Either the synced part of the log survives, or all of it.
                 let kept = if disk.durable < disk.log.len() {
                     vec![disk.durable, disk.log.len()]
                 } else {

@@ -1,5 +1,5 @@
-//! What is on its way between nodes. It arrives in any order; what is late and what is held up are
-//! the same.
+//! Messages in flight between nodes. They arrive in any order, so late and held messages are the
+//! same.
 
 use super::node::{Asked, Entry, Node};
 use crate::canon::{self, Digest};
@@ -12,18 +12,18 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::rc::Rc;
 
-/// A call of a node's in one of its lives.
+/// A call that a node made in one of its incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) node: usize,
     pub(super) life: u64,
     pub(super) call: CallId,
-    /// Whether a vote is asked for, not a pre-vote.
+    /// Whether it requests a vote rather than a pre-vote.
     pub(super) votes: bool,
 }
 
 impl Caller {
-    /// As the name of the request, where it is dealt with.
+    /// The token that identifies the request on the receiving node.
     pub(super) fn token(self) -> Token {
         let seq =
             (self.node as u64) << 56 | self.life << 40 | u64::from(self.votes) << 39 | self.call.0;
@@ -40,7 +40,7 @@ impl Caller {
         }
     }
 
-    /// Which of the open calls of its node this is; none if nobody waits for it any more.
+    /// The index of this call among its node's outstanding calls, or `None` if it was abandoned.
     pub(super) fn rank(self, nodes: &[Rc<Node>]) -> Option<usize> {
         let node = &nodes[self.node];
         if node.life == self.life { node.rank(self.call) } else { None }
@@ -77,7 +77,7 @@ pub(super) enum Body {
     Answer(Response),
     Fetch {
         asked: Asked,
-        /// Nobody waits for the answer.
+        /// The caller no longer waits for the response.
         is_stale: bool,
     },
     Fetched {
@@ -91,7 +91,7 @@ pub(super) enum Body {
 pub(super) struct Message {
     pub(super) from: usize,
     pub(super) to: usize,
-    /// Of asks and answers.
+    /// Set for requests and responses.
     pub(super) caller: Option<Caller>,
     pub(super) body: Body,
     digest: u128,
@@ -103,7 +103,7 @@ impl Message {
         Self { from, to, caller, body, digest }
     }
 
-    /// What matters of it.
+    /// The digest of its relevant parts.
     pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
         let mut digest = Digest::default();
         digest.wide(self.digest);
@@ -111,7 +111,7 @@ impl Message {
         digest.end()
     }
 
-    /// In words.
+    /// Describes the message.
     pub(super) fn tell(&self) -> String {
         let what = match &self.body {
             Body::Ask(Request::Vote(body)) => {

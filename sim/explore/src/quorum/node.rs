@@ -1,5 +1,4 @@
-//! One node of the model: the quorum that the node runs, with a metadata log and a disk as small as
-//! can be around it.
+//! One node of the model: the production quorum, with a minimal metadata log and disk.
 
 use crate::canon::{Digest, Form, Take, Word};
 use crate::memo::{Machine, Memo, chance};
@@ -16,7 +15,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
 
-/// A record: nobody but the leader of an epoch writes in it, and what is written has a number.
+/// A record: the epoch in which that epoch's leader wrote it, and a number for its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Entry {
     pub(super) epoch: LeaderEpoch,
@@ -40,13 +39,13 @@ pub(super) enum Value {
     Data(u32),
 }
 
-/// What is written, and how much of it would survive a loss of power.
+/// The written state, and how much of it would survive a power loss.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Disk {
     pub(super) log: Vec<Entry>,
     pub(super) durable: usize,
     pub(super) election: Election,
-    /// On their way to the disk.
+    /// Saves in progress.
     pub(super) saving: VecDeque<Election>,
 }
 
@@ -78,23 +77,23 @@ impl Disk {
     }
 }
 
-/// What a fetch asks for.
+/// The parameters of a fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Asked {
     pub(super) epoch: LeaderEpoch,
     pub(super) offset: Offset,
-    /// Of the record before.
+    /// The epoch of the record before the fetch offset.
     pub(super) last_epoch: LeaderEpoch,
-    /// What it knows to be committed.
+    /// The fetcher's high watermark.
     pub(super) high: Offset,
 }
 
-/// A fetch under way.
+/// The state of a fetch in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Waiting {
-    /// For an answer of that node.
+    /// Waiting for that node's response.
     Asked(usize),
-    /// For its answer to be dealt with.
+    /// Waiting for the response to be processed.
     Answered,
 }
 
@@ -103,33 +102,33 @@ pub(super) struct Node {
     pub(super) replica: Replica,
     pub(super) disk: Disk,
     pub(super) quorum: Memo<Quorum>,
-    /// What it has asked for in the step under way.
+    /// The actions that it has emitted in the current step.
     pub(super) actions: VecDeque<Action>,
-    /// The save that was asked for last.
+    /// The number of the last requested save.
     pub(super) last_save: u64,
-    /// Each node has a time of its own. It passes only as its timers fire: so they fire early or
-    /// late against everything else, as all ways are walked.
+    /// Each node has its own clock, which advances only when its timers fire. Since all paths are
+    /// explored, they fire both early and late relative to other events.
     pub(super) clock: Instant,
-    /// How often it crashed, so that what was meant for a former life is known.
+    /// The number of crashes, which identifies messages for an earlier incarnation.
     pub(super) life: u64,
-    /// Its calls that nobody has answered.
+    /// Its outstanding calls.
     pub(super) open: SortedSet<CallId>,
     /// Its fetch.
     pub(super) waiting: Option<Waiting>,
-    /// Fetches of others that wait for something to be told.
+    /// Fetches of other nodes that are waiting for something to return.
     pub(super) parked: Vec<(usize, Asked)>,
-    /// What it knows to be committed.
+    /// Its high watermark.
     pub(super) high: Offset,
-    /// Where its newest leadership began.
+    /// The start offset of its latest epoch as leader.
     pub(super) led_from: Offset,
-    /// Whoever changes it takes this away.
+    /// The cached canonical form. Any change to the node must clear it.
     pub(super) form: OnceCell<Form>,
 }
 
 /// One step of a quorum.
 pub(super) type Act<A, T> = fn(&mut Quorum, Instant, &(A, Tail)) -> T;
 
-/// What is left open in a node's form.
+/// The kinds of values that a node's form leaves for the model to resolve.
 pub(super) const TOKEN: u8 = 1;
 const CALL: u8 = 0;
 
@@ -189,7 +188,7 @@ impl Node {
         }
     }
 
-    /// A new process on the same disk.
+    /// Starts a new process on the same disk.
     pub(super) fn restart(&mut self, i: usize, voters: usize) {
         self.quorum.replace(born(i, &self.disk, voters, self.clock), self.clock);
         (self.last_save, self.waiting, self.high) = (0, None, Offset::ZERO);
@@ -198,14 +197,14 @@ impl Node {
         self.parked.clear();
     }
 
-    /// Tells its quorum something, with how its log ends.
+    /// Passes an input to its quorum, along with the tail of its log.
     pub(super) fn tell<A: Hash, T: Copy + 'static>(&mut self, what: A, act: Act<A, T>) -> T {
         let (answer, step) = self.quorum.tell(self.clock, &(what, self.disk.tail()), act);
         self.actions.extend(step.effects.iter().cloned());
         answer
     }
 
-    /// What matters of it, but for what is known of others only.
+    /// Its canonical form, except for the parts that depend on other nodes.
     pub(super) fn form(&self) -> &Form {
         self.form.get_or_init(|| self.form_anew())
     }
@@ -227,7 +226,7 @@ impl Node {
         rest
     }
 
-    /// Which of its open calls this is.
+    /// The index of this call among its outstanding calls.
     pub(super) fn rank(&self, call: CallId) -> Option<usize> {
         self.open.iter().position(|open| *open == call)
     }
@@ -239,7 +238,7 @@ fn born(i: usize, disk: &Disk, count: usize, now: Instant) -> Quorum {
 
 impl Machine for Quorum {
     type Effect = Action;
-    /// Of some 4 KiB each.
+    /// Each takes about 4 KiB.
     const KEPT: usize = 100_000;
 
     fn draw_from(&mut self, rng: Rng) {
@@ -252,13 +251,13 @@ impl Machine for Quorum {
 
     fn take(word: &str) -> Take {
         match word {
-            // The model names no voters, and nobody describes the quorum.
+            // The model writes no voter sets, and never calls DescribeQuorum.
             "config" | "rng" | "next_call" | "caught_up" => Take::Skip,
             "Instant" => Take::Instant,
             "next" => Take::Due,
             "CallId" => Take::Open(CALL),
             "seq" => Take::Open(TOKEN),
-            // Numbers of saves. The bare bracket is that of what waits for one.
+            // Save numbers. The bare bracket matches the tuples that wait for a save.
             "own" | "last_save" | "saved" | "number" | "(" => Take::Name(0),
             _ => Take::Plain,
         }

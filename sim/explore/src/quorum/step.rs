@@ -1,5 +1,4 @@
-//! What a node does with what it is told, as the broker does it around its quorum
-//! (`core/src/broker/quorum.rs`).
+//! Handles a node's inputs as the broker does around its quorum (`core/src/broker/quorum.rs`).
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
@@ -21,7 +20,7 @@ impl State {
         node
     }
 
-    /// Tells the quorum of `i` something, and does what it then asks for.
+    /// Passes an input to the quorum of node `i`, and executes the resulting actions.
     pub(super) fn with<A: Hash, T: Copy + 'static>(
         &mut self,
         i: usize,
@@ -108,7 +107,7 @@ impl State {
         self.net.push(Rc::new(message));
     }
 
-    /// Appends, which begins a sync.
+    /// Appends records and starts a sync.
     pub(super) fn append(&mut self, i: usize, entries: &[Entry]) {
         let node = self.node(i);
         node.disk.log.extend_from_slice(entries);
@@ -116,7 +115,7 @@ impl State {
         self.unpark(i);
     }
 
-    /// A message arrives.
+    /// Delivers a message.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "of all requests, those that a quorum makes"
@@ -150,7 +149,8 @@ impl State {
         }
     }
 
-    /// A message is lost with its connection; whoever waits for it or its answer hears that.
+    /// Drops a message with its connection, and notifies the node that waits for it or its
+    /// response.
     pub(super) fn lose(&mut self, message: &Message) -> Verdict {
         match (&message.body, message.caller) {
             (Body::Ask(_) | Body::Answer(_), Some(caller))
@@ -173,12 +173,12 @@ impl State {
         self.with(i, (), |quorum, now, _| quorum.fetch_failed(now))
     }
 
-    /// Power is lost, and with it what was written since the last sync, but for `kept` records, and
-    /// the last elections, but for `landed` of them.
+    /// A power loss. Unsynced records are lost except for `kept` records, and pending saves of the
+    /// election state except for `landed` of them.
     pub(super) fn crash(&mut self, i: usize, kept: usize, landed: usize) -> Verdict {
         self.give_up_fetch(i);
         self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
-        // What others have asked of it comes again, on new connections.
+        // Other nodes resend their requests on new connections.
         let parked = std::mem::take(&mut self.node(i).parked);
         for (from, asked) in parked {
             self.send(Message::new(from, i, None, Body::Fetch { asked, is_stale: false }));
@@ -196,7 +196,7 @@ impl State {
         self.with(i, (), |_, _, _| ())
     }
 
-    /// The store is done with the oldest election.
+    /// The store completes the oldest save of the election state.
     pub(super) fn save_ends(&mut self, i: usize) -> Verdict {
         self.saved(i)?;
         let node = self.node(i);
@@ -211,7 +211,7 @@ impl State {
         self.with(i, (), |quorum, now, &((), tail)| quorum.durable(now, tail))
     }
 
-    /// The oldest election that is on its way is durable.
+    /// The oldest pending save of the election state is durable.
     fn saved(&mut self, i: usize) -> Verdict {
         let node = self.node(i);
         let Some(election) = node.disk.saving.pop_front() else { return Ok(()) };
@@ -222,10 +222,9 @@ impl State {
         Ok(())
     }
 
-    // --- replication
-    // ----------------------------------------------------------------------------------------------------------------------
+    // --- replication ---
 
-    /// Asks for what follows, once everything fetched before is durable.
+    /// Sends the next fetch once all previously fetched records are durable.
     fn fetch(&mut self, i: usize) {
         let voters = self.voters;
         let node = self.node(i);
@@ -235,7 +234,7 @@ impl State {
         {
             return;
         }
-        // A voter hears from its leader that it leads; others have to ask.
+        // A leader announces itself to voters. Observers have to ask.
         if node.quorum.leader().is_none() && i < voters {
             return;
         }
@@ -251,7 +250,7 @@ impl State {
         self.send(Message::new(i, to, None, Body::Fetch { asked, is_stale: false }));
     }
 
-    /// Nobody waits for its fetch any more; the request may arrive all the same.
+    /// Abandons its fetch. The request may still arrive.
     fn give_up_fetch(&mut self, i: usize) {
         let Some(Waiting::Asked(to)) = self.node(i).waiting.take() else { return };
         self.net
@@ -297,7 +296,7 @@ impl State {
         Ok(())
     }
 
-    /// Answers the fetches that have something to hear.
+    /// Answers the parked fetches for which there is something to return.
     fn unpark(&mut self, i: usize) {
         if self.nodes[i].parked.is_empty() {
             return;
@@ -338,13 +337,14 @@ impl State {
     ) -> Verdict {
         let id = replica(from).0;
         let refused = *outcome == Outcome::Refused;
-        // What is asked next depends on what this answer brings.
+        // The next fetch depends on the content of this response.
         self.node(i).waiting = Some(Waiting::Answered);
         let follows = self.with(
             i,
             (id, refused, epoch, leader),
             |quorum, now, &((id, refused, epoch, ref leader), _)| {
-                // Before the news: if they name a leader, it is asked at once.
+                // Do this before passing on the response: if that names a leader, a fetch is sent
+                // to it immediately.
                 if refused {
                     quorum.fetch_failed(now);
                 }
@@ -364,7 +364,7 @@ impl State {
                 follows
             },
         )?;
-        // Who follows another leader by now has given the fetch up.
+        // A node that now follows another leader has abandoned the fetch.
         if follows && self.nodes[i].waiting == Some(Waiting::Answered) {
             match outcome {
                 Outcome::Refused => {}

@@ -1,5 +1,5 @@
-//! What must hold of the whole, whoever looks: the rules of core's `invariant`, and what they need
-//! to know of the past.
+//! The quorum's global invariants: the rules in the core's `invariant`, and the history that they
+//! need.
 
 use super::State;
 use super::node::{Disk, Entry, offset, place};
@@ -10,7 +10,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use std::collections::BTreeSet;
 
-/// What was decided for ever.
+/// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Truth {
     leaders: Given<LeaderEpoch, BrokerId>,
@@ -30,7 +30,7 @@ impl Truth {
         }
     }
 
-    /// `voter` tells that it votes, or has it on its disk.
+    /// Records a vote that `voter` has sent or has on its disk.
     pub(super) fn votes(
         &mut self,
         voter: Replica,
@@ -42,7 +42,7 @@ impl Truth {
             .map_err(|_| format!("node {} voted for two candidates in epoch {epoch}", voter.0))
     }
 
-    /// `leader` begins to lead.
+    /// Records that `leader` has become leader.
     pub(super) fn leads(
         &mut self,
         leader: Replica,
@@ -58,13 +58,13 @@ impl Truth {
             )
         })?;
         invariant::elected(leader, voters, |voter| self.votes.get(&(*voter, epoch)).copied())?;
-        // Who hears late of an election that a newer one has overtaken lacks what was committed
+        // A node that learns late of its election, after a newer one, lacks what was committed
         // since.
         let before = self.by.range(..epoch).map(|(_, len)| *len).max().unwrap_or(0);
         self.holds(leader, disk, before)
     }
 
-    /// Below `len`, a log holds what is committed.
+    /// Checks that a log has the committed records below `len`.
     fn holds(&self, who: Replica, disk: &Disk, len: usize) -> Verdict {
         if disk.log.get(..len) == self.committed.get(..len) {
             return Ok(());
@@ -77,7 +77,7 @@ impl Truth {
         ))
     }
 
-    /// A follower was told that what it holds below `high` is committed.
+    /// A follower has learned that its records below `high` are committed.
     pub(super) fn knows(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
         if place(high) > self.committed.len() {
             return Err(format!(
@@ -91,7 +91,7 @@ impl Truth {
 }
 
 impl State {
-    /// `i`, which leads, counts everything below `high` as committed.
+    /// The leader `i` has advanced its high watermark to `high`.
     pub(super) fn commits(&mut self, i: usize, high: Offset) -> Verdict {
         let node = &self.nodes[i];
         if high < node.high {
@@ -116,7 +116,8 @@ impl State {
         Ok(())
     }
 
-    /// What must hold of every state, of the nodes that the last step touched and all others.
+    /// Checks the invariants of every state, on all nodes, whether or not the last step touched
+    /// them.
     pub(super) fn judge(&self) -> Verdict {
         self.logs_match()?;
         let committed = &self.truth.committed;
