@@ -1,4 +1,4 @@
-//! Shows the reference model what clients ask and are told, and who it is that answers.
+//! Passes client requests and responses to the reference model, along with the responding node.
 
 use super::Oracle;
 use crate::model::reference::{Answerer, Moment, Question};
@@ -12,7 +12,7 @@ impl Oracle {
         self.reference.ask(request)
     }
 
-    /// A client has the answer of a node.
+    /// A client receives a node's response.
     pub(crate) fn answered(&mut self, node: u32, question: &Question, response: &Response) {
         let mut reference = std::mem::take(&mut self.reference);
         let verdict = reference.judge(
@@ -38,7 +38,7 @@ impl Answerer for Node<'_> {
 
     fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId> {
         let image = self.oracle.image();
-        // By the name of a topic that was deleted once, a node may still mean the former one.
+        // If a topic was ever deleted, a node may still resolve its name to the former topic.
         let named = || image.topic(name).filter(|_| !self.oracle.deleted.contains(name));
         let id = PartitionId {
             topic: if name.is_empty() { image.topic_by_id(id) } else { named() }?.id,

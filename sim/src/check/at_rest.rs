@@ -13,7 +13,7 @@ pub(crate) struct Resources {
     connections: usize,
     /// Tables with entries for other connections.
     stale_tables: Vec<&'static str>,
-    /// Who else counts the node's connections, and how many.
+    /// The other components that count the node's connections, with their counts.
     pub(crate) connection_counts: Vec<(&'static str, usize)>,
     /// Bytes of the driver's budgets for requests and responses.
     pub(crate) budgeted_bytes: usize,

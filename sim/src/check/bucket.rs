@@ -129,7 +129,7 @@ impl Oracle {
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
         plan.tiering.iter().for_each(|_| uploaded.add_bucket());
         let bucket = |knobs: TieringKnobs| {
-            // Nobody else frees space.
+            // Nothing else frees space.
             let expires =
                 plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
             let mut objects = Objects::default();
@@ -521,7 +521,7 @@ impl Oracle {
             || config.retention_bytes.is_some_and(|keep| remaining >= keep)
     }
 
-    /// What the bucket lacks, or has too much, although nothing is written any more.
+    /// The objects that the bucket lacks or should not have, once all writes have stopped.
     pub(crate) fn unsettled_bucket(&self) -> Option<String> {
         let (tiers, image) = (self.tiers.as_ref()?, &self.newest.1);
         let live: SortedMap<RemoteTopicId, &str> =

@@ -12,7 +12,7 @@ use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 
-/// What other replicas owe one log, since it was created or restarted empty.
+/// What other replicas must retain for one log, since it was created or restarted empty.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CatchUp {
     has_begun: bool,

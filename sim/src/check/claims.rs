@@ -1,5 +1,5 @@
-//! What a broker may tell the controller of itself. The controller has to believe it, and the harm
-//! of a wrong word comes only with further faults.
+//! Checks what a broker reports about itself to the controller. The controller has to trust it, and
+//! a false report causes harm only after further faults.
 
 use klamm_core::broker::View;
 use klamm_explore::show;
@@ -10,8 +10,9 @@ use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
 
-/// A broker registers as one that has lost nothing since the registration `presented`. In
-/// page-cache mode no process can say so of one that has `died`, nor of any before that (KIP-966).
+/// A broker registers with the claim that it has lost nothing since the registration `presented`.
+/// In page-cache mode, no process may claim that for a registration under which it `died`, or for
+/// any earlier one (KIP-966).
 pub(super) fn registers(presented: i64, died: Option<i64>) -> Verdict {
     match died.filter(|died| (0..=*died).contains(&presented)) {
         Some(died) => Err(format!(
@@ -22,7 +23,7 @@ pub(super) fn registers(presented: i64, died: Option<i64>) -> Verdict {
     }
 }
 
-/// A broker tells where its replicas lie, and which it gives up.
+/// A broker reports the directories of its replicas, and which replicas it gives up.
 pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Verdict {
     for topic in
         told.directories.iter().filter(|dir| dir.id == directory::LOST).flat_map(|dir| &dir.topics)
@@ -46,8 +47,8 @@ pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Ver
     Ok(())
 }
 
-/// A follower whose log still takes records gives it up: that must not end all acknowledgements
-/// while another replica is yet to come back.
+/// A follower gives up a log that still accepts records. That must not stop all acknowledgements
+/// while another replica has yet to come back.
 pub(super) fn gives_up(follower: BrokerId, decided: &Decided, min: usize) -> Verdict {
     let left = decided.isr.iter().filter(|member| **member != follower).count();
     if left < min

@@ -1,5 +1,5 @@
-//! What a node may tell whoever fetches: which replica is nearer (KIP-392), and up to where a
-//! follower knows records to be committed.
+//! Checks fetch responses: the preferred read replica (KIP-392), and the high watermark that a
+//! follower reports.
 
 use klamm_core::broker::View;
 use klamm_explore::show;
@@ -11,8 +11,8 @@ use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::wire::api::fetch::{FetchResponse, PartitionData};
 
-/// Judges each partition of an answer that was decided just now. What waited for the store was
-/// decided earlier, when all may have been different.
+/// Checks each partition of a response that was built in this event. A response that waited for the
+/// store was built earlier, possibly in a different state.
 pub(super) fn fetched<'a>(
     view: View<'a>,
     response: &'a FetchResponse,
@@ -137,7 +137,7 @@ mod tests {
         );
         let leader = leading(5, Commit::Isr(isr));
         tells(&leader, 5, 2).unwrap();
-        // Itself, one that lags, one that is fenced, and one that is not registered.
+        // The node itself, a lagging replica, a fenced one, and an unregistered one.
         for nearer in [1, 3, 4, 5] {
             says(
                 &format!("preferred read replica {nearer} is the leader itself, fenced"),

@@ -1,8 +1,8 @@
-//! What may be missing from a compacted log, exactly: records with a newer one of their key that is
-//! committed, and tombstones that were there for `delete.retention.ms` after a cleaner had first
-//! come by. Each replica cleans by itself, so that no two need hold the same; but each holds what
-//! it was given, less what its own cleaner was allowed to take, and the groups of
-//! `__consumer_offsets` are those that the whole log rebuilds.
+//! Checks exactly which records may be missing from a compacted log: those with a newer committed
+//! record of the same key, and tombstones that remained for `delete.retention.ms` after they were
+//! first cleaned. Each replica cleans independently, so replicas may differ. But each must hold
+//! what was appended to it, minus what its own cleaner was allowed to remove, and
+//! `__consumer_offsets` must yield the same groups as the complete log.
 
 use super::Oracle;
 use super::replica::{Content, Held, Replica};
@@ -29,7 +29,7 @@ use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// What is committed of a compacted partition, as far as it decides what may go.
+/// The committed state of a compacted partition that determines what may be removed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     /// The newest record of each key.
@@ -41,7 +41,7 @@ pub(super) struct Keys {
     aborted: SortedSet<Offset>,
     /// The base offsets of each marker's transaction.
     markers: SortedMap<Offset, Vec<Offset>>,
-    /// Tombstones that the cleaner of some replica was allowed to take.
+    /// Tombstones that the cleaner of some replica was allowed to remove.
     pub(super) expired: SortedSet<Offset>,
     /// The latest wall clock time of a cleaning, in ms.
     cleaned_at: i64,
@@ -55,7 +55,7 @@ pub(super) struct Keys {
 const PRODUCER_EXPIRATION_MS: i64 = 86_400_000;
 
 impl Keys {
-    /// Another batch is committed.
+    /// Adds a committed batch.
     pub(super) fn take_in(&mut self, batch: &Batch) {
         self.producers.replay_batch(batch);
         let header = batch.header();
@@ -130,8 +130,8 @@ impl Keys {
             .find(|offset| !self.aborted.contains(offset))
     }
 
-    /// Whether a cleaner may have left `left` of a committed batch; `None`: nothing. `expired`: the
-    /// tombstones that it was allowed to take.
+    /// Whether a cleaner may have reduced a committed batch to `left`, which is `None` if the batch
+    /// was removed. `expired` has the tombstones that it was allowed to remove.
     pub(super) fn allow(
         &self,
         whole: &Held,
@@ -140,7 +140,7 @@ impl Keys {
     ) -> bool {
         let Some(batch) = &whole.batch else { return false };
         let left = match left {
-            // Its producer's next batch is judged by it.
+            // Its producer's next batch is validated against it.
             None if self.is_remembered(batch) => return false,
             None => Vec::new(),
             Some(Held { batch: Some(left), .. }) if stands_as(left, batch) => records_of(left),
@@ -161,7 +161,7 @@ impl Keys {
             .max()
     }
 
-    /// In words, the first record of `whole` that is not in `left`, and may not go.
+    /// Describes the first record of `whole` that is missing from `left` but may not be removed.
     fn missed(
         &self,
         whole: &Held,
@@ -208,7 +208,7 @@ impl Keys {
     }
 }
 
-/// Whether a batch stands where the other one does, and is of the same producer.
+/// Whether two batches have the same offsets, leader epoch, producer and sequence.
 fn stands_as(one: &Batch, other: &Batch) -> bool {
     let place = |batch: &Batch| {
         let header = batch.header();
@@ -218,21 +218,22 @@ fn stands_as(one: &Batch, other: &Batch) -> bool {
     place(one) == place(other)
 }
 
-/// What the cleaner of one replica may take.
+/// The tombstones that the cleaner of one replica may remove.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tombstones {
-    /// With the time from which on each may go, once a cleaner has come by.
+    /// Each with the time from which it may be removed, once it has been cleaned for the first
+    /// time.
     waiting: BTreeMap<Offset, Option<i64>>,
-    /// Those that its cleaner was allowed to take.
+    /// Those that its cleaner was allowed to remove.
     expired: SortedSet<Offset>,
-    /// Whole batches that were gone by right: so they are from then on.
+    /// Whole batches that were legitimately removed. Their absence stays legitimate.
     gone: SortedSet<Offset>,
-    /// How far its cleaner has come.
+    /// The offset that its cleaner has reached.
     pub(super) cleaned: Offset,
 }
 
 impl Tombstones {
-    /// A batch takes the place of whatever was there.
+    /// Appends a batch, which replaces whatever was at its offsets.
     pub(super) fn append(&mut self, batch: &Batch) {
         let header = batch.header();
         self.waiting.split_off(&header.base_offset);
@@ -246,8 +247,8 @@ impl Tombstones {
         self.waiting.extend(tombstones.map(|record| (record.offset, horizon)));
     }
 
-    /// The log is to be cleaned below `until`, and gets new delete horizons only below `dated`.
-    /// Returns those that may go.
+    /// The log is about to be cleaned below `until`, and gets new delete horizons only below
+    /// `dated`. Returns the tombstones that may be removed.
     pub(super) fn clean(
         &mut self,
         (until, dated): (Offset, Offset),
@@ -260,8 +261,8 @@ impl Tombstones {
             .range_mut(..until)
             .filter(|(offset, horizon)| **offset < dated || horizon.is_some())
         {
-            // A cleaning that ends early dates nothing, and the next one may do so by a clock that
-            // has gone back.
+            // An aborted cleaning sets no delete horizons, and the next one may set them by a clock
+            // that has gone back.
             let fresh = terms.wall.0.saturating_add(terms.delete_retention_ms);
             if terms.wall.0 >= *horizon.insert(horizon.map_or(fresh, |known| known.min(fresh)))
                 && !terms.keeps_tombstones
@@ -276,8 +277,8 @@ impl Tombstones {
 }
 
 impl Truth {
-    /// Whether a replica has a committed batch, or what cleaners may have left of it, here or where
-    /// it was fetched from.
+    /// Whether a replica has a committed batch, or a valid remainder after cleaning on this replica
+    /// or on the one that it was fetched from.
     pub(super) fn is_in(&self, replica: &Replica, base: Offset, whole: &Held) -> bool {
         replica.holds(base, whole)
             || self
@@ -286,7 +287,7 @@ impl Truth {
                 .is_some_and(|keys| keys.allow(whole, replica.content.get(&base), &keys.expired))
     }
 
-    /// Whether a batch is what cleaners may have left of the committed one at its place.
+    /// Whether a batch is a valid remainder of the committed batch at its offset after cleaning.
     pub(super) fn has_whole(&self, base: Offset, left: &Held) -> bool {
         let keys = self.keys.as_ref().zip(self.content.get(&base));
         keys.is_some_and(|(keys, whole)| keys.allow(whole, Some(left), &keys.expired))
@@ -365,13 +366,13 @@ impl Oracle {
             .collect()
     }
 
-    /// The log that a node has cleaned, if that is what its store has done.
+    /// The log that a node has cleaned, if the completed store operation was a cleaning.
     pub fn cleaned(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
         self.seen(node).cleaning.remove(&ticket)
     }
 
-    /// Compares the files of the node's compacted logs with what each was given; `only` one of
-    /// them, if it is named.
+    /// Compares the files of the node's compacted logs with what was appended to each. `only`
+    /// restricts this to one log.
     pub(crate) fn compare_files(
         &mut self,
         node: u32,
@@ -384,13 +385,13 @@ impl Oracle {
         };
         for partition in view.partitions().filter(is_meant) {
             let disk = &disks[usize::from(partition.dir.0)];
-            // Of what may be lost nobody says what must be there.
+            // Nothing is required of a partition that may lose records.
             if self.may_lose(view.image(), partition.id) {
                 continue;
             }
             let verdict = on_disk(disk, &partition.folder()).and_then(|found| {
                 let gone = self.compare_log(node, partition, &found)?;
-                // Groups are rebuilt from whole logs, which takes long.
+                // Groups are rebuilt from whole logs, which is slow.
                 if only.is_none() && &*partition.topic == OFFSETS_TOPIC {
                     self.compare_groups(node, partition, &found)?;
                 }
@@ -404,7 +405,7 @@ impl Oracle {
         }
     }
 
-    /// What is known of a log that is open.
+    /// The oracle's state for an open log.
     fn known_of<'a>(
         &'a self,
         node: u32,
@@ -419,8 +420,8 @@ impl Oracle {
         ))
     }
 
-    /// Compares what a log holds with what it was given. Returns the batches that are gone by
-    /// right.
+    /// Compares a log's content with what was appended to it. Returns the batches that were
+    /// legitimately removed.
     fn compare_log(
         &self,
         node: u32,
@@ -469,7 +470,7 @@ impl Oracle {
         }
     }
 
-    /// What is left of `__consumer_offsets` must rebuild the groups that the whole log does.
+    /// The compacted `__consumer_offsets` must yield the same groups as the complete log.
     fn compare_groups(&self, node: u32, partition: &Partition, found: &Content) -> Verdict {
         let Some((log, replica, truth, _)) = self.known_of(node, partition) else { return Ok(()) };
         let (high, end) = (truth.high.min(log.written()), log.written());
@@ -491,7 +492,8 @@ impl Oracle {
 fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::default();
     let files = disk.written_contents(folder);
-    // Once a cleaned segment is `BASE.END.swap`, those that it stands for go one by one.
+    // Once a cleaned segment is named `BASE.END.swap`, the segments that it replaces are deleted
+    // one by one.
     let swap = files
         .iter()
         .find_map(|(path, _)| path.strip_suffix(".swap")?.rsplit('/').next()?.split_once('.'));

@@ -192,7 +192,7 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
     stray(path, "index", &offset, &positions).or_else(|| stray(path, "timeindex", &time, &times))
 }
 
-/// Offset, less the base, and what stands with it.
+/// The relative offset, and the value stored with it.
 type Entry = (i64, i64);
 
 /// Leaves out the entries in which a bit was flipped. A node skips such an entry when it meets it,
@@ -211,7 +211,7 @@ fn entries(
     intact.map(|(_, mut entry)| decode(&mut entry)).collect()
 }
 
-/// An entry that no batch of the log explains, or that does not rise.
+/// An entry that matches no batch of the log, or that is not increasing.
 fn stray(
     path: &str,
     kind: &str,

@@ -1,5 +1,6 @@
-//! Recovery reads only what stands behind a log's newest producer snapshot, and believes the file
-//! of leader epochs for all before: so that file must tell of it by the time a snapshot is there.
+//! Recovery reads only the batches after a log's newest producer snapshot, and trusts the leader
+//! epoch checkpoint for the earlier ones. So the checkpoint must cover them by the time a snapshot
+//! exists.
 
 use super::Oracle;
 use super::replica::Replica;
@@ -10,7 +11,7 @@ use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, Offset, Ticket};
 
-/// A producer snapshot on its way to the disk.
+/// A producer snapshot that is being saved.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     partition: PartitionId,
@@ -20,7 +21,7 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// The one that a small file is, if it is one of a replica.
+    /// The snapshot that this small file is, if it is a replica's producer snapshot.
     pub(super) fn of(view: View<'_>, dir: DirId, path: &str) -> Option<Self> {
         let (folder, at) = path.strip_suffix(".snapshot")?.split_once('/')?;
         let partition = view
@@ -36,8 +37,8 @@ impl Snapshot {
 }
 
 impl Oracle {
-    /// A node's store has done something: if it has saved a snapshot, the file of the epochs is
-    /// looked at.
+    /// A node's store has completed an operation. If it saved a snapshot, checks the leader epoch
+    /// checkpoint.
     pub(crate) fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
         let seen = self.seen(node);
         let Some(Snapshot { partition, dir, folder, at }) =
@@ -57,7 +58,7 @@ impl Oracle {
     }
 }
 
-/// Whether the epochs know that of the last batch before `at`.
+/// Checks that the epochs include that of the last batch before `at`.
 pub(super) fn reach(epochs: &Epochs, replica: &Replica, at: Offset) -> Verdict {
     let Some((_, last)) =
         replica.content.range(..at).next_back().filter(|(_, last)| last.next == at)

@@ -1,6 +1,7 @@
-//! Watches the nodes of both tiers from within: what they give to their stores, what they answer,
-//! and what they show after every event. The rules are those of `klamm_metadata::invariant`; here
-//! is what they need to know of the past and of the other nodes.
+//! The oracle, which observes the nodes of both tiers from the inside: their store operations,
+//! their responses, and their state after every event. The rules are those of
+//! `klamm_metadata::invariant`. This module keeps the history and the cross-node state that they
+//! need.
 
 mod access;
 mod answers;
@@ -81,7 +82,7 @@ const MIN_ISR: &str = "min.insync.replicas";
 /// All images are compared while the product of brokers and topics is below this.
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
-/// What was last seen of a replica: while that stays the same, there is nothing to look at.
+/// The last observed state of a replica. While it is unchanged, there is nothing to check.
 type Fingerprint =
     (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>, Option<Offset>);
 
@@ -90,7 +91,7 @@ type Fingerprint =
 struct Led {
     epoch: LeaderEpoch,
     since: Moment,
-    /// Who counts for its high watermark.
+    /// The replicas that count towards its high watermark.
     counted: BTreeSet<BrokerId>,
     /// Its ISR has been below the minimum, and its metadata has not shown the end of that.
     is_below_min: bool,
@@ -105,16 +106,16 @@ struct Seen {
     replicas: SortedMap<PartitionId, Replica>,
     fingerprints: SortedMap<PartitionId, Fingerprint>,
     led: SortedMap<PartitionId, Led>,
-    /// Elections on their way to the disk.
+    /// Election states that are being saved.
     saving: SortedMap<Ticket, Election>,
-    /// Producer snapshots on their way there.
+    /// Producer snapshots that are being saved.
     snapshots: SortedMap<Ticket, epochs::Snapshot>,
     switches: SortedMap<Ticket, copies::Switch>,
     creations: stale_logs::Creations,
     /// The highest offset of a DeleteRecords request to it, by topic and partition.
     deletions: SortedMap<(String, PartitionIndex), Offset>,
     decisions: SortedMap<ProducerId, markers::Decision>,
-    /// Logs that are on their way to begin anew.
+    /// Logs that are being restarted empty.
     restarting: SortedMap<Ticket, PartitionId>,
     /// Logs that are being cleaned.
     cleaning: SortedMap<Ticket, LogId>,
@@ -122,28 +123,28 @@ struct Seen {
     deleting: SortedMap<Ticket, (PartitionId, Replica)>,
     applied: Offset,
     configs: configs::Expected,
-    /// It lost what was durable. The registration of a process that began since then says so; one
-    /// of a process before may still be decided.
+    /// It has lost durable data. The registration of a process that started after the loss reports
+    /// that, but a registration of an earlier process may still be committed.
     has_lost: bool,
     /// It has started on an earlier copy of its disks.
     has_old_disks: bool,
-    /// What it lost with its second disk, the same way.
+    /// The replicas that it lost with its second disk, tracked in the same way.
     lost: BTreeSet<PartitionId>,
     /// The ids of those disks.
     lost_directories: SortedSet<Uuid>,
-    /// Processes that could not open the disk in the place of one of them.
+    /// Processes that could not open the replacement for one of those disks.
     mistaken: SortedSet<Uuid>,
     /// Those replicas that have no new log yet.
     missing: BTreeSet<PartitionId>,
-    /// Its processes since then; all of them, if it lost nothing.
+    /// Its processes since the loss, or all of them if it lost nothing.
     incarnations: SortedSet<Uuid>,
-    /// Where its logs began when it was stopped cleanly.
+    /// The start offsets of its logs when it was stopped cleanly.
     stopped: SortedMap<PartitionId, Offset>,
-    /// The last registration under which it died, in page-cache mode.
+    /// The last registration under which it crashed, in page-cache mode.
     died: Option<i64>,
     /// The end of the metadata log that it dropped as corrupt, which a leader may still count.
     metadata_floor: Option<Offset>,
-    /// Its disk refused something in this life.
+    /// A disk operation failed in this incarnation.
     has_failed: bool,
     last_saves: handover::LastSaves,
     has_exited: bool,
@@ -158,21 +159,21 @@ struct Seen {
     synced: SortedMap<PartitionId, Offset>,
 }
 
-/// Sees everything.
+/// Observes all nodes and checks the invariants.
 #[derive(Debug)]
 pub struct Oracle {
     nodes: SortedMap<u32, Seen>,
     durability: Durability,
-    /// Who votes in the metadata quorum before its log says anything of that.
+    /// The voters of the metadata quorum until its log records a voter set.
     first_voters: Voters,
     truths: SortedMap<PartitionId, Truth>,
-    /// Partitions whose committed records may be lost, for an operator has said so.
+    /// Partitions that may lose committed records, because an operator has accepted that.
     given_up: BTreeSet<PartitionId>,
     leaders: Given<(PartitionId, LeaderEpoch), u32>,
     quorum_leaders: Given<LeaderEpoch, u32>,
     votes: Given<(Uuid, LeaderEpoch), Voter>,
     voter_epochs: Rising<Uuid, i32>,
-    /// What was durable of the metadata log on disks that are lost.
+    /// The durable end of the metadata log on each lost disk.
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
     /// No last replica has lost its producer snapshots, which are the only record of the producers
@@ -194,7 +195,7 @@ pub struct Oracle {
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Rising<i32, i64>,
-    /// By offset, the hash of the metadata up to there.
+    /// The hash of the metadata image at each offset.
     images: Given<Offset, u64>,
     newest: (Offset, Image),
     /// The names of topics that were deleted.
@@ -208,8 +209,8 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Nothing was seen yet of a cluster with these voters at first, whose brokers count appends as
-    /// done by `durability`.
+    /// An oracle for a new cluster with these initial voters, whose brokers complete appends
+    /// according to `durability`.
     #[must_use]
     pub fn new(first_voters: BTreeSet<Voter>, durability: Durability) -> Self {
         Self {
@@ -247,7 +248,7 @@ impl Oracle {
         }
     }
 
-    /// A node whose disk is formatted as `directory`; nothing is left of what was there before.
+    /// A node's disk is formatted as `directory`. All of its previous content is gone.
     pub fn formatted(&mut self, node: u32, directory: Uuid) {
         let has_lost = self.newest.1.brokers().contains_key(&BrokerId(node as i32));
         self.access.on_formatted(node);
@@ -260,7 +261,7 @@ impl Oracle {
         );
     }
 
-    /// A node has lost these replicas, with the disk on which they lay.
+    /// A node has lost these replicas, along with the disk that held them.
     pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
         let seen = self.seen(node);
         seen.lost_directories.insert(directory);
@@ -269,12 +270,12 @@ impl Oracle {
         seen.incarnations.clear();
     }
 
-    /// A process dies that shows this.
+    /// A process crashes in this state.
     pub(crate) fn dies(&mut self, node: u32, view: View<'_>) {
         self.on_crash(node, view.broker_epoch());
     }
 
-    /// A process dies that was registered with this epoch.
+    /// A process that was registered with this epoch crashes.
     pub(crate) fn on_crash(&mut self, node: u32, broker_epoch: Option<i64>) {
         if self.durability == Durability::PageCache {
             let seen = self.seen(node);
@@ -282,7 +283,7 @@ impl Oracle {
         }
     }
 
-    /// A machine has lost its power, and with it what page-cache durability does not keep.
+    /// A machine has lost power, and with it the data that page-cache durability does not protect.
     pub(crate) fn without_power(&mut self, node: u32) {
         if self.durability == Durability::Fsync {
             return;
@@ -299,13 +300,13 @@ impl Oracle {
         &self.newest.1
     }
 
-    /// Up to where that comes.
+    /// The offset up to which that metadata was applied.
     #[must_use]
     pub fn applied(&self) -> Offset {
         self.newest.0
     }
 
-    /// What is wrong, since the last time.
+    /// The violations found since the last call.
     pub fn found(&mut self) -> Vec<String> {
         self.rules.iter_mut().for_each(|rules| self.found.append(&mut rules.found));
         self.found.extend(self.stores.take_findings());
@@ -322,8 +323,7 @@ impl Oracle {
         }
     }
 
-    // --- what a node does
-    // -----------------------------------------------------------------------------------------------------------------
+    // --- inputs and effects of a node ---
 
     /// A node is about to get an input.
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
@@ -348,7 +348,7 @@ impl Oracle {
         }
     }
 
-    /// A node does something.
+    /// A node emits an effect.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "of all effects, those that say something of what must hold across nodes"
@@ -474,7 +474,7 @@ impl Oracle {
                 }
             }
             StoreOp::Delete { log, .. } => {
-                // Of a replica that has moved to another directory the old log goes.
+                // When a replica has moved to another directory, its old log is deleted.
                 let has_moved = |id: &PartitionId| {
                     view.partitions().any(|partition| partition.id == *id && partition.log != *log)
                 };
@@ -501,7 +501,7 @@ impl Oracle {
         self.seen(node).switches.retain(|_, switch| !switch.is_abandoned(view));
     }
 
-    /// A node's store has done something.
+    /// A node's store has completed an operation.
     pub fn stored(&mut self, node: u32, ticket: Ticket, is_ok: bool) {
         let seen = self.seen(node);
         seen.has_failed |= !is_ok;
@@ -522,8 +522,8 @@ impl Oracle {
         }
     }
 
-    /// A node has recovered from this disk. A vote counts that is durable there, though the process
-    /// that saved it did not live to hear of that.
+    /// A node has recovered from this disk. A vote that is durable there counts, even if the
+    /// process that saved it crashed before the save completed.
     pub fn opened(&mut self, node: u32, disk: &Disk) {
         let corrupt = corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path));
         self.judge(
@@ -557,10 +557,9 @@ impl Oracle {
         }
     }
 
-    // --- what a node shows
-    // ----------------------------------------------------------------------------------------------------------------
+    // --- state of a node ---
 
-    /// A new process numbers its logs anew, and does something before it shows anything.
+    /// A new process assigns new log ids, and emits effects before it is first inspected.
     fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
         let seen = self.seen(node);
         seen.metadata_floor = view.metadata_floor();
@@ -584,8 +583,8 @@ impl Oracle {
             seen.applied = Offset(-1);
             (seen.has_failed, seen.has_exited) = (false, false);
             seen.last_saves = handover::LastSaves::default();
-            // It died before they were gone. It finds them, and takes them up until it has read
-            // again that they are to go.
+            // It crashed before they were deleted. It finds and opens them, until it has replayed
+            // their deletion.
             for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {
                 seen.replicas.entry(id).or_insert(replica);
             }
@@ -595,8 +594,8 @@ impl Oracle {
         }
     }
 
-    /// Whether this may tell that more is committed than any leader was seen to know: its log may
-    /// be offline before the event is over.
+    /// Whether this response may report a higher high watermark than any leader was seen to have.
+    /// The leader's log may go offline before the event is over.
     #[must_use]
     pub(crate) fn tells_news(&self, answer: &Response) -> bool {
         let Response::Fetch(answer) = answer else { return true };
@@ -610,7 +609,7 @@ impl Oracle {
             .any(|topic| topic.partitions.iter().any(|data| is_more(topic.topic_id, data)))
     }
 
-    /// An event of a node is over: what it shows now, of the replicas that it may have changed.
+    /// Checks a node's state after an event, for the replicas that may have changed.
     pub fn look(&mut self, node: u32, life: u64, view: View<'_>) {
         self.enter(node, life, view);
         self.on_wall(self.expiry_time(view));
@@ -618,7 +617,7 @@ impl Oracle {
         if !self.seen(node).has_exited {
             self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.newest.1));
         }
-        // What it leads may follow from metadata that it has just applied.
+        // Its leaderships may come from metadata that it has just applied.
         let applied = view.applied();
         if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
             self.access.on_applied(node, applied);
@@ -646,8 +645,8 @@ impl Oracle {
                 } else if before.is_none() {
                     self.reference.on_local_start(node, partition.id, fingerprint.0);
                 }
-                // It may have led, learned what is committed, and stepped down within one event,
-                // and even have been elected in that one.
+                // It may have led, advanced the high watermark and stepped down within one event,
+                // and may even have been elected in that event.
                 let led = partition.leader().is_some()
                     || before.is_some_and(|(.., leads, _)| leads.is_some())
                     || view.was_elected(partition.id);
@@ -687,8 +686,8 @@ impl Oracle {
         }
     }
 
-    /// Of a topic that allows an unclean election, committed records may be lost with its leader;
-    /// and where an operator had one.
+    /// Whether committed records may be lost with the leader: the topic allows unclean elections,
+    /// or an operator has requested one.
     fn may_lose(&self, image: &Image, id: PartitionId) -> bool {
         if self.given_up.contains(&id) {
             return true;
@@ -730,7 +729,7 @@ impl Oracle {
         let replica = seen.replicas.entry(id).or_default();
         let (before, known, high_before) = (replica.durable, replica.end, replica.high);
         replica.see(log, has_lost)?;
-        // What could not be written is taken back, and its offsets are given anew.
+        // An append that failed is rolled back, and its offsets are reassigned.
         let replica = &self.nodes[&node].replicas[&id];
         for (base, held) in
             replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable)
@@ -738,7 +737,7 @@ impl Oracle {
             let given = self.batches.entry((id, held.epoch)).or_default();
             match given.get(base) {
                 None => given.insert(*base, held.crc),
-                // What was fetched of a compacted log may be what a cleaner has left of the batch.
+                // A batch fetched from a compacted log may be a remainder that a cleaner has left.
                 Some(crc)
                     if *crc == held.crc
                         || self
@@ -778,8 +777,8 @@ impl Oracle {
         if high > committed && !is_metadata { self.see_candidates(id) } else { Ok(()) }
     }
 
-    /// A replica counts everything below `high` as committed. What is new of that the reference
-    /// model takes in.
+    /// A replica considers everything below `high` committed. Passes the newly committed batches to
+    /// the reference model.
     fn see_committed(
         &mut self,
         node: u32,
@@ -835,23 +834,23 @@ impl Oracle {
             led.counted = isr.counting().copied().collect();
         }
         self.see_counted(id)?;
-        // Whoever the controller has put out meanwhile does not count any more.
+        // A replica that the controller has removed meanwhile no longer counts.
         let decided = self.newest.1.partition(id);
         let members = isr
             .confirmed()
             .iter()
             .filter(|member| decided.is_some_and(|decided| decided.isr.contains(member)));
-        // Nor does who has given up its log, by leave of the controller, which refuses now what its
-        // leader proposed before.
+        // Neither does a replica that has given up its log with the controller's approval. The
+        // controller now rejects the leader's earlier proposals.
         let gives_up = |member: &&BrokerId| {
             decided.and_then(|decided| decided.directory(**member)) == Some(directory::LOST)
         };
-        // And what a leader proposes that is none any more is refused.
+        // Proposals of a deposed leader are rejected too.
         let proposed = isr
             .proposed()
             .filter(|_| decided.is_some_and(|decided| decided.leader_epoch == leader.epoch));
-        // Nor can a leader know at once that whom it proposes has come back with less: the
-        // controller refuses what names the former life (KIP-903).
+        // A leader also cannot know immediately that a proposed replica has restarted with a
+        // shorter log. The controller rejects a proposal with a stale broker epoch (KIP-903).
         let is_void = |member: &BrokerId| names_former_life(&self.newest.1, isr, *member);
         let is_out = |member: &BrokerId| {
             isr.confirmed().contains(member) || gives_up(&member) || is_void(member)
@@ -864,7 +863,7 @@ impl Oracle {
         )
     }
 
-    /// Whom the controller has in sync, as far as anybody knows, counts for the leader.
+    /// The leader must count every member of the ISR in the newest known metadata.
     fn see_counted(&self, id: PartitionId) -> Verdict {
         let Some(decided) = self.newest.1.partition(id) else { return Ok(()) };
         let leader =
@@ -877,7 +876,7 @@ impl Oracle {
         }
     }
 
-    /// The durable end of a replica of which something may be expected.
+    /// The durable end offset of a replica that is expected to have its data.
     fn end_of(&self, member: BrokerId, id: PartitionId) -> Option<Offset> {
         let is_replica =
             self.newest.1.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
@@ -887,15 +886,15 @@ impl Oracle {
         Some(replica.durable)
     }
 
-    /// Whether it has lost something that its next registration will say.
+    /// Whether it has lost data that its next registration will report.
     fn has_lost(&self, member: BrokerId, seen: &Seen, id: PartitionId) -> bool {
         let lay_on_lost_disk = seen.lost.contains(&id);
         ((seen.has_lost || lay_on_lost_disk) && self.is_yet_to_tell(member, seen))
             || (lay_on_lost_disk && self.names_lost_disk(member, seen))
     }
 
-    /// Whether the process that is registered names a lost disk, since it could not open the new
-    /// one and took it for that (adr/0006).
+    /// Whether the registered process lists a lost disk, because it could not open the new disk and
+    /// mistook it for the lost one (adr/0006).
     fn names_lost_disk(&self, member: BrokerId, seen: &Seen) -> bool {
         let registered = self
             .newest
@@ -1011,7 +1010,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whoever may be elected holds everything that is committed.
+    /// Every electable replica has all committed records.
     fn see_candidates(&self, id: PartitionId) -> Verdict {
         let image = &self.newest.1;
         let Some(decided) = image.partition(id).filter(|_| !self.may_lose(image, id)) else {
@@ -1025,7 +1024,7 @@ impl Oracle {
             else {
                 continue;
             };
-            // What lay in a directory that its broker has no more cannot be elected.
+            // A replica in a directory that its broker no longer has cannot be elected.
             if self.has_lost(*member, seen, id)
                 || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member))
             {
@@ -1059,7 +1058,7 @@ fn must_be_confirmed(before: &Decided, after: &Decided) -> bool {
     before == after || (is_expanded && after.partition_epoch == before.partition_epoch + 1)
 }
 
-/// Whether a leader proposes a broker by a registration that is not its last one.
+/// Whether a leader proposes a broker with a stale broker epoch.
 fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
     image
         .brokers()
@@ -1067,13 +1066,13 @@ fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
         .is_some_and(|broker| (0..broker.epoch).contains(&isr.proposed_epoch(member)))
 }
 
-/// Whether a replica lies in a directory that its broker has, as far as the metadata know.
+/// Whether a replica is in a directory that its broker has, according to the metadata.
 pub(crate) fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> bool {
     let known = image.brokers().get(&member).zip(decided.directory(member));
     known.is_none_or(|(broker, told)| broker.has_directory(told))
 }
 
-/// `min.insync.replicas` of a topic as it is set there, if it is.
+/// A topic's own `min.insync.replicas`, if it is set.
 fn min_isr(image: &Image, topic: &str) -> Option<usize> {
     image.properties(&Resource::topic(topic)).get(MIN_ISR)?.parse().ok().filter(|_| image.has_elr())
 }

@@ -33,7 +33,7 @@ impl Oracle {
         seen.has_old_disks = true;
     }
 
-    /// Whether nothing rests on these nodes alone: another node is eligible for each of their
+    /// Whether no data depends on these nodes alone: another node is eligible for each of their
     /// partitions, and the other voters know all that they have promised in the quorum.
     pub(crate) fn can_roll_back(&self, nodes: &[u32]) -> bool {
         let image = &self.newest.1;

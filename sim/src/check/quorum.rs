@@ -1,5 +1,5 @@
-//! The metadata quorum: who votes by which log, who was elected by whom, and whether a voter's disk
-//! can be spared.
+//! Checks the metadata quorum: the voter set in each log, the votes that elected each leader, and
+//! whether a voter's disk may be lost.
 
 use super::replica::{Replica, Voters};
 use super::{Oracle, Seen};
@@ -13,13 +13,13 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use std::collections::BTreeSet;
 
 impl Oracle {
-    /// Who votes by a replica's log below `to`: what it does not hold any more, or never did, is
-    /// committed.
+    /// The voters according to a replica's log below `to`. Records that it no longer has, or never
+    /// had, are committed.
     fn voters_below<'a>(&'a self, replica: &'a Replica, to: Offset) -> &'a Voters {
         self.named_below(replica, to).unwrap_or(&self.first_voters)
     }
 
-    /// The same; `None` if that is nowhere said in a log.
+    /// Like `voters_below`, but `None` if no log records a voter set.
     fn named_below<'a>(&'a self, replica: &'a Replica, to: Offset) -> Option<&'a Voters> {
         let of_truth = || {
             self.truths
@@ -35,7 +35,7 @@ impl Oracle {
             .or_else(|| of_truth().map(|(_, voters)| voters))
     }
 
-    /// Whether the log of the metadata says who votes, as far as it is committed.
+    /// Whether the committed metadata log records a voter set.
     #[must_use]
     pub(crate) fn names_voters(&self) -> bool {
         self.truths.get(&View::METADATA).is_some_and(|truth| !truth.voters.is_empty())
@@ -65,9 +65,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// A leader counts everything below its high watermark as committed. When that rises, a
-    /// majority of those who vote then has it durable: by the newest change in its log, or by an
-    /// earlier one if that came with the same event. `known` is where its log ended before.
+    /// A leader considers everything below its high watermark committed. When that advances, the
+    /// records must be durable on a majority of the voters at that time: those of the newest change
+    /// in its log, or of an earlier change in the same event. `known` is the previous end of its
+    /// log.
     pub(super) fn see_quorum_high(
         &self,
         node: u32,
@@ -77,8 +78,8 @@ impl Oracle {
     ) -> Verdict {
         let Some(replica) = self.metadata_of(node) else { return Ok(()) };
         let at_last = self.voters_below(replica, Offset(i64::MAX));
-        // What was committed by other voters a majority of these need not have yet; and some of
-        // those who had it may have lost their disks since.
+        // A majority of these voters need not yet have what another voter set committed, and some
+        // voters that had it may have lost their disks since.
         let is_as_at_first = self.named_below(replica, Offset(i64::MAX)).is_none()
             && at_last.iter().all(|voter| self.on_its_disk(voter).is_some());
         if !rose && !is_as_at_first {
@@ -106,8 +107,8 @@ impl Oracle {
             .map_err(words)
     }
 
-    /// A node leads the quorum: a majority of the voters has elected it, and it holds all that is
-    /// committed.
+    /// Checks a new quorum leader: a majority of the voters has elected it, and it has all
+    /// committed records.
     pub(super) fn see_elected(&self, node: u32, epoch: LeaderEpoch) -> Verdict {
         let (Some(seen), Some(replica)) = (self.nodes.get(&node), self.metadata_of(node)) else {
             return Ok(());
@@ -116,7 +117,7 @@ impl Oracle {
         let vote = |voter: &Voter| self.votes.get(&(voter.1, epoch)).copied();
         invariant::elected(me, self.voters_below(replica, Offset(i64::MAX)), vote)
             .map_err(|what| format!("epoch {epoch}: {what}"))?;
-        // What later leaders committed this one need not know.
+        // This leader need not have what later leaders have committed.
         if self.quorum_leaders.keys().next_back() > Some(&epoch) {
             return Ok(());
         }
@@ -126,7 +127,7 @@ impl Oracle {
         })
     }
 
-    /// A node takes those for the voters that its log names.
+    /// A node's voter set must be the one in its log.
     pub(super) fn see_voters(&self, node: u32, view: View<'_>) -> Verdict {
         let (Some(known), Some(replica)) = (view.quorum_voters(), self.metadata_of(node)) else {
             return Ok(());
@@ -135,8 +136,8 @@ impl Oracle {
             voter.directory != klamm_protocol::id::Uuid::ZERO
         };
         let named = self.named_below(replica, Offset(i64::MAX));
-        // Whoever was not told of the first voters learns of them by a change only; and fixed
-        // voters are in no log.
+        // A node that was not formatted with the initial voters learns of them only through a
+        // change, and static voters are in no log.
         if (known.is_empty() && named.is_none()) || !known.iter().all(is_named) {
             return Ok(());
         }
@@ -154,9 +155,9 @@ impl Oracle {
         }
     }
 
-    /// What a voter has durable, or had on a disk that is lost: a leader may hear of that only
-    /// then, and counts it rightly. A majority keeps its disks (`can_spare_voter`), and cannot
-    /// elect one of them that lacks what another one holds.
+    /// A voter's durable end offset, also on a lost disk: a leader may learn of it only after the
+    /// loss, and is right to count it. A majority keeps its disks (`can_spare_voter`), and cannot
+    /// elect a member that lacks records that another member has.
     pub(super) fn durable_of(&self, voter: &Voter) -> Option<Offset> {
         let lost = self.lost_disks.get(voter).copied();
         match self.on_its_disk(voter) {
@@ -170,14 +171,14 @@ impl Oracle {
         }
     }
 
-    /// The node of a voter, if it has the disk that votes.
+    /// A voter's node, if it still has the disk with the voter's directory id.
     fn on_its_disk(&self, voter: &Voter) -> Option<&Seen> {
         self.nodes.get(&u32::try_from(voter.0.0).ok()?).filter(|seen| seen.directory == voter.1)
     }
 
-    /// Whether a node votes, and the quorum goes on without its disk and loses nothing: of those
-    /// who vote by what is committed, and of those who may come to by what some log holds, nobody
-    /// has lost a disk yet, and a majority keeps theirs.
+    /// Whether a node is a voter whose disk the quorum can lose without losing availability or
+    /// data. In the committed voter set, and in any uncommitted one in some log, no voter has lost
+    /// a disk yet and a majority keeps theirs.
     #[must_use]
     pub(crate) fn can_spare_voter(&self, node: u32) -> bool {
         let truth = self.truths.get(&View::METADATA);

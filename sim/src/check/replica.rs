@@ -1,5 +1,5 @@
-//! What is known of one replica: every batch that its log holds, as it was given to the store, and
-//! the log's watermarks.
+//! The oracle's model of one replica: every batch in its log, as it was given to the store, and the
+//! log's watermarks.
 
 use super::catch_up::CatchUp;
 use super::compacted::Tombstones;
@@ -21,7 +21,7 @@ pub(super) struct Held {
     pub(super) next: Offset,
     pub(super) epoch: LeaderEpoch,
     pub(super) crc: u32,
-    /// Itself, but in states that are made by hand.
+    /// The batch itself, except in states that tests construct.
     pub(super) batch: Option<Batch>,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Held {
 }
 
 impl Held {
-    /// A batch as it was given to a store, or is there.
+    /// A batch as it was given to a store or found in it.
     pub(super) fn of(batch: &Batch) -> Self {
         let header = batch.header();
         Self {
@@ -53,7 +53,7 @@ impl Held {
         }
     }
 
-    /// Two batches that begin at the same offset are the same.
+    /// Whether two batches with the same base offset are equal.
     pub(super) fn is(&self, other: &Self) -> bool {
         (self.next, self.epoch, self.crc) == (other.next, other.epoch, other.crc)
     }
@@ -65,7 +65,7 @@ pub(super) type Content = ByOffset<Held>;
 /// Voters of the metadata quorum.
 pub(super) type Voters = BTreeSet<Voter>;
 
-/// The voters that a batch of the metadata log names, if it does.
+/// The voter set in a batch of the metadata log, if any.
 fn voters_of(batch: &Batch) -> Option<Voters> {
     let records = batch.header().is_control().then(|| ControlRecord::all(batch).ok()).flatten()?;
     let named =
@@ -74,14 +74,14 @@ fn voters_of(batch: &Batch) -> Option<Voters> {
     Some(named.voters.iter().map(|voter| (voter.voter_id, voter.voter_directory_id)).collect())
 }
 
-/// What is looked at of a log's batches.
+/// Which parts of a log's batches are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Where they stand, and their checksums.
+    /// Their offsets and checksums.
     Plain,
     /// The keys of their records, too.
     Compacted,
-    /// What they say, too.
+    /// Their content, too.
     Metadata,
 }
 
@@ -99,26 +99,28 @@ impl Kind {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replica {
     pub(super) content: Content,
-    /// Who votes from which of them on. One that is not among the batches any more does not count.
+    /// The voter sets, by the offset of their batch. An entry whose batch is no longer in the log
+    /// does not count.
     pub(super) voters: SortedMap<Offset, Voters>,
     pub(super) start: Offset,
-    /// What lies below was let go when the log began later. After a crash it may begin earlier
-    /// again, since a deletion is durable only after its answer.
+    /// Batches below this offset were dropped when the log start offset advanced. After a crash the
+    /// log may start earlier again, because a deletion becomes durable only after its response.
     pub(super) forgotten: Offset,
-    /// Where the batches began and ended that were let go: one that has come back may be cut into.
+    /// The start and end offsets of the dropped batches. One that has reappeared may be truncated
+    /// in the middle.
     pub(super) let_go: SortedMap<Offset, Offset>,
-    /// It is being cut where a cleaner has been at work: it ends with whichever batch that has
-    /// left.
+    /// It is being truncated within a cleaned range, so it ends with whichever batch the cleaner
+    /// has left.
     pub(super) is_cut_in_cleaned: bool,
     pub(super) end: Offset,
     pub(super) durable: Offset,
-    /// What its broker counted as committed in this life.
+    /// Its high watermark in this incarnation.
     pub(super) high: Offset,
-    /// The log that it is to have no more: after a crash it may still be there.
+    /// The log that is being discarded, which may still exist after a crash.
     pub(super) former: Option<Box<Self>>,
-    /// Up to where it was compared with what is committed.
+    /// The offset up to which it was compared with the committed batches.
     pub(super) compared: Offset,
-    /// Of a compacted log.
+    /// Used only for a compacted log.
     pub(super) tombstones: Tombstones,
     pub(super) catch_up: CatchUp,
 }
@@ -127,7 +129,7 @@ impl Replica {
     pub(super) fn append(&mut self, batches: &[Batch], kind: Kind) {
         for batch in batches {
             let header = batch.header();
-            // What a crash has taken from behind the end is not there any more.
+            // Batches after the end were lost in a crash.
             self.content.truncate(header.base_offset);
             self.content.insert(header.base_offset, Held::of(batch));
             if kind == Kind::Compacted {
@@ -140,21 +142,21 @@ impl Replica {
         }
     }
 
-    /// It is to be cut: from now on it promises no more.
+    /// A truncation is issued. From now on, the records above `to` are not guaranteed.
     pub(super) fn cut(&mut self, to: Offset) {
-        // A batch that is cut into goes whole.
+        // A batch that contains the truncation offset is removed completely.
         let last = self.content.range(..to).next_back().map(|(base, last)| (base, &last.next));
         let last = last.or_else(|| self.let_go.range(..to).next_back());
         let to = last.filter(|(_, next)| **next > to).map_or(to, |(base, _)| *base);
         self.forget_no_further(to);
-        // Only who may not be elected is cut there: it is committed.
+        // That range is committed, so only a replica that is not electable is truncated there.
         self.is_cut_in_cleaned |= to < self.tombstones.cleaned;
         let to = if to < self.tombstones.cleaned { self.start } else { to };
         self.durable = self.durable.min(to);
         self.compared = self.compared.min(to);
     }
 
-    /// What was let go from `end` on will not come back.
+    /// Dropped batches from `end` on will not reappear.
     fn forget_no_further(&mut self, end: Offset) {
         if end < self.forgotten {
             self.forgotten = end;
@@ -162,8 +164,8 @@ impl Replica {
         }
     }
 
-    /// It is to begin anew, empty: from now on it promises no more. Where that was asked before and
-    /// could not be done, what was there then still is.
+    /// The log is about to restart empty, so its records are no longer guaranteed. If an earlier
+    /// restart failed, the content from before that one still exists.
     pub(super) fn restart(&mut self, at: Offset) {
         let there = self.former.take().map_or_else(|| std::mem::take(self), |former| *former);
         let former = Self {
@@ -182,10 +184,10 @@ impl Replica {
         };
     }
 
-    /// The log as its broker shows it. `may_lose`: what was durable need not be there.
+    /// Checks the log as its broker reports it. With `may_lose`, durable records may be missing.
     ///
     /// # Errors
-    /// It holds something else than what was appended to it, or has lost what was durable.
+    /// The log differs from what was appended to it, or has lost durable records.
     pub(super) fn see(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
         let (start, end) = (log.start(), log.end());
         if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end))
@@ -207,8 +209,8 @@ impl Replica {
             self.content.last_key_value().filter(|(_, last)| last.next > end)
         {
             let base = *base;
-            // A start is kept on the disk beside the log: of a log that has lost everything it is
-            // left, though it may lie inside of a batch.
+            // The log start offset is stored separately from the log. It survives when the log
+            // loses everything, even if it is in the middle of a batch.
             if base < end && start < end {
                 return Err(format!(
                     "{} ends at offset {end}, inside the batch {base}..{}",
@@ -243,11 +245,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Its broker counts everything below `high` as committed. A follower's copy may end below:
-    /// what was not durable can still be taken back.
+    /// Its broker considers everything below `high` committed. A follower's log may end below that,
+    /// because records that were not durable can still be rolled back.
     ///
     /// # Errors
-    /// It was more before, in the same life and of the same log.
+    /// The high watermark was higher before, in the same incarnation and the same log.
     pub(super) fn reach(&mut self, high: Offset) -> Result<(), String> {
         if high < self.high.min(self.end) {
             return Err(format!("the high watermark went back from {} to {high}", self.high));
@@ -256,7 +258,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Who votes by the batches that it holds of `range`, the newest last.
+    /// The voter sets in its batches within `range`, oldest first.
     pub(super) fn voters(
         &self,
         range: impl RangeBounds<Offset>,
@@ -267,7 +269,7 @@ impl Replica {
             .filter(|(at, _)| self.content.contains_key(at))
     }
 
-    /// From where on its content is known here.
+    /// The offset from which the oracle knows its content.
     pub(super) fn known_from(&self) -> Offset {
         self.start.max(self.forgotten)
     }

@@ -1,4 +1,4 @@
-//! What must have come about when all is healed and has had its time.
+//! The state that the cluster must reach once it has healed and had time to recover.
 
 use super::replica::Replica;
 use super::truth::Truth;
@@ -14,9 +14,9 @@ use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use std::collections::BTreeMap;
 use std::hash::{Hash as _, Hasher as _};
 
-/// How far all replicas have come towards where their logs ended at first. What is written
-/// meanwhile does not count, nor what a replica is given for a second time: who waits as long as
-/// this grows is done at some time.
+/// The progress of all replicas towards the initial log end offsets. Records written meanwhile do
+/// not count, nor do records that a replica fetches twice, so waiting while this grows always
+/// terminates.
 #[derive(Debug, Default)]
 pub struct Progress {
     pub(super) goals: SortedMap<PartitionId, Offset>,
@@ -24,7 +24,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Begins where the logs of replicas end now.
+    /// Takes the current log end offsets of the replicas as the goal.
     pub fn towards(ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> Self {
         let mut progress = Self::default();
         for (id, _, end) in ends {
@@ -34,7 +34,7 @@ impl Progress {
         progress
     }
 
-    /// Looks how many records all of them have by now.
+    /// Counts the records that all of them have by now.
     pub fn look(
         &mut self,
         ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>,
@@ -57,22 +57,23 @@ impl Progress {
 }
 
 impl Oracle {
-    /// Whether everything that is committed is elsewhere too, should this node lose its disk: on
-    /// another one that may be elected.
+    /// Whether this node may lose its disk: all committed records are also on another electable
+    /// replica.
     #[must_use]
     pub fn can_spare(&self, node: u32) -> bool {
         let image = &self.newest.1;
-        // Who leaves at the end of a move keeps nothing.
+        // A replica that is removed at the end of a reassignment keeps nothing.
         let keeps = |p: &Decided, member: BrokerId| {
             member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member)
         };
         let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
-        // Of a topic that allows unclean elections nothing is promised.
+        // A topic that allows unclean elections has no guarantees.
         let partitions = image.topics().flat_map(|topic| {
             topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p))
         });
         let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id));
-        // Who has moved it to a disk that was lost is taken to have it, until another one can lead.
+        // A broker that moved it to a disk that was then lost is assumed to have it, until another
+        // one can lead.
         let has_log = |id, member: BrokerId| {
             self.nodes.get(&(member.0 as u32)).is_none_or(|seen| !seen.missing.contains(&id))
         };
@@ -105,7 +106,7 @@ impl Oracle {
             .collect()
     }
 
-    /// Whether another node than this one has lost something, and the controller does not know yet.
+    /// Whether another node has lost data, and the controller does not know yet.
     #[must_use]
     pub(crate) fn is_loss_untold(&self, node: u32) -> bool {
         let has_lost = |id, seen: &Seen| {
@@ -114,9 +115,8 @@ impl Oracle {
         self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen))
     }
 
-    /// Partitions that nobody may lead until an operator says who: whoever was in sync or eligible
-    /// may have lost something, and the last leader has another disk. With the names of their
-    /// topics.
+    /// Partitions that have no electable replica until an operator chooses one, with their topic
+    /// names: every ISR or ELR member may have lost data, and the last leader has a new disk.
     #[must_use]
     pub(crate) fn stranded(&self) -> BTreeMap<PartitionId, String> {
         let has_lost = |id, member: &BrokerId| {
@@ -143,14 +143,14 @@ impl Oracle {
         self.newest.1.topics().flat_map(of).collect()
     }
 
-    /// Whether nothing was ever committed of a partition, as where a topic was made while its only
-    /// live replica had just died: whoever leads loses nothing.
+    /// Whether a partition has never committed anything, so that no election can lose data. That
+    /// happens if a topic is created just after its only live replica has crashed.
     #[must_use]
     pub fn is_empty(&self, id: PartitionId) -> bool {
         self.truths.get(&id).is_none_or(|truth| truth.high == Offset::ZERO)
     }
 
-    /// Up to where the partition is committed whose logs lie in folders of that name,
+    /// The committed end offset of the partition whose log folders have this name,
     /// `TOPIC-PARTITION`.
     #[must_use]
     pub fn committed(&self, folder: &str) -> Offset {
@@ -164,7 +164,7 @@ impl Oracle {
         id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)
     }
 
-    /// An operator takes what is left of a partition, whatever that is.
+    /// An operator accepts any data loss in a partition.
     pub fn give_up(&mut self, id: PartitionId) {
         self.given_up.insert(id);
     }
@@ -190,11 +190,13 @@ impl Oracle {
         })
     }
 
-    /// What is not yet as it must be in the end: everybody is in, in sync, and holds the same.
+    /// What has not converged yet. In the end all brokers are active, and all replicas are in sync
+    /// and equal.
     #[must_use]
     pub(crate) fn unsettled(&self, brokers: &[u32]) -> Vec<String> {
         let mut found = self.incomplete(brokers);
-        // What replicas hold is compared when all are there: that takes long, and is asked often.
+        // Replica contents are compared only when all are in sync, because that is slow and this is
+        // called often.
         if !found.is_empty() {
             return found;
         }
@@ -212,7 +214,7 @@ impl Oracle {
         found
     }
 
-    /// Partitions that another replica leads than the preferred one.
+    /// Partitions that are not led by their preferred replica.
     #[must_use]
     pub(crate) fn unbalanced(&self) -> Vec<String> {
         let mut found = Vec::new();
@@ -232,7 +234,7 @@ impl Oracle {
         found
     }
 
-    /// Who is not in, or not in sync.
+    /// Describes the brokers that are not active and the replicas that are not in sync.
     #[must_use]
     pub fn incomplete(&self, brokers: &[u32]) -> Vec<String> {
         let image = &self.newest.1;
@@ -273,8 +275,8 @@ impl Oracle {
         let known = self.truths.get(&id);
         let is_compacted = known.is_some_and(|truth| truth.keys.is_some());
         let truth = known.filter(|_| !self.may_lose(&self.newest.1, id));
-        // Each replica of a compacted log cleans by itself: what is committed must be there, or be
-        // gone by right.
+        // Each replica of a compacted log cleans independently. Committed records must be present
+        // or legitimately removed.
         if let Some(truth) = truth.filter(|_| is_compacted) {
             return Self::differs_compacted(
                 truth,
@@ -284,8 +286,8 @@ impl Oracle {
         for other in &replicas[1..] {
             let replica = of(other);
             let start = first.known_from().max(replica.known_from());
-            // Where some of a compacted log may be lost as well, nobody says what is left of it;
-            // but they end alike.
+            // If a compacted log may also have lost records, its content is unspecified, but the
+            // replicas must have the same end.
             let differing = if is_compacted {
                 None
             } else {
@@ -328,11 +330,11 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether a replay of the committed metadata log, by itself, gives the metadata that nodes act
-    /// on.
+    /// Checks that an independent replay of the committed metadata log yields the metadata that the
+    /// nodes use.
     ///
     /// # Errors
-    /// It does not.
+    /// The metadata differs.
     pub fn replayed(&self) -> Result<(), String> {
         let Some(truth) = self.truths.get(&View::METADATA) else { return Ok(()) };
         if truth.content.first_key_value().is_none_or(|(base, _)| *base > Offset::ZERO) {
@@ -366,12 +368,12 @@ impl Oracle {
     }
 }
 
-/// The batches that a replica holds from there on.
+/// The batches that a replica holds from `start` on.
 fn from(replica: &Replica, start: Offset) -> impl Iterator<Item = (Offset, Offset, u32)> {
     replica.content.range(start..).map(|(base, held)| (*base, held.next, held.crc))
 }
 
-/// Whether everybody is in sync, somebody leads, and nobody moves.
+/// Whether all replicas are in sync, there is a leader, and no reassignment is in progress.
 fn is_complete(decided: &Decided) -> bool {
     let is_full = decided.isr.iter().collect::<SortedSet<_>>() == decided.replicas.iter().collect();
     decided.leader.is_some() && is_full && !decided.is_moving() && decided.elr.is_empty()

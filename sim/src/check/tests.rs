@@ -1,4 +1,4 @@
-//! Each rule that needs a past is shown a state that breaks it.
+//! Each rule that depends on history is tested with a state that violates it.
 
 use super::Oracle;
 use super::compacted::Keys;
@@ -64,7 +64,7 @@ fn a_log_holds_what_was_appended_and_keeps_what_was_durable() {
     cut.see(&log(2), false).unwrap();
 }
 
-/// Seed 249: all of a log was deleted, and its power went before that was durable.
+/// Seed 249: a whole log was deleted, and the power failed before that was durable.
 #[test]
 fn what_was_let_go_of_may_be_there_again() {
     let gone = Log::new(
@@ -80,7 +80,7 @@ fn what_was_let_go_of_may_be_there_again() {
     replica.see(&log(2), true).unwrap();
 }
 
-/// Seed 50486: the same in a log that was cleaned, of which nobody knows which batches are left.
+/// Seed 50486: the same in a cleaned log, whose remaining batches are unknown.
 #[test]
 fn a_cleaned_log_that_is_cut_ends_with_a_batch_though_that_was_let_go_of() {
     let gone = Log::new(
@@ -100,8 +100,8 @@ fn a_cleaned_log_that_is_cut_ends_with_a_batch_though_that_was_let_go_of() {
     }
 }
 
-/// Seed 13326: a deletion was undone by a crash, and an unclean leader had the log cut into a batch
-/// that had come back.
+/// Seed 13326: a crash undid a deletion, and an unclean leader caused a truncation in the middle of
+/// a batch that had reappeared.
 #[test]
 fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
     let gone = Log::new(
@@ -120,13 +120,13 @@ fn a_batch_that_was_let_go_of_goes_whole_when_it_is_cut_into() {
     replica.see(&log(2), false).unwrap();
 }
 
-/// Seed 93 of three nodes: a copy was to be filled anew, and its process died before the old one
-/// was gone.
+/// Seed 93 with three nodes: a replica was about to be re-replicated, and its process crashed
+/// before the old log was gone.
 #[test]
 fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
     let mut begun = replica();
     begun.restart(Offset::ZERO);
-    // Seed 6110: there was no room, and it was asked again.
+    // Seed 6110: the disk was full, and the restart was retried.
     let mut asked_again = begun.clone();
     asked_again.restart(Offset::ZERO);
     asked_again.see(&log(5), false).unwrap();
@@ -165,8 +165,8 @@ fn a_log_that_was_to_begin_anew_where_it_ended_is_known_by_its_start() {
     assert_eq!(begun.content.iter().count(), 2);
 }
 
-/// Seed 811 of three nodes: records were deleted up to 3, inside of the batch `2..5`, and then the
-/// machine lost its power.
+/// Seed 811 with three nodes: records were deleted up to 3, in the middle of the batch `2..5`, and
+/// then the machine lost power.
 #[test]
 fn a_log_that_has_lost_everything_ends_where_it_starts() {
     let empty = Log::new(
@@ -275,8 +275,8 @@ fn a_tombstone_may_go_when_a_cleaner_had_found_it_for_long_enough() {
     assert_eq!(tombstones.clean((Offset(3), Offset(3)), &terms(1_200)), [Offset(2)].into());
 }
 
-/// Seed 761 of three nodes: a voter's fetch had told its leader of records, and they became
-/// committed when its disk was gone.
+/// Seed 761 with three nodes: a voter's fetch had reported records to its leader, and they were
+/// committed after its disk was lost.
 #[test]
 fn what_a_voter_had_on_a_disk_that_is_lost_counts() {
     let disk = |number| (BrokerId(3), Uuid([number; 16]));
@@ -321,8 +321,8 @@ fn a_follower_may_not_keep_what_its_leader_has_deleted() {
     }
 }
 
-/// A process may die while its registration is on the way, and its disk be lost before that is
-/// decided.
+/// A process may crash while its registration is in flight, and its disk may be lost before that is
+/// committed.
 #[test]
 fn only_a_process_that_began_since_then_tells_of_a_loss() {
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
@@ -371,8 +371,8 @@ fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
     }
 }
 
-/// Seed 104 of three nodes: a machine lost its power as its broker was about to be in sync, and the
-/// leader heard of that when it was back.
+/// Seed 104 with three nodes: a machine lost power as its broker was about to join the ISR, and the
+/// leader learned of that only after it was back.
 #[test]
 fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
     let [me, other] = [1, 2].map(BrokerId);
@@ -390,7 +390,7 @@ fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
     assert!(names_former_life(20));
 }
 
-/// Seed 530 of three nodes: two replicas were to be filled anew with twenty thousand segments.
+/// Seed 530 with three nodes: two replicas with twenty thousand segments had to be re-replicated.
 #[test]
 fn replicas_get_on_until_they_have_what_there_was_once() {
     let mut progress =
@@ -458,7 +458,7 @@ fn the_file_of_epochs_reaches_as_far_as_a_snapshot() {
 pub(super) const T: PartitionId = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
 const DISK: Uuid = Uuid([7; 16]);
 
-/// A rule is broken, and says so with these words.
+/// Asserts that a rule is violated with a message that contains `words`.
 #[track_caller]
 pub(super) fn says<T: Debug>(words: &str, verdict: Result<T, String>) {
     let what = verdict.expect_err(words);
@@ -469,7 +469,7 @@ pub(super) fn oracle() -> Oracle {
     Oracle::new([(BrokerId(1), DISK)].into(), Durability::Fsync)
 }
 
-/// What the oracle has found since the last time.
+/// The violations that the oracle has found since the last call.
 fn found(oracle: &mut Oracle) -> Verdict {
     oracle.found().pop().map_or(Ok(()), Err)
 }
@@ -487,7 +487,7 @@ fn topic() -> Record {
     Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: T.topic })
 }
 
-/// A partition of `t` on so many brokers, of which the first one leads and is in sync.
+/// A partition of `t` on `replicas` brokers, of which the first is the leader and in sync.
 fn placed(index: i32, replicas: i32) -> Record {
     let (partition_id, replicas, leader) =
         (PartitionIndex(index), (1..=replicas).map(BrokerId).collect(), BrokerId(1));
@@ -543,12 +543,12 @@ fn playing(role: Role) -> Partition {
     Partition { id: T, topic: "t".into(), owner: Owner::Clients, role, ..metadata }
 }
 
-/// It follows, with a log that ends at `end`.
+/// A follower whose log ends at `end`.
 pub(super) fn following(high: i64, end: i64) -> Partition {
     playing(Role::Follower(Box::new(Follower::new(LeaderEpoch(1), None, log(end), Offset(high)))))
 }
 
-/// It leads a log that ends at 5.
+/// A leader whose log ends at 5.
 pub(super) fn leading(high: i64, commit: Commit) -> Partition {
     playing(Role::Leader(Box::new(Leader::new(LeaderEpoch(1), log(5), Offset(high), commit))))
 }
@@ -736,7 +736,7 @@ fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
     );
 }
 
-/// Whether two replicas of `t-0` are as they must be in the end.
+/// Checks whether two replicas of `t-0` have converged.
 fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
     (1..)
         .zip(replicas)
@@ -756,8 +756,7 @@ fn in_the_end_all_replicas_hold_the_same() {
     says("; first differing batch [", settled(oracle(), [replica(), other]));
 }
 
-/// An oracle that knows all of this compacted log of `t-0` to be committed, and to be what node 1
-/// was given.
+/// An oracle for which this whole compacted log of `t-0` is committed and was appended on node 1.
 pub(super) fn compacting(whole: &Replica) -> Oracle {
     let (mut oracle, mut truth) =
         (oracle(), Truth { keys: Some(Keys::default()), ..Truth::default() });

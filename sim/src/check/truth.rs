@@ -1,4 +1,4 @@
-//! What of a partition is committed: found out from its leaders, and true for ever.
+//! The committed records of a partition, which are learned from its leaders and never change.
 
 use super::compacted::Keys;
 use super::replica::{Content, Held, Replica, Voters};
@@ -10,19 +10,19 @@ use klamm_protocol::id::Offset;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Truth {
     pub(super) content: Content,
-    /// Who votes from which batch of the metadata log on.
+    /// The voter sets, by the offset of their batch in the metadata log.
     pub(super) voters: SortedMap<Offset, Voters>,
     pub(super) high: Offset,
-    /// Of a compacted log.
+    /// Set only for a compacted log.
     pub(super) keys: Option<Keys>,
 }
 
 impl Truth {
-    /// A replica counts everything below `high` as committed.
+    /// Checks a replica that considers everything below `high` committed.
     ///
     /// # Errors
-    /// It holds something else there than what is committed; or it follows, and knows of more than
-    /// any leader.
+    /// Its batches differ from the committed ones, or it is a follower whose high watermark is
+    /// above that of every leader.
     pub(super) fn compare(
         &mut self,
         replica: &mut Replica,
@@ -49,7 +49,8 @@ impl Truth {
                         self.voters
                             .extend(replica.voters.get(base).map(|voters| (*base, voters.clone())));
                     }
-                    // Before this leader's log began; whoever committed it told its content.
+                    // Below the start of this leader's log. The leader that committed it has
+                    // supplied its content.
                     other => {
                         return Err(format!(
                             "offset {base} holds [{held}], but the committed batch is [{}]",
@@ -58,7 +59,7 @@ impl Truth {
                     }
                 }
             }
-            // Only a compacted log may lack one that stands between others.
+            // Only a compacted log may lack a batch between others.
             let mut all =
                 self.content.range(from..high.min(replica.end)).filter(|_| self.keys.is_some());
             if let Some((base, held)) = all.find(|(base, held)| !self.is_in(replica, **base, held))
@@ -71,11 +72,11 @@ impl Truth {
         Ok(())
     }
 
-    /// Whether a replica that may lead holds everything: its end is durable, and the last batch is
-    /// the same, so that all before are.
+    /// Checks that an electable replica has all committed batches: it is durable up to their end
+    /// and the last batch matches, so all earlier ones do too.
     ///
     /// # Errors
-    /// It does not.
+    /// It lacks committed batches.
     pub(super) fn is_held_by(&self, replica: &Replica) -> Result<(), String> {
         self.is_held_below(replica, replica.durable)
     }
@@ -94,18 +95,19 @@ impl Truth {
         }
     }
 
-    /// Whether a replica that leads the metadata quorum holds everything, be it durable yet or not.
+    /// Checks that the leader of the metadata quorum has all committed batches, whether or not they
+    /// are durable yet.
     ///
     /// # Errors
-    /// It does not.
+    /// It lacks committed batches.
     pub(super) fn is_known_to(&self, replica: &Replica) -> Result<(), String> {
         self.is_held_below(replica, replica.end)
     }
 
-    /// The same of every batch.
+    /// Like `is_held_by`, but compares every batch.
     ///
     /// # Errors
-    /// It does not.
+    /// It lacks a committed batch.
     pub(super) fn is_held_wholly_by(&self, replica: &Replica) -> Result<(), String> {
         match self.content.iter().find(|(base, held)| !self.is_in(replica, **base, held)) {
             Some((base, held)) => Err(lacking(replica, *base, held)),

@@ -19,7 +19,7 @@ pub(super) struct Received {
     pub(super) epoch: Option<LeaderEpoch>,
 }
 
-/// What one process has been asked.
+/// The requests that one process has received.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
     pending: SortedMap<(ConnId, CorrelationId), Received>,

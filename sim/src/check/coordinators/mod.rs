@@ -95,7 +95,7 @@ impl Oracle {
         }));
     }
 
-    /// The workload's clients have gone for good.
+    /// The workload's clients have left permanently.
     pub(crate) fn on_clients_gone(&mut self, plan: &Plan) {
         let session_ms =
             i64::try_from(plan.consumer_session_or_default().as_millis()).unwrap_or(i64::MAX);
