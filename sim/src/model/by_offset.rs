@@ -1,11 +1,12 @@
-//! What is known of a log, by offset. Nearly all that is added or asked for lies at its end, where
-//! a tree is slowest and this is fastest.
+//! A log's entries by offset. Nearly all inserts and lookups are at the end, where a tree is
+//! slowest and this map is fastest.
 
 use klamm_protocol::id::Offset;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
-/// How many of `len` sorted things `is_before` holds of, in the logarithm of how many it does not.
+/// The number of leading items, out of `len` sorted ones, that satisfy `is_before`. The time is
+/// logarithmic in the number that do not.
 pub(crate) fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high, mut stride) = (0, len, 1);
     while low < high {
@@ -19,7 +20,7 @@ pub(crate) fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usi
     low
 }
 
-/// A map in the order of its offsets, with the words of `BTreeMap`.
+/// A map ordered by offset, with the method names of `BTreeMap`.
 #[derive(Clone, Debug)]
 pub(crate) struct ByOffset<V>(VecDeque<(Offset, V)>);
 
@@ -69,7 +70,7 @@ impl<V> ByOffset<V> {
         self.get(offset).is_some()
     }
 
-    /// Empty where the range ends before it begins.
+    /// Empty if the range ends before it starts.
     pub(crate) fn range(
         &self,
         range: impl RangeBounds<Offset>,
@@ -107,7 +108,7 @@ impl<V> ByOffset<V> {
         self.0.pop_front_if(|(_, value)| goes(value))
     }
 
-    /// Nothing is left from `offset` on.
+    /// Removes all entries from `offset` on.
     pub(crate) fn truncate(&mut self, offset: Offset) {
         self.0.truncate(self.below(offset));
     }

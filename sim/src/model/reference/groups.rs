@@ -1,5 +1,5 @@
-//! A group is an offset for each partition and a share for each member, as the committed records of
-//! `__consumer_offsets` say.
+//! The model of a group: an offset for each partition and an assignment for each member, according
+//! to the committed records of `__consumer_offsets`.
 
 use super::{Answerer, Moment, records_of};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A map that remembers what it held.
+/// A map that keeps the history of each key.
 #[derive(Debug)]
 struct Registers<K, V>(SortedMap<K, Vec<(Moment, Option<V>)>>);
 
@@ -29,7 +29,7 @@ impl<K: Ord, V> Registers<K, V> {
         self.0.entry(key).or_default().push((now, value));
     }
 
-    /// What a key held at that moment, and then all that it was set to.
+    /// A key's value at that moment, followed by all of its later values.
     fn since(
         &self,
         moment: Moment,
@@ -51,12 +51,12 @@ fn parts<'a>(topics: impl Iterator<Item = (Uuid, &'a Vec<PartitionIndex>)>) -> P
 
 #[derive(Debug)]
 struct Group {
-    /// Where its records go; `None` before the first one.
+    /// The partition that holds its records. `None` before the first record.
     home: Option<PartitionId>,
     offsets: Registers<(String, PartitionIndex), Offset>,
-    /// Of the classic protocol: the generation, and what its leader has assigned to each member.
+    /// Classic protocol: the generation, and the leader's assignment for each member.
     generation: Registers<(), (i32, BTreeMap<String, Bytes>)>,
-    /// Of KIP-848: each member's epoch, and what it may read.
+    /// KIP-848: each member's epoch and assigned partitions.
     members: Registers<String, (i32, Parts)>,
 }
 
@@ -211,14 +211,14 @@ impl Groups {
         self.groups.entry(name).or_insert(Group::new(Some(home)))
     }
 
-    /// A group, and the oldest moment of it that an answer may show.
+    /// A group, and the earliest moment whose state a response may reflect.
     fn of(&self, name: &str, asked: Moment, by: &impl Answerer) -> (&Group, Moment) {
         static NONE: Group = Group::new(None);
         let group = self.groups.get(name).unwrap_or(&NONE);
         (group, group.home.and_then(|home| by.leads(home)).map_or(0, |_| asked))
     }
 
-    /// A commit that is acknowledged took place after it was asked for.
+    /// An acknowledged commit must have taken effect after its request was sent.
     pub(super) fn committed(
         &self,
         asked: Moment,
@@ -256,7 +256,7 @@ impl Groups {
         Ok(())
     }
 
-    /// An offset that is told was the group's.
+    /// A returned offset must have been the group's committed offset.
     pub(super) fn told(
         &self,
         asked: Moment,
@@ -308,8 +308,8 @@ impl Groups {
         Ok(())
     }
 
-    /// A classic member is given its share of its generation; in a group of the newer protocol that
-    /// is its epoch.
+    /// A classic member must get its assignment for its generation. In a KIP-848 group, the
+    /// generation is its member epoch.
     pub(super) fn synced(
         &self,
         asked: Moment,
@@ -342,7 +342,7 @@ impl Groups {
         ))
     }
 
-    /// A member of the newer protocol is told its epoch, and what it has in that.
+    /// A KIP-848 member must get its epoch, and its assignment in that epoch.
     pub(super) fn beaten(
         &self,
         asked: Moment,

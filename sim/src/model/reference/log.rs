@@ -1,5 +1,5 @@
-//! A partition is a list that only grows. What retention and cleaners may take of it is judged
-//! elsewhere (`workload/gone.rs`, `check/compacted.rs`).
+//! The model of a partition: an append-only list. What retention and compaction may remove is
+//! checked elsewhere (`workload/gone.rs`, `check/compacted.rs`).
 
 use super::{Answerer, Moment, records_of};
 use crate::model::by_offset::count_before;
@@ -66,7 +66,7 @@ impl<'a> Log<'a> {
         own.find_map(|it| Some((it.header().base_offset, Marker::of(it)?.is_commit)))
     }
 
-    /// Whether it may be said to end at `told`, by who knew it to reach `least`.
+    /// Checks that `told` is a valid end offset from a node that knew the log to reach `least`.
     pub(super) fn ends(self, least: Offset, told: Offset) -> Verdict {
         if (least..=self.end()).contains(&told) {
             return Ok(());
@@ -145,7 +145,7 @@ impl Logs {
         Ok(())
     }
 
-    /// What is acknowledged to acks=all stands where it is said to.
+    /// Records acknowledged with acks=all must be at the reported offsets.
     pub(super) fn produced(
         &self,
         request: &ProduceRequest,
@@ -189,7 +189,7 @@ fn batches_of(records: Option<&Records>) -> Result<Vec<Batch>, String> {
         .map_err(|bad| format!("a corrupt batch was sent [{bad}]"))
 }
 
-/// A broker may compress and date a batch anew.
+/// A broker may recompress a batch and change its timestamps.
 fn carries(there: &Batch, sent: &Batch) -> bool {
     let payloads = |batch| records_of(batch).into_iter().map(|record| record.payload);
     there.header().crc == sent.header().crc || payloads(there).eq(payloads(sent))

@@ -1,7 +1,7 @@
-//! The reference model: Kafka as one machine that never fails, and does one thing after the other.
-//! It has no replicas, disks or timers, and of the broker's code it uses the codec only. A cluster
-//! is right if each answer to a client is one that this machine could give between question and
-//! answer.
+//! The reference model: Kafka as a single sequential machine that never fails. It has no replicas,
+//! disks or timers, and uses only the codec of the broker's code. A cluster is correct if this
+//! machine could have given each client response at some moment between the request and the
+//! response.
 //!
 //! It takes a step whenever the cluster commits a batch, so that no order has to be searched for.
 //! Of all errors it checks only OFFSET_OUT_OF_RANGE. `klamm_spec` checks the others on the idle
@@ -27,19 +27,19 @@ use log::Logs;
 /// More than any batch of a run holds.
 const RECORDS_BYTES_MAX: usize = 64 << 20;
 
-/// The model's time: one more with each question and each commit.
+/// The model's logical time, which advances with each request and each commit.
 pub(crate) type Moment = u64;
 
-/// What has to be known of the node that answers.
+/// What the model needs to know about the responding node.
 pub(crate) trait Answerer {
     fn node(&self) -> u32;
-    /// The partition of a topic that is given by name or by id; `None` where nothing is promised of
-    /// it.
+    /// The partition of a topic that is identified by name or by id. `None` if it has no
+    /// guarantees.
     fn partition(&self, name: &str, id: Uuid, index: PartitionIndex) -> Option<PartitionId>;
-    /// The name of a topic that is given so.
+    /// The name of a topic that is identified by name or by id.
     fn name<'a>(&'a self, name: &'a str, id: Uuid) -> &'a str;
-    /// The newest epoch of a partition, if it has led in that since before the question. Whoever
-    /// else may be behind: Kafka has no leases.
+    /// The newest epoch of a partition, if the node has led in it since before the request. Any
+    /// other node may be stale, because Kafka has no leases.
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch>;
     /// The records below may have to be downloaded first.
     fn uploaded(&self, _: PartitionId) -> Offset {
@@ -47,14 +47,14 @@ pub(crate) trait Answerer {
     }
 }
 
-/// A client's request that waits for its answer.
+/// A client's outstanding request.
 #[derive(Debug)]
 pub(crate) struct Question {
     pub(crate) asked: Moment,
     request: Request,
 }
 
-/// The machine, with all states that it had.
+/// The machine, with all of its past states.
 #[derive(Debug, Default)]
 pub(crate) struct Reference {
     now: Moment,
@@ -99,7 +99,7 @@ impl Reference {
         self.groups.offsets()
     }
 
-    /// A client asks something; `None` where the model has nothing to say of it.
+    /// Registers a client's request. `None` if the model does not check it.
     pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
         use ApiKey as A;
         self.now += 1;
@@ -117,7 +117,7 @@ impl Reference {
             .then(|| Question { asked: self.now, request: request.clone() })
     }
 
-    /// Whether the model could have answered so.
+    /// Checks that the model could have given this response.
     pub(crate) fn judge(
         &mut self,
         Question { asked, request }: &Question,
@@ -153,7 +153,7 @@ impl Reference {
     }
 }
 
-/// The records of a batch that a broker has taken.
+/// The records of a batch that a broker has accepted.
 pub(crate) fn records_of(batch: &Batch) -> Vec<Record> {
     let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
     records.expect("what brokers give to their stores can be read")

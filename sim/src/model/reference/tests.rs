@@ -1,4 +1,4 @@
-//! Each kind of answer, once as the model could give it and once as it could not.
+//! Tests each kind of response with one that the model allows and one that it rejects.
 
 use super::*;
 use bytes::Bytes;
