@@ -1,5 +1,5 @@
-//! Which probes a sweep passes, and for which a scenario vouches by `passes!`. A cold one is a rare
-//! branch that nothing tests. Also reports the pairs of features and faults that never met.
+//! Reports which probes a sweep hits, and which ones a test covers with `passes!`. A cold probe is
+//! a rare branch that nothing tests. Also reports the pairs of features and faults that never met.
 
 use super::How;
 use super::sweep::run_through;
@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Where probes are.
+/// The folders that contain probes.
 const PRODUCT: &[&str] = &["core", "node"];
-/// Where tests are that may vouch for one.
+/// The folders with tests that may cover a probe.
 const TESTS: &[&str] = &["core", "node", "sim/tests"];
 
 /// The names that a macro is called with, each with the first file that does so.
@@ -56,7 +56,7 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
     ExitCode::from(u8::from(cold > 0 || !summary.failed.is_empty()))
 }
 
-/// All probes, and those of them that a test vouches for.
+/// All probes, and those that a test covers.
 fn probes_and_scenarios() -> Result<(Named, Named), String> {
     let (known, vouched) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
     let unknown = vouched.iter().filter(|(name, _)| !known.contains_key(*name));
@@ -79,8 +79,7 @@ fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
     Ok(names)
 }
 
-/// Takes in the sources below `folder`, by the order of their names: a file system lists them in
-/// any.
+/// Scans the sources below `folder` in name order, because a file system lists them in any order.
 fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io::Result<()> {
     let mut paths = std::fs::read_dir(root.join(folder))?
         .map(|entry| Ok(folder.join(entry?.file_name())))
@@ -98,7 +97,8 @@ fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io:
     Ok(())
 }
 
-/// What a macro is called with in one source. rustfmt puts a long name on a line of its own.
+/// The names that a macro is called with in one source file. rustfmt puts a long name on a line of
+/// its own.
 fn names_in(source: &str, of_macro: &str) -> Vec<String> {
     let code: String = source
         .lines()

@@ -1,4 +1,4 @@
-//! All ways through a small world.
+//! The `explore` command, which checks all schedules of a small cluster.
 
 use super::{mutant, switch};
 use clap::ValueEnum;

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 /// What the shards of one sweep have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Origin {
-    /// A hash of the simulator's executable: what was clean in another build says nothing of this
-    /// one.
+    /// A hash of the simulator's executable. Results from another build do not apply to this one.
     pub(super) build: String,
     pub(super) tier: String,
     pub(super) profile: String,
@@ -26,7 +25,7 @@ pub(super) struct Results<S = Summary> {
     of: String,
     pub(super) origin: Origin,
     pub(super) shard: Shard,
-    /// The sweep has ended by itself, and was not interrupted.
+    /// The sweep ran to completion and was not interrupted.
     pub(super) is_finished: bool,
     pub(super) summary: S,
 }
@@ -46,7 +45,8 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// The journal at `path`, and what was run before; nothing where there is no file yet.
+    /// Opens the journal at `path` and returns the earlier results, which are empty if there is no
+    /// file yet.
     pub(super) fn open(path: &Path, how: How, shard: Shard) -> Result<(Self, Summary), String> {
         let program = std::env::current_exe()
             .and_then(std::fs::read)
@@ -86,7 +86,7 @@ impl Journal {
         }
     }
 
-    /// Replaces the file as a whole: a sweep may be ended at any moment.
+    /// Replaces the file atomically, because a sweep may be killed at any moment.
     pub(super) fn keep(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
         let results = Results {
             of: self.describe(),

@@ -1,4 +1,4 @@
-//! Tests of the simulator itself: a seed is the same run each time, and both tiers mean the same.
+//! Tests of the simulator itself: a seed always gives the same run, and both tiers agree.
 
 use super::{Job, Tier, failed};
 use crate::plan::current::Plan;
@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// So many records are sent where logs are compared.
+/// The number of records to send when logs are compared.
 const RECORDS: u64 = 200;
 
 pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> ExitCode {
@@ -33,7 +33,8 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
     ExitCode::from(u8::from(differing > 0))
 }
 
-/// On each tier another process has the same trace, and both tiers come to the same verdict.
+/// On each tier another process must produce the same trace, and both tiers must reach the same
+/// verdict.
 fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
     let broken_on = |tier: Tier| {
         let mut command = Command::new(other);

@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// So many violations of one run are printed: the later ones mostly follow from the first.
+/// The maximum number of violations printed for one run. Later ones mostly follow from the first.
 const VIOLATIONS_MAX: usize = 20;
 
 /// Deterministic simulator for klamm clusters: the same seed and commit always give the same run.
@@ -241,7 +241,7 @@ fn mutant(text: &str) -> Result<Mutation, String> {
         .ok_or_else(|| format!("unknown mutant `{text}`; valid names: {}", names()))
 }
 
-/// One seed's outcome, or the panic it ended in.
+/// The outcome of one seed, or its panic.
 struct Ran {
     outcome: Result<Outcome, String>,
     features: Features,
@@ -266,18 +266,18 @@ fn replay_options(how: How) -> String {
     format!("--tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
 }
 
-/// As it is written on the command line.
+/// The value's name on the command line.
 fn word(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("none is hidden").get_name().to_owned()
 }
 
 impl Ran {
-    /// The rule that was broken first.
+    /// The first rule that was violated.
     fn broken_rule(&self) -> Option<String> {
         self.violations().first().map(|violation| rule_of(violation))
     }
 
-    /// How fast it went.
+    /// Describes the speed of the run.
     fn speed(&self) -> Option<String> {
         let (outcome, cpu) = (self.outcome.as_ref().ok()?, self.cpu.as_secs_f64().max(1e-3));
         let (inputs, events, seconds) =
@@ -300,18 +300,18 @@ impl Ran {
     }
 }
 
-/// A run as it is to be.
+/// A run to execute.
 struct Job {
     tier: Tier,
     mutant: Option<Mutation>,
     tape: Tape,
     chance: Chance,
-    /// The command that shows it again.
+    /// The command that replays it.
     replay: String,
 }
 
 impl Job {
-    /// The `number`th of its profile.
+    /// The `number`th seed of its profile.
     fn of_seed(number: u64, how: How) -> Self {
         let seed = how.seed(number);
         let mut plan = Plan::general(seed).on(how.nodes).under(how.traffic);
@@ -326,7 +326,7 @@ impl Job {
         }
     }
 
-    /// A plan that no command line names.
+    /// A plan that has no command line.
     fn of_plan(plan: Plan, tier: Tier) -> Self {
         Self {
             tier,
@@ -337,7 +337,7 @@ impl Job {
         }
     }
 
-    /// What is the same each time that it is run.
+    /// The summary line, which is the same each time the job is run.
     fn line(&self, ran: &Ran) -> String {
         let (trace, events, virtual_ns) = ran
             .outcome
@@ -365,7 +365,7 @@ impl Job {
         self.tape.plan.seed
     }
 
-    /// Runs it in this thread. Of a run that panics the recorder holds what was kept before.
+    /// Runs it in this thread. If the run panics, the recorder keeps what it recorded until then.
     fn run(&self, recorder: &Recorder) -> Ran {
         let cpu_before = cpu_time();
         let (outcome, wall) = timed(|| caught(self.mutant, || self.run_tier(recorder)));
@@ -387,7 +387,7 @@ impl Job {
     }
 }
 
-/// Does something, and says how long that took by the wall's clock.
+/// Runs `work` and measures its wall clock time.
 #[expect(clippy::disallowed_methods, reason = "the wall time of a run is measured from outside")]
 fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let before = Instant::now();
@@ -395,7 +395,7 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     (done, before.elapsed())
 }
 
-/// Does something with a guard taken away, in this thread; a panic in words.
+/// Runs `work` in this thread with the mutant enabled. A panic is returned as its message.
 fn caught<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, String> {
     switch(mutant);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
@@ -407,7 +407,7 @@ fn caught<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, St
     })
 }
 
-/// How long this thread has been on a CPU, where the system tells.
+/// The CPU time of this thread, if the system reports it.
 fn cpu_time() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
@@ -470,13 +470,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Says why a command cannot do its work.
+/// Prints why a command has failed.
 fn failed(why: &str) -> ExitCode {
     eprintln!("{why}");
     ExitCode::from(2)
 }
 
-/// Runs, writes down what is to be kept, and tells what it came to; the last line is the verdict.
+/// Runs the job, writes the requested files, and prints the result. The last line is the verdict.
 fn run_and_tell(job: &Job, keep: &Keep) -> ExitCode {
     if keep.tape.is_some() && job.tier != Tier::Mesh {
         return failed("tapes can only be recorded on the mesh tier; remove --tier or --tape");
@@ -516,7 +516,7 @@ impl Keep {
     }
 }
 
-/// Tells what a run came to; the last line is the verdict.
+/// Prints the result of a run. The last line is the verdict.
 fn tell(job: &Job, ran: &Ran) -> ExitCode {
     let violations = ran.violations();
     violations.iter().take(VIOLATIONS_MAX).for_each(|violation| println!("violation: {violation}"));
@@ -526,7 +526,7 @@ fn tell(job: &Job, ran: &Ran) -> ExitCode {
             violations.len() - VIOLATIONS_MAX
         );
     }
-    // Apart from what two runs must have in common.
+    // The speed goes to stderr, separately from the output that must be equal between runs.
     ran.speed().iter().for_each(|speed| eprintln!("{speed}"));
     println!("{} wall {:.1}s", job.line(ran), ran.wall.as_secs_f64());
     ExitCode::from(u8::from(!violations.is_empty()))

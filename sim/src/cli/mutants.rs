@@ -1,5 +1,5 @@
-//! Each historic bug is put back, and must be found: how many seeds that takes, over several trials
-//! from different first seeds.
+//! Re-enables each historic bug, which must be detected. Measures how many seeds that takes, over
+//! several trials from different first seeds.
 
 use super::sweep::{run_all, run_through};
 use super::{How, Job, Tier, replay_line, word};
@@ -11,11 +11,11 @@ use klamm_protocol::probe::Mutation;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
-/// Trials begin so many seeds apart.
+/// The distance between the first seeds of two trials.
 const APART: u64 = 1_000_000;
 
-/// Without a mutant, so many times as many seeds as the median one took must be clean: else it may
-/// not be the mutants that were found.
+/// Without a mutant, this many times the median number of seeds must be clean. Otherwise the
+/// violations may not have been caused by the mutants.
 const SILENT_FOR: u64 = 100;
 
 /// No simulated client sends what these need. The extreme-request property test of the core finds
@@ -53,9 +53,9 @@ const IN_THE_MATRIX: [(Mutation, &str); 8] = [
 
 /// How a bug was found.
 struct Found {
-    /// With the so manieth seed.
+    /// The number of seeds it took.
     seeds: u64,
-    /// After so many virtual seconds of those.
+    /// The virtual time of those seeds, in seconds.
     virtual_s: u64,
     rule: String,
 }
@@ -135,7 +135,7 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
     ExitCode::from(u8::from(missed > 0 || !is_silent))
 }
 
-/// Whether so many seeds find nothing where every guard stands.
+/// Whether this many seeds find no violation without a mutant.
 fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
     let how = How {
         tier: Tier::Mesh,
@@ -211,7 +211,7 @@ impl Search {
     }
 }
 
-/// What the bug is about; the general plan, where one seed in a few shows it.
+/// The profile that targets the bug, or the general one if that finds it within a few seeds.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most mutants take the default")]
 fn profile_of(mutant: Mutation) -> Profile {
     use Mutation as M;
@@ -393,8 +393,8 @@ fn try_once(how: How, first: u64, seeds: u64, jobs: usize, controls: &Controls) 
             broken.extend(ran.broken_rule().map(|rule| (number, rule)));
             broken.is_empty()
         });
-        // What ran beside the first one does not count: so the same comes out on any number of
-        // cores.
+        // Runs after the first failing seed do not count, so that the result is the same on any
+        // number of cores.
         let (number, rule) = broken.pop_first()?;
         if controls.is_clean(number, how) {
             let virtual_s = times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000;
@@ -452,13 +452,13 @@ impl Controls {
     }
 }
 
-/// The value below which so many of a hundred lie.
+/// The given percentile of the values.
 fn quantile(mut all: Vec<u64>, percent: usize) -> Option<u64> {
     all.shared_sort();
     all.get((all.len() * percent).div_ceil(100).saturating_sub(1)).copied()
 }
 
-/// As what the bug was found, and how often.
+/// The rules that detected the bug, with their counts.
 fn causes(all: &[Found]) -> String {
     let mut counts: SortedMap<&str, u64> = SortedMap::new();
     all.iter().for_each(|found| *counts.entry(&found.rule).or_default() += 1);

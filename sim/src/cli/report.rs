@@ -1,11 +1,11 @@
-//! The report of one run, as `--report` asks for it.
+//! The report of one run, for `--report`.
 
 use super::{Job, Ran};
 use crate::report::{self, Recorder, Told};
 use std::path::Path;
 use std::process::Command;
 
-/// Writes down what was kept of a run, and what became of it.
+/// Writes the recording of a run and its outcome.
 pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> std::io::Result<()> {
     let plan = &job.tape.plan;
     let told = Told {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
-/// The seeds that leave `index` when they are divided by `count`.
+/// The seeds whose remainder modulo `count` is `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shard {
     pub(super) index: u32,

@@ -1,13 +1,13 @@
-//! How fast the simulator is, on plans that stay the same: three brokers and six partitions, with
-//! all checks and the trace hash.
+//! Measures the simulator's speed on fixed plans: three brokers and six partitions, with all checks
+//! and the trace hash.
 
 use super::{Job, Tier};
 use crate::plan::current::Plan;
 use klamm_protocol::collections::SharedSort as _;
 use std::process::ExitCode;
 
-/// The median of so many is told: the first run of a process waits for its memory, and any may
-/// share its core.
+/// The median of this many runs is reported: the first run of a process waits for its memory, and
+/// any run may share its core.
 const RUNS: usize = 5;
 
 pub(super) fn speed() -> ExitCode {

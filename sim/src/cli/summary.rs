@@ -6,15 +6,15 @@ use klamm_protocol::collections::SharedSort as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What many runs came to.
+/// The combined results of many runs.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Summary {
-    /// Those that were run, by their numbers within the profile.
+    /// The seeds that were run, by their numbers within the profile.
     pub(super) seeds: BTreeSet<u64>,
     pub(super) failed: Vec<(u64, Vec<String>)>,
     small: u64,
     inputs: u64,
-    /// Those of them that went to seeds below full size.
+    /// The inputs of the seeds that were below full size.
     small_inputs: u64,
     pub(super) virtual_ns: u64,
     failovers: Vec<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Summary {
     acknowledged: Vec<u64>,
     bites: Vec<u64>,
     faults: BTreeMap<String, (u64, u64)>,
-    /// By probe, how many seeds passed it.
+    /// By probe, how many seeds hit it.
     pub(super) probes: BTreeMap<String, u64>,
     /// Only `coverage` reports these, and it neither resumes nor merges.
     #[serde(skip)]
@@ -95,7 +95,7 @@ fn median(of: &mut [u64]) -> u64 {
     of.get(of.len() / 2).copied().unwrap_or(0)
 }
 
-/// So many violations of a seed are told in words.
+/// The maximum number of violations printed for one seed.
 const WORDS_MAX: usize = 3;
 
 impl Summary {

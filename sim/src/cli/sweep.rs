@@ -1,4 +1,4 @@
-//! Many seeds at once.
+//! The `sweep` command, which runs many seeds in parallel.
 
 use super::journal::Journal;
 use super::shard::Shard;
@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A journal is written after so many seeds.
+/// The journal is written after this many seeds.
 const KEPT_EVERY: usize = 20;
 
 #[derive(clap::Args)]
@@ -39,8 +39,8 @@ pub(super) struct Sweep {
     minutes: Option<f64>,
 }
 
-/// Runs the seeds on `jobs` threads, telling each outcome as it comes; `tell` answers whether to go
-/// on.
+/// Runs the seeds on `jobs` threads and passes each outcome to `tell`, which returns whether to
+/// continue.
 pub(super) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     how: How,
@@ -55,7 +55,7 @@ pub(super) fn run_all(
             scope.spawn(|| {
                 while let Some(seed) = (!stop.load(Ordering::Relaxed)).then(next).flatten() {
                     let ran = Job::of_seed(seed, how).run_apart();
-                    // Before this thread takes another seed, which would be run for nothing.
+                    // Report before this thread takes another seed, whose run might be wasted.
                     if !tell.lock().expect("nothing panics holding it")(seed, &ran) {
                         stop.store(true, Ordering::Relaxed);
                     }
@@ -87,7 +87,7 @@ pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>) -> S
 }
 
 impl Sweep {
-    /// Runs the seeds that the journal does not know, and shows the progress.
+    /// Runs the seeds that are not in the journal, and shows the progress.
     fn run(&self) -> Result<Summary, String> {
         let Self { how, jobs, all, shard, minutes, .. } = *self;
         let seeds =

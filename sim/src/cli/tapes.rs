@@ -1,4 +1,4 @@
-//! Tapes: written, replayed, and made smaller.
+//! Writes, replays and shrinks tapes.
 
 use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
 use crate::run::shrink::{Tried, shrink_tape};
@@ -84,7 +84,7 @@ impl Job {
         Ok(Self { tier, mutant, chance: tape.chance(), replay, tape })
     }
 
-    /// The tape with everything on it that was decided.
+    /// The tape with all decisions of the run.
     pub(super) fn written(&self, ran: &Ran) -> Tape {
         let mut tape = self.tape.clone().with(self.chance.decisions());
         tape.breaks = ran.broken_rule();
@@ -92,7 +92,7 @@ impl Job {
     }
 }
 
-/// Replays a tape, and tells what a run tells.
+/// Replays a tape, and prints the same output as a run.
 pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep) -> ExitCode {
     let job = match read(file).and_then(|tape| Job::of_tape(tape, tier, file)) {
         Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
@@ -129,7 +129,7 @@ fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation
     Tried { breaks: ran.broken_rule(), virtual_ns, inputs, decisions: job.chance.decisions() }
 }
 
-/// Makes a failing run smaller, and writes down what is left.
+/// Shrinks a failing run, and writes the resulting tape.
 pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     let tier = what.how.tier;
     let job = match what.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
@@ -158,7 +158,7 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
         result
     };
     let small = shrink_tape(tape.clone(), tries, &run, &mut |progress, smallest| {
-        // Whoever has waited long enough has the smallest one so far.
+        // Save the smallest tape so far, in case the user interrupts the search.
         if let Some(tape) = smallest {
             written = write(tape, out);
         }
