@@ -1,5 +1,5 @@
-//! Applications as people write them, each once right and once with the usual mistake: a run shows
-//! the mistake, and lets the right one pass. They stand for how the tests of an application look:
+//! Typical applications, each in a correct version and in one with a common mistake. A run must
+//! expose the mistake and pass the correct version. They are also examples of application tests:
 //! see `klamm_sim::app`.
 
 use klamm_client::share::Acknowledgement;
@@ -10,15 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// So many orders, or payments, are made over the time in which faults strike.
+/// The number of orders or payments that are made while faults are injected.
 const COUNT: u32 = 150;
 const PAUSE: Duration = Duration::from_millis(180);
 
-/// What is in a database: it survives the processes that use it.
+/// A database table, which outlives the processes that use it.
 type Table<T> = Rc<RefCell<T>>;
 
-/// Publishes rows 0 to `COUNT`, and notes in the database how far it has come: after a crash it
-/// sends the last one again.
+/// Publishes rows 0 to `COUNT`, and records its progress in the database. After a crash it sends
+/// the last row again.
 async fn publish(it: Process, topic: &'static str, next: Rc<Cell<u32>>) {
     let producer = it.producer();
     while next.get() < COUNT {
@@ -39,12 +39,12 @@ async fn ship_and_commit(it: Process, shipped: Table<BTreeSet<String>>) {
             it.sleep(Duration::from_millis(20)).await;
             shipped.borrow_mut().insert(order.text());
         }
-        // Who is thrown out of the group meanwhile ships some orders again.
+        // A consumer that is removed from the group meanwhile ships some orders again.
         consumer.commit().await.ok();
     }
 }
 
-/// Commits what it is about to ship: a crash in between, and nobody ever ships it.
+/// Commits before it ships. After a crash in between, the order is never shipped.
 async fn commit_and_ship(it: Process, shipped: Table<BTreeSet<String>>) {
     let mut consumer = it.consumer("shipping");
     consumer.subscribe(&["orders"]);
@@ -159,8 +159,7 @@ fn a_share_consumer_acquires_no_more_than_it_is_asked_for() {
     assert_eq!(*counts.borrow(), [1; 12]);
 }
 
-/// Charges for each payment that is not noted as done, and notes it in the same transaction of the
-/// database.
+/// Charges each payment that is not marked as done, and marks it in the same database transaction.
 async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<BTreeSet<String>>) {
     let mut consumer = it.consumer("bank");
     consumer.subscribe(&["payments"]);
@@ -174,8 +173,8 @@ async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<
     }
 }
 
-/// How often the most charged payment was charged. `is_durable`: what is done is noted in the
-/// database, and not in the memory of the process.
+/// The highest number of charges for one payment. With `is_durable`, completed payments are
+/// recorded in the database instead of the process's memory.
 fn charges(seed: u64, is_durable: bool) -> u32 {
     let done = Table::<BTreeSet<String>>::default();
     let (next, charged) = (Rc::new(Cell::new(0)), Table::<BTreeMap<String, u32>>::default());

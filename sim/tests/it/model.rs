@@ -1,5 +1,5 @@
-//! Small worlds explored to the end, as far as a test has time for; `cargo sim explore` goes
-//! further.
+//! Exhaustive exploration of small clusters, within the time that a test has. `cargo sim explore`
+//! goes further.
 
 use klamm_explore::explore::{Count, End, Limits, Model, explore};
 use klamm_explore::partition::{self, PartitionModel};
@@ -23,8 +23,8 @@ fn whole(model: &impl Model) -> Count {
     count
 }
 
-/// A world in which nothing can happen proves nothing: there are many states, and they lead from
-/// the start to a leader with a committed record.
+/// A model in which nothing can happen proves nothing, so check that there are many states, and
+/// that they reach a leader with a committed record.
 #[test]
 fn no_way_through_a_first_election_leads_to_harm() {
     let count = whole(&election());
@@ -41,7 +41,7 @@ mod mutants {
     use super::*;
     use klamm_protocol::probe::{Mutation, activate};
 
-    /// How many steps lead to what the mutant breaks.
+    /// The number of steps to the violation that the mutant causes.
     fn depth(model: &impl Model, mutant: Mutation) -> Option<u32> {
         activate(Some(mutant));
         let (count, end) = explore(model, LIMITS, |_| {});

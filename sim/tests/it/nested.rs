@@ -9,14 +9,14 @@ use std::process::Command;
 
 /// How many seeds of a sweep are run here; `cargo sim sweep --tier madsim` is for more.
 const SEEDS: u64 = 6;
-/// And on a cluster of three.
+/// The number of seeds on a cluster of three.
 const CLUSTER_SEEDS: u64 = 3;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace")
 }
 
-/// The words of `cargo sim`, out of the file that defines it.
+/// The arguments of the `cargo sim` alias, from the file that defines it.
 fn alias() -> Vec<String> {
     let config = std::fs::read_to_string(root().join(".cargo/config.toml"))
         .expect("the workspace has aliases");
@@ -25,7 +25,7 @@ fn alias() -> Vec<String> {
     line.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Builds the simulator, showing how it goes, and says where it is.
+/// Builds the simulator, showing the progress, and returns its path.
 pub(crate) fn build() -> PathBuf {
     let alias = alias();
     let after = |word: &str| {
@@ -43,7 +43,7 @@ pub(crate) fn build() -> PathBuf {
 /// A Cargo command with the profile, flags and target folder of `cargo sim`.
 fn cargo(command: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // Whatever flags the outer build has, they would take the place of the alias's.
+    // The outer build's flags would override those of the alias.
     for variable in
         ["RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_RUSTFLAGS", "CARGO_BUILD_TARGET"]
     {
@@ -68,7 +68,7 @@ fn cargo(command: &str) -> Command {
     cargo
 }
 
-/// Runs the simulator; its output, and whether it ended well.
+/// Runs the simulator. Returns its output and whether it succeeded.
 pub(crate) fn sim(binary: &Path, words: &[&str]) -> (String, bool) {
     let output = Command::new(binary).args(words).output().expect("it was built");
     let text = format!(
@@ -88,7 +88,7 @@ fn line(output: &str) -> &str {
     line.split_once(" wall ").expect("it ends with the wall time").0
 }
 
-/// Runs a seed in two processes; the line on which they agree.
+/// Runs a seed in two processes, and returns the line that must be equal in both.
 fn twice(binary: &Path, seed: &str) -> String {
     let [one, other] = [(); 2]
         .map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
@@ -246,8 +246,8 @@ fn another_process_that_says_something_else_is_found_out() {
     assert!(!is_same && output.contains("another process printed"), "{output}");
 }
 
-/// A tape is kept for a bug that was found once: it must be clean now, and show the bug still where
-/// a mutant puts it back.
+/// Each kept tape reproduces a past bug. It must be clean now, and still show the bug when a mutant
+/// re-enables it.
 #[test]
 fn kept_tapes_show_their_bugs_and_nothing_else() {
     let binary = build();
@@ -313,7 +313,7 @@ fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
     std::fs::remove_file(&file).expect("it was written");
 }
 
-/// A run that fails, as a person would look at it.
+/// Inspects a failing run as a user would.
 #[test]
 fn a_missing_guard_is_shown_in_a_report() {
     let binary = build();
@@ -339,7 +339,7 @@ fn a_missing_guard_is_shown_in_a_report() {
         plain.lines().find_map(|line| line.strip_prefix("violation: ")).expect("one was found");
     let replay = "cargo sim run --seed 2 --tier mesh --nodes 3 --mutant ack-before-hw";
     for text in texts {
-        // Quotes stand otherwise in JSON.
+        // Quotes are escaped in JSON.
         let first = violation.split('"').next().expect("it has words");
         assert!(
             text.contains(first) && text.contains(replay),

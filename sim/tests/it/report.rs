@@ -1,5 +1,5 @@
-//! The report of a run: it changes nothing of the run, and holds what was found and how to run it
-//! again. How it looks, `jepsen/system/browser` sees.
+//! The report of a run. It must not affect the run, and must contain the violations and the replay
+//! command. `jepsen/system/browser` tests its appearance.
 
 use crate::nested;
 use klamm_sim::plan::current::Plan;
@@ -9,7 +9,7 @@ use klamm_sim::run;
 use klamm_sim::world::chance::Chance;
 use serde_json::Value;
 
-/// Where a cluster's partition is concerned that every run has.
+/// A violation that concerns a partition which every cluster run has.
 const FOUND: &str =
     "invariant: node 2: t0-0: the high watermark goes back from 7 to 3 </script><b>";
 
@@ -40,7 +40,7 @@ fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Sheet) {
     recorded.join().expect("a clean seed")
 }
 
-/// The data of a page, out of the one element that holds it.
+/// The data of a page, from the one element that holds it.
 fn data(page: &str) -> Value {
     let (_, data) = page
         .split_once("<script type=\"application/json\" id=\"data\">")

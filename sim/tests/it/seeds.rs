@@ -1,5 +1,5 @@
-//! A bounded number of seeds on the mesh, in this process: the first of a sweep. Clean, of full
-//! size, and the same as in the optimised simulator.
+//! Runs the first few seeds of a sweep on the mesh, in this process. They must be clean, of full
+//! size, and the same as in the optimized simulator.
 
 use crate::nested;
 use klamm_sim::plan::current::Plan;
@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 /// How many seeds of a sweep are run here; `cargo sim sweep` is for more.
 const SEEDS: u64 = 4;
-/// And on a cluster of three.
+/// The number of seeds on a cluster of three.
 const CLUSTER_SEEDS: u64 = 2;
 
-/// Runs a seed in a thread of its own, as every run wants it.
+/// Runs a seed in a thread of its own, as every run requires.
 fn run_seed(seed: u64, nodes: u32) -> Outcome {
     std::thread::spawn(move || Plan::general(seed).on(nodes).run())
         .join()
@@ -62,7 +62,7 @@ fn judge(outcomes: &[Outcome], nodes: u32) {
     }
     let traces: BTreeSet<u64> = outcomes.iter().map(|outcome| outcome.trace).collect();
     assert_eq!(traces.len(), outcomes.len(), "different seeds give different runs");
-    // In another process, built by other rules.
+    // Compare with another process, built with a different profile.
     let binary = nested::build();
     for outcome in outcomes {
         let (output, _) = nested::sim(
@@ -76,7 +76,7 @@ fn judge(outcomes: &[Outcome], nodes: u32) {
             outcome.seed
         );
     }
-    // A seed that nothing happened in proves nothing; a few may be small.
+    // A seed in which nothing happened proves nothing, but a few may be small.
     let small: Vec<u64> = outcomes
         .iter()
         .filter(|outcome| !outcome.is_full_size())

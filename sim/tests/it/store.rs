@@ -34,8 +34,8 @@ const JOURNALS: [u64; 3] = [0, 8 << 10, 1 << 20];
 
 #[test]
 fn the_contract_holds_on_the_faulty_disk() {
-    // Its cases are no tests of their own, and are built without the feature `sim` too: so this one
-    // vouches for them.
+    // The suite's cases are not separate tests, and are also built without the feature `sim`, so
+    // this test declares their probes.
     passes!("recovery found damage below the recovery point");
     passes!("a log ended below its recovery point");
     passes!("a producer snapshot was no good");
@@ -70,7 +70,7 @@ fn what_was_acknowledged_survives_crashes() {
                 .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")),
         );
     }
-    // A test that never tears, loses or cuts anything proves nothing.
+    // A test that never tears, loses or truncates anything proves nothing.
     assert!(total.crashes > 200, "{total:?}");
     assert!(
         total.lost_writes > 100 && total.torn_writes > 30 && total.lost_names > 30,
@@ -103,7 +103,7 @@ fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
     );
 }
 
-/// Each guard of a cleaning, when it is taken away, is missed.
+/// The removal of each compaction guard is detected.
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn each_missing_guard_of_a_cleaning_is_noticed() {
@@ -137,7 +137,7 @@ fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
     assert_eq!(seen.len(), 2, "{seen:?}");
 }
 
-/// Each guard that belongs to the store, when it is taken away, is missed.
+/// The removal of each of the store's guards is detected.
 #[test]
 fn each_missing_guard_is_noticed() {
     use klamm_protocol::probe::{Mutation, activate};
@@ -228,8 +228,8 @@ fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_o
     }
 }
 
-/// A mutant's timing showed it (seed 22): the directory went offline, because a file was gone that
-/// it was about to sync.
+/// Found through a mutant's timing (seed 22): the directory went offline, because a file that it
+/// was about to sync was gone.
 #[test]
 fn a_segment_that_is_cleaned_before_its_turn_to_be_synced_does_no_harm() {
     passes!("a segment was replaced before its sync");

@@ -1,6 +1,6 @@
-//! Keyed records, cleanings and crashes at any disk completion, on one log: the newest record of
-//! each key is there, a tombstone for as long as it must be, every record where it was, and of
-//! segments that were being replaced the old ones or the new one, whole.
+//! Keyed records, compactions and crashes at any disk completion, on one log. The newest record of
+//! each key must survive, a tombstone for as long as required, and every record at its offset. A
+//! segment replacement must leave either all old segments or the complete new one.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -28,12 +28,12 @@ const RETENTION: i64 = 300;
 const OPTIONS: Options =
     Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 1 };
 
-/// What a run went through.
+/// Statistics of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) cleanings: u64,
     pub(crate) crashes: u64,
-    /// Crashes while a cleaning was under way.
+    /// Crashes during a compaction.
     pub(crate) cut_short: u64,
     pub(crate) records_gone: u64,
     pub(crate) tombstones_gone: u64,
@@ -60,18 +60,18 @@ struct World {
     /// Every batch as it was appended, by its first offset.
     history: BTreeMap<i64, Batch>,
     end: i64,
-    /// A crash of the power leaves at least this.
+    /// A power loss keeps the log at least up to this offset.
     synced: i64,
-    /// And the last one this.
+    /// The last crash kept it at least up to this offset.
     kept: i64,
     /// Where the active segment begins.
     active: i64,
-    /// What was cleaned before, as the store said.
+    /// The end of the compacted range, as the store reported it.
     dirty: Offset,
-    /// When a cleaning first saw the tombstone at an offset: from then on, plus the retention, it
-    /// may go.
+    /// When compaction first saw the tombstone at each offset. It may be removed once the retention
+    /// has passed since then.
     marked: BTreeMap<i64, i64>,
-    /// Tombstones that may have gone.
+    /// Tombstones that may have been removed.
     may_go: BTreeSet<i64>,
     time: i64,
     sequence: i32,
@@ -79,7 +79,7 @@ struct World {
     journal_bytes: u64,
 }
 
-/// Runs a seed; the first thing that is wrong, if any is.
+/// Runs a seed, and returns the first violation, if any.
 pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
@@ -116,7 +116,7 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
 
 impl World {
     fn life(&mut self, slow: &Slow, owner: &Identity, life: u32) -> Result<(), String> {
-        // Recovery, too, may be cut short.
+        // Recovery can be interrupted too.
         while life > 0 && self.rng.random_bool(0.3) {
             let most = self.rng.random_range(0..60);
             let _ = slow.run(open(vec![(DIR, self.disk.clone())], owner, OPTIONS), most);
@@ -159,7 +159,7 @@ impl World {
         self.fail(slow)
     }
 
-    /// Ends the life: most of the time while a cleaning is under way.
+    /// Ends the incarnation, usually during a compaction.
     fn fail(&mut self, slow: &Slow) -> Result<(), String> {
         let power = self.rng.random_bool(0.8);
         if self.rng.random_bool(0.9) {
@@ -263,7 +263,7 @@ impl World {
         producers
     }
 
-    /// Has the log cleaned, as long as the disk completes something.
+    /// Compacts the log, for at most this many disk completions.
     fn clean(&mut self, slow: &Slow, completions: u64) -> Result<(), String> {
         self.time += self.rng.random_range(0..RETENTION);
         let until = Offset(self.active.min(self.synced));
@@ -326,7 +326,7 @@ impl World {
         self.history.values().flat_map(records_of).collect()
     }
 
-    /// What a start found is what there is.
+    /// Adopts the recovered state as the model's state.
     fn adopt(&mut self, recovered: &Recovered) -> Result<(), String> {
         if recovered.end.0 < self.kept || recovered.end.0 > self.end {
             return Err(format!(
@@ -462,7 +462,7 @@ fn records_of(batch: &Batch) -> Vec<Record> {
     Records::of(batch, 1 << 20).expect("readable").map(|record| record.expect("readable")).collect()
 }
 
-/// Each segment has the bytes of the batches that stand in it.
+/// Checks that each segment's size equals that of its batches.
 fn segments_are(batches: &[Batch], recovered: &Recovered) -> Result<(), String> {
     let ends = recovered.segments.iter().skip(1).map(|segment| segment.base).chain([ALL]);
     for (segment, end) in recovered.segments.iter().zip(ends) {

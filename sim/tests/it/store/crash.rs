@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 const DIR: DirId = DirId(0);
 const ALL: Offset = Offset(i64::MAX);
 
-/// What a run went through.
+/// Statistics of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) crashes: u64,
@@ -54,24 +54,25 @@ impl Seen {
 struct Model {
     name: String,
     id: LogId,
-    /// Tells logs of one name apart.
+    /// Distinguishes logs with the same name.
     topic: Uuid,
-    /// Everything that was issued and not cut by an issued truncation, by base offset.
+    /// All issued batches that no issued truncation has removed, by base offset.
     batches: BTreeMap<i64, Batch>,
     end: i64,
     /// Base of the active segment.
     active: i64,
-    /// What a crash must leave.
+    /// The end offset that must survive any crash.
     synced: i64,
-    /// What a process that dies must leave.
+    /// The end offset that must survive a process crash.
     written: i64,
     start: i64,
-    /// Batches that an issued truncation cut, but which a crash before its end may leave.
+    /// Batches that an issued truncation removes, but which may survive a crash before it
+    /// completes.
     ghosts: Vec<Batch>,
-    /// Where the truncations issued in this life cut.
+    /// The offsets of the truncations issued in this incarnation.
     cuts: Vec<i64>,
     epoch: i32,
-    /// Whether the epoch began without a batch so far.
+    /// Whether the current epoch has begun but has no batch yet.
     unsaved: bool,
     sequence: i32,
     created: bool,
@@ -98,17 +99,17 @@ struct World {
     next_log: u64,
     pending: BTreeMap<Ticket, Pending>,
     logs: Vec<Model>,
-    /// Names and what they may hold: the last acknowledged content first, then what was issued
-    /// behind it.
+    /// The allowed contents of each file: the last acknowledged one first, then those issued after
+    /// it.
     saved: BTreeMap<String, Vec<Option<Bytes>>>,
     time: i64,
     seen: Seen,
-    /// Whether a sync was made to fail in this life.
+    /// Whether a sync was made to fail in this incarnation.
     failing: bool,
     journal_bytes: u64,
 }
 
-/// Runs a seed; the first thing that is wrong, if any is.
+/// Runs a seed, and returns the first violation, if any.
 pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
@@ -139,9 +140,9 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
 }
 
 impl World {
-    /// A start, some operations, and an end of one kind or another.
+    /// One incarnation: a start, some operations, and a shutdown or crash.
     fn life(&mut self, slow: &Slow) -> Result<(), String> {
-        // Now and then the power fails while the store recovers, as often as chance likes.
+        // Occasionally the power fails during recovery, a random number of times.
         while self.rng.random_bool(0.2) {
             let most = self.rng.random_range(0..200);
             let opening = open(vec![(DIR, self.disk.clone())], identity(), options());
@@ -281,7 +282,7 @@ impl World {
         let taken = |name: &String| self.logs.iter().any(|log| !log.deleting && log.name == *name);
         let name =
             (0..).map(|n| format!("t-{n}")).find(|name| !taken(name)).expect("names do not end");
-        // A topic that is deleted and made again: the model keeps the old one until it is known to
+        // A topic that is deleted and recreated: the model keeps the old one until it is known to
         // be gone.
         let at = self.logs.len();
         self.next_log += 1;
@@ -361,7 +362,7 @@ impl World {
 
     fn save(&mut self, at: usize) {
         let n = self.rng.random_range(0..2);
-        // The name of a log that is deleted and made again would hold less than what was saved.
+        // The folder of a log that is deleted and recreated would lose the files saved in it.
         let name = if self.rng.random_bool(0.2) && !self.logs[at].name.is_empty() {
             format!("other-{n}")
         } else {
@@ -375,7 +376,7 @@ impl World {
         );
     }
 
-    /// Lets the store work for at most so many disk completions.
+    /// Runs the store for at most `most` disk completions.
     fn advance(&mut self, slow: &Slow, most: u64) -> Result<(), String> {
         let mut store = self.store.take().expect("a store is open");
         let mut done = Vec::new();
@@ -435,7 +436,7 @@ impl World {
         Ok(())
     }
 
-    /// Compares what a start found with what must and may be there, and goes on with that.
+    /// Compares the recovered state with what must and may be there, and continues from it.
     fn compare(&mut self, slow: &Slow, found: FoundDir) -> Result<(), String> {
         for (name, may) in &mut self.saved {
             let held = found.saved.get(name).cloned();
@@ -580,8 +581,8 @@ impl World {
 }
 
 impl Model {
-    /// How far an end that was reported still holds, when `cuts` truncations had been issued before
-    /// the operation.
+    /// The part of a reported end offset that is still valid, given that `cuts` truncations had
+    /// been issued before the operation.
     fn uncut(&self, end: i64, cuts: usize) -> i64 {
         self.cuts[cuts..].iter().copied().fold(end, i64::min)
     }
@@ -592,15 +593,15 @@ fn derived(model: &Model, recovered: &Recovered) -> Result<(), String> {
     let mut expected = epochs(&model.batches);
     expected.cut_end(recovered.end);
     expected.cut_start(recovered.start);
-    // Where nothing is left of what was discarded, only a checkpoint could tell, which may not have
-    // been saved in time, or of records that were lost.
+    // If all records were discarded, only the checkpoint has their epochs. It may not have been
+    // saved in time, or may describe records that were lost.
     let is_of_last = |(_, at): &(LeaderEpoch, Offset)| *at == recovered.start && *at > Offset::ZERO;
     let bare =
         recovered.start == recovered.end && recovered.epochs.entries().iter().all(is_of_last);
     if expected != recovered.epochs && !bare {
         return Err(format!("epochs {:?} instead of {expected:?}", recovered.epochs));
     }
-    // Of what was discarded a lost snapshot could tell more than a replay.
+    // For discarded records, a lost snapshot could have had more state than a replay finds.
     if recovered.start.0 == 0 && producers(&model.batches) != recovered.producers {
         return Err(format!(
             "producers {:?} instead of {:?}",

@@ -1,5 +1,5 @@
-//! What a full disk refuses to do with a whole log is done when there is room, and survives a crash
-//! then as if nothing had been.
+//! An operation on a whole log that fails on a full disk succeeds once there is space, and then
+//! survives a crash as usual.
 
 use super::pace::Slow;
 use klamm_log::log::FoundLog;
@@ -44,8 +44,8 @@ impl Full {
         Self { slow, disk, store, next: 0 }
     }
 
-    /// Makes a log of three segments. Where the last begins is its recovery point, which the disk
-    /// knows.
+    /// Creates a log of three segments. Its recovery point is the start of the last one, and is on
+    /// disk.
     pub(crate) fn fill(&mut self) {
         self.done(create(LOG));
         for base in (0..END).step_by(10) {
@@ -68,7 +68,7 @@ impl Full {
         self.ask(op).expect("there is room");
     }
 
-    /// While the disk is full.
+    /// Runs an operation while the disk is full.
     pub(crate) fn ask_full(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         self.disk.faults(|faults| faults.capacity = Some(0));
         let outcome = self.ask(op);
@@ -76,7 +76,7 @@ impl Full {
         outcome
     }
 
-    /// The disk is full, and refuses that.
+    /// Asserts that the full disk rejects the operation.
     pub(crate) fn refuses(&mut self, op: StoreOp) {
         assert_eq!(self.ask_full(op.clone()), Err(StoreFault::Full), "{op:?}");
     }

@@ -1,5 +1,5 @@
-//! Many folders made and unmade at once share the syncs of their names: whatever a crash leaves,
-//! what was acknowledged stays.
+//! Many folders that are created and deleted at once share their directory syncs. Every
+//! acknowledged operation must survive any crash.
 
 use super::pace::Slow;
 use klamm_log::store::op::StoreOp;
@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 const DIR: DirId = DirId(0);
 const LOGS: u64 = 24;
 
-/// Loses power after so many completions of the disk. How many creations and deletions were
-/// acknowledged before, and whether that was all of them.
+/// Loses power after `completions` disk completions. Returns how many creations and deletions were
+/// acknowledged before that, and whether that was all of them.
 pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
@@ -36,7 +36,7 @@ pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
         store.start(Ticket(at), create(at));
         slow.block_on(store.completion()).1.expect("a healthy disk");
     }
-    // The second half is made while a part of the first is deleted.
+    // The second half is created while part of the first is deleted.
     for at in 0..LOGS / 2 {
         store.start(Ticket(100 + at), create(LOGS / 2 + at));
         if at % 2 == 0 {

@@ -1,5 +1,5 @@
-//! A directory that fails while its logs are recovered is offline, and its logs are nobody's: their
-//! numbers are given anew.
+//! A directory that fails while its logs are recovered goes offline, and the ids of its logs are
+//! reassigned.
 
 use super::pace::Slow;
 use klamm_log::store::op::{StoreOp, Stored};

@@ -1,4 +1,4 @@
-//! An executor for one future on a slow disk: time passes when everything waits.
+//! An executor for one future on a slow disk. Time advances when everything is waiting.
 
 use klamm_protocol::rng::{Rng, stream};
 use klamm_sim::world::disk::{Cost, Pace};
@@ -30,7 +30,7 @@ impl Slow {
         })))
     }
 
-    /// For a disk.
+    /// The pace for a disk on this clock.
     pub(crate) fn pace(&self) -> Arc<dyn Pace> {
         Arc::new(self.clone())
     }
@@ -40,7 +40,7 @@ impl Slow {
         self.run(work, u64::MAX).expect("work that has no deadline ends")
     }
 
-    /// Runs `work` for at most so many disk completions; `None` where it has not ended then.
+    /// Runs `work` for at most this many disk completions. `None` if it has not finished by then.
     pub(crate) fn run<T>(&self, work: impl Future<Output = T>, mut completions: u64) -> Option<T> {
         let mut work = pin!(work);
         loop {

@@ -1,5 +1,5 @@
-//! What chance seldom brings about: files that are not as they were left, and a read or a cleaning
-//! that something else overtakes.
+//! Cases that random tests rarely reach: files that were changed externally, and a read or a
+//! compaction that another operation overtakes.
 
 use super::pace::Slow;
 use bytes::Bytes;
@@ -21,14 +21,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 const DIR: DirId = DirId(0);
-/// The number that a start gives the only log.
+/// The id that recovery assigns to the only log.
 const LOG: LogId = LogId(0);
 const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
-/// No file is kept open: what is unlinked is gone.
+/// No file is kept open, so an unlinked file is gone.
 const OPTIONS: Options =
     Options { index_interval_bytes: 4096, index_run: 64, open_files: 0, recoveries: 1 };
 
-/// A disk on which one read takes longer than all the syncs of a cut.
+/// A disk on which one read takes longer than all the syncs of a truncation.
 struct SlowReads(Slow);
 
 impl Pace for SlowReads {
@@ -70,7 +70,7 @@ fn segment(base: i64) -> String {
     format!("t-0/{base:020}.log")
 }
 
-/// A checkpoint file that says so of the log.
+/// A checkpoint file with this offset for the log.
 fn checkpoint_at(offset: i64) -> String {
     checkpoint::encode(&BTreeMap::from([("t-0".to_owned(), Offset(offset))]))
 }
@@ -117,7 +117,7 @@ impl Scene {
         self.ask(op).expect("a disk without faults")
     }
 
-    /// What comes of `first`, if `second` is issued during its first read.
+    /// The outcome of `first`, if `second` is issued during its first read.
     fn overtaken(&mut self, first: StoreOp, second: StoreOp) -> Outcome {
         self.store.start(Ticket(1), first);
         assert_eq!(self.slow.run(self.store.completion(), 100), None, "it has read nothing yet");
@@ -128,7 +128,7 @@ impl Scene {
         outcomes.remove(&Ticket(1)).expect("each is answered")
     }
 
-    /// A file holds other bytes, and the store does not know.
+    /// Overwrites a file without the store's knowledge.
     fn overwrite(&self, path: &str, bytes: impl Into<Bytes>) {
         self.slow.block_on(async {
             let file = self.disk.open(path, Open::Empty).await.expect("there is room");
@@ -140,7 +140,7 @@ impl Scene {
         self.disk.content(path).expect("it is there")
     }
 
-    /// The process is killed, or has stopped, and starts again: what it finds of the log.
+    /// Restarts the process after a kill or a shutdown, and returns the recovered log.
     fn start(&mut self) -> Result<Recovered, StoreFault> {
         self.disk = self.disk.crash(false);
         let Opened { store, mut dirs } =
@@ -161,7 +161,8 @@ fn a_checkpoint_file_that_is_nonsense_costs_a_scan_and_no_record() {
     assert_eq!(scene.content(POINTS_FILE), checkpoint_at(60));
 }
 
-/// What a follower has saved of its leader's start may outlive records that were not synced.
+/// The leader's log start offset, which a follower has saved, may outlive records that were not
+/// synced.
 #[test]
 fn a_log_that_ends_below_its_start_begins_anew_there() {
     passes!("a log ended below its start");
@@ -173,7 +174,7 @@ fn a_log_that_ends_below_its_start_begins_anew_there() {
     assert_eq!(scene.start().as_ref().map(shape), Ok((100, 110, vec![100])));
 }
 
-/// Each batch that is left is whole, and behind the point the segments that follow would be
+/// Each remaining batch is complete, and above the recovery point the following segments would be
 /// dropped.
 #[test]
 fn a_segment_that_has_lost_its_last_batch_below_the_recovery_point_is_damage() {
@@ -216,7 +217,7 @@ fn a_log_that_is_cut_below_its_first_segment_begins_there() {
     assert_eq!(scene.start().as_ref().map(shape), Ok((10, 20, vec![10])));
 }
 
-/// Recovery would believe the old file of the epochs as far as the snapshot reaches.
+/// Recovery would trust the old leader epoch checkpoint up to the snapshot's offset.
 #[test]
 fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused() {
     passes!("a snapshot shares the fate of the epochs before it");
@@ -258,7 +259,7 @@ fn a_small_file_whose_folder_somebody_has_moved_takes_no_directory_offline() {
     assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done));
 }
 
-/// A log that is said to be damaged is given up.
+/// A log that is reported as corrupt is given up.
 #[test]
 fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
     passes!("a read saw both sides of a cut");
@@ -269,8 +270,8 @@ fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
     );
 }
 
-/// A cleaning of both sealed segments that `other` overtakes ends without having done anything; the
-/// log as the next start finds it.
+/// A compaction of both sealed segments that `other` overtakes ends without any effect. Returns the
+/// log as the next start recovers it.
 fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
     let terms = Terms {
         wall: Timestamp(2000),

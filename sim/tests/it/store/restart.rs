@@ -1,5 +1,5 @@
-//! A restart that a crash cuts short, at each disk completion: what is left is all of the old log,
-//! or the new one.
+//! Interrupts a log restart with a crash at each disk completion. Either the complete old log or
+//! the new one must remain.
 
 use super::pace::Slow;
 use klamm_log::store::op::{StoreOp, Stored};
@@ -22,7 +22,8 @@ pub(crate) enum Left {
     New,
 }
 
-/// Crashes after so many completions of the disk; `None` where the restart was acknowledged before.
+/// Crashes after `completions` disk completions. Returns what remains, and whether the restart was
+/// acknowledged before the crash.
 pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let slow = Slow::new(seed);
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());

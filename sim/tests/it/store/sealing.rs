@@ -1,5 +1,5 @@
-//! Logs that are rolled and cleaned as soon as a start has found them: what they held is durable
-//! already, so that a segment may be replaced before its turn has come to be synced once more.
+//! Logs that are rolled and compacted right after recovery. Their content is already durable, so a
+//! segment may be replaced before its turn to be synced again.
 
 use super::pace::Slow;
 use klamm_log::log::checkpoint;
@@ -29,7 +29,7 @@ fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
     slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS)).store
 }
 
-/// Logs of four segments, which nobody has asked to sync.
+/// Logs of four segments for which no sync was requested.
 fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
     let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
     slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) }))
@@ -54,8 +54,8 @@ fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
     (disk, store)
 }
 
-/// Seed 8204: a follower caught up by many segments and lost its power. One of them rotted, and was
-/// cut as a torn tail.
+/// Seed 8204: a follower caught up by many segments and lost power. One of them became corrupt, and
+/// was truncated as a torn tail.
 #[test]
 fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
     for seed in 0..50 {
@@ -73,8 +73,8 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
     }
 }
 
-/// Seed 691: a follower began many segments behind its last sync and was killed. The one in which
-/// that sync had ended rotted, and was cut as a torn tail.
+/// Seed 691: a follower rolled many segments after its last sync and was killed. The segment in
+/// which that sync had ended became corrupt, and was truncated as a torn tail.
 #[test]
 fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
     const RECORDS_AT: u64 = 70;
@@ -97,8 +97,8 @@ fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
         disk.rot(&format!("t-0/{:020}.log", END - 10), RECORDS_AT);
         let (_, found) =
             slow.block_on(open(vec![(DIR, disk)], &identity(), OPTIONS)).dirs.remove(0);
-        // Below the point a start reads headers only: it is a read, or the scrub, that finds the
-        // rot.
+        // Below the recovery point, recovery reads only headers. A read or the scrubber finds the
+        // corruption.
         let state = found.expect("it opens").logs.remove(0).state;
         assert_eq!(
             state.map(|state| state.end),
@@ -108,7 +108,7 @@ fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
     }
 }
 
-/// Seed 3092: an epoch that had rotted into the far future was taken for that of all later batches.
+/// Seed 3092: a corrupt epoch that was far too high was used as the epoch of all later batches.
 #[test]
 fn a_log_in_which_the_epoch_goes_back_is_damaged() {
     const EPOCH_AT: u64 = 13;
@@ -142,7 +142,7 @@ fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
     assert_eq!(klamm_sim::check::derived::wrong(&disk), [""; 0]);
 }
 
-/// The first thing that fails of all that is asked at once after a start.
+/// Issues all operations at once after a start, and returns the first failure.
 pub(crate) fn run(seed: u64) -> Result<(), String> {
     let slow = Slow::new(seed);
     let (disk, _) = filled(&slow, seed);
