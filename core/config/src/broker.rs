@@ -20,16 +20,16 @@ pub fn keys() -> &'static [Key] {
     KEYS
 }
 
-/// Where clients find a listener.
+/// A listener's advertised address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     /// Its name in `listeners`.
     pub name: String,
-    /// The host that clients are told.
+    /// The advertised host.
     pub host: String,
-    /// The port that clients are told.
+    /// The advertised port.
     pub port: u16,
-    /// Kafka's number of its security protocol: 0 is plain text.
+    /// Kafka's id for its security protocol: 0 is plaintext.
     pub security: i16,
 }
 
@@ -39,13 +39,13 @@ const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelect
 /// One of the folders of `log.dirs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LogDir {
-    /// As the operator wrote it.
+    /// The path as configured.
     pub path: String,
-    /// As its `meta.properties` says.
+    /// The directory id in its `meta.properties`.
     pub id: Uuid,
 }
 
-/// What an acknowledgement promises.
+/// What an acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Durability {
     /// On the disk of every in-sync replica.
@@ -55,27 +55,28 @@ pub enum Durability {
     PageCache,
 }
 
-/// What a broker is told at its start. What may change while it runs is in the controller's image,
-/// over this.
+/// A broker's configuration at startup. Dynamic configs are in the controller's image, and override
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BrokerConfig {
     /// `node.id`
     pub id: BrokerId,
-    /// The cluster's identity, as its folders were formatted.
+    /// The cluster id that its directories were formatted with.
     pub cluster: String,
     /// `broker.rack`
     pub rack: Option<String>,
-    /// Where clients and brokers come in, by `ListenerId`. Empty if the node is no broker.
+    /// The listeners for clients and brokers, indexed by `ListenerId`. Empty if the node is not a
+    /// broker.
     pub endpoints: Vec<Endpoint>,
-    /// Names in `endpoints` that nobody is told (`advertised.listeners` leaves them out).
+    /// The names in `endpoints` that `advertised.listeners` omits.
     pub unadvertised: BTreeSet<String>,
-    /// Where the metadata quorum comes in; their `ListenerId`s follow those of `endpoints`. Empty
-    /// if the node is no controller, or the only one.
+    /// The listeners for the metadata quorum. Their `ListenerId`s follow those of `endpoints`.
+    /// Empty if the node is not a controller, or is the only one.
     pub controllers: Vec<Endpoint>,
     /// The listener that brokers use among themselves, by its name in `endpoints`
     /// (`inter.broker.listener.name`).
     pub inter_broker: String,
-    /// By `DirId`.
+    /// Indexed by `DirId`.
     pub dirs: Vec<LogDir>,
     /// Whether the last of `dirs` holds only the metadata log.
     pub has_separate_metadata_dir: bool,
@@ -158,10 +159,10 @@ pub struct BrokerConfig {
 }
 
 impl BrokerConfig {
-    /// A broker `id` of `cluster`, that has the file's properties `fixed`.
+    /// The configuration of broker `id` in `cluster`, with the static properties `fixed`.
     ///
     /// # Errors
-    /// What is wrong with a property, in Kafka's words: it names key and value.
+    /// A property is invalid. The message is Kafka's, and names the key and the value.
     pub fn new(
         id: BrokerId,
         cluster: &str,
@@ -284,12 +285,12 @@ impl BrokerConfig {
             .expect("connections come in by listeners that the configuration names")
     }
 
-    /// Where clients and brokers are told to come in.
+    /// The endpoints that are advertised to clients and brokers.
     pub fn advertised(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(|endpoint| !self.unadvertised.contains(&endpoint.name))
     }
 
-    /// Whether the metadata quorum comes in by `listener`, and clients do not.
+    /// Whether `listener` serves the metadata quorum rather than clients.
     #[must_use]
     pub fn is_controller(&self, listener: ListenerId) -> bool {
         usize::from(listener.0) >= self.endpoints.len()
@@ -309,7 +310,7 @@ impl BrokerConfig {
         self.dirs().take(self.dirs.len().saturating_sub(self.has_separate_metadata_dir.into()))
     }
 
-    /// What holds for a topic that sets nothing, before anything was changed while running.
+    /// The config of a topic without overrides, before any dynamic change.
     #[must_use]
     pub fn topic_defaults(&self) -> TopicConfig {
         let none = Properties::new();

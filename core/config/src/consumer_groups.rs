@@ -4,7 +4,7 @@
 use super::Properties;
 use super::broker::{number, text};
 
-/// How often members are to be heard of.
+/// The session timeout and heartbeat interval of a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pace {
     /// `group.consumer.session.timeout.ms`
@@ -13,7 +13,7 @@ pub struct Pace {
     pub heartbeat_ms: i32,
 }
 
-/// Which groups may change their protocol while members live.
+/// Which groups may change their protocol while they have members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Migration {
     /// Classic groups become consumer groups.
@@ -37,11 +37,11 @@ impl Migration {
 /// The settings of consumer groups.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConsumerGroups {
-    /// Of groups that have none of their own.
+    /// The default for groups without their own settings.
     pub pace: Pace,
-    /// The least that a group may have of its own: `group.consumer.min.…`
+    /// The minimum that a group may set: `group.consumer.min.…`
     pub least: Pace,
-    /// The most: `group.consumer.max.…`
+    /// The maximum that a group may set: `group.consumer.max.…`
     pub most: Pace,
     /// `group.consumer.migration.policy`
     pub migration: Migration,
@@ -55,7 +55,7 @@ impl ConsumerGroups {
     /// Reads the settings.
     ///
     /// # Errors
-    /// What does not fit together, in Kafka's words.
+    /// The settings are inconsistent. The message is Kafka's.
     pub(super) fn new(fixed: &Properties) -> Result<Self, String> {
         let session_ms = bounded(fixed, "session.timeout.ms")?;
         let heartbeat_ms = bounded(fixed, "heartbeat.interval.ms")?;
@@ -97,7 +97,7 @@ fn int(fixed: &Properties, name: &str) -> i32 {
     i32::try_from(number(fixed, &full(name))).expect("the key is of 32 bits")
 }
 
-/// The value of a key whose least and greatest value are keys, too.
+/// The value of a key whose minimum and maximum are keys too.
 fn bounded(fixed: &Properties, name: &str) -> Result<i32, String> {
     let (min, max) = (format!("min.{name}"), format!("max.{name}"));
     let (value, least, most) = (int(fixed, name), int(fixed, &min), int(fixed, &max));

@@ -7,8 +7,8 @@ use super::known::{self, Class};
 use super::topic::keys;
 use super::{Key, Kind, Properties, Valid, broker, connections, security};
 
-/// What else than the defaults of topics is read anew each time. The throttles are no properties of
-/// a file in Kafka; here they may be.
+/// The properties besides the topic defaults that are reread on each use. In Kafka the throttles
+/// cannot be set in the file; here they can.
 const OTHERS: &[&str] = &[
     "follower.replication.throttled.rate",
     "internal.topic.protection.enable",
@@ -75,8 +75,9 @@ pub const METRIC_REPORTERS: Key = Key {
     doc: "Has no effect: klamm loads no classes.",
 };
 
-/// Whether the known property `name` may be set while the broker runs: the broker-wide defaults of
-/// topics, what else klamm rereads, and what is dynamic in Kafka but unused here.
+/// Whether the known property `name` may be set while the broker runs: the broker-wide topic
+/// defaults, the other properties that klamm rereads, and those that are dynamic in Kafka but
+/// unused here.
 #[must_use]
 pub fn is_dynamic(name: &str) -> bool {
     let is_topic_default =
@@ -95,7 +96,8 @@ pub fn is_dynamic(name: &str) -> bool {
 /// names are accepted.
 ///
 /// # Errors
-/// What is wrong, in Kafka's words; answered as INVALID_REQUEST, as Kafka does (KAFKA-13609).
+/// A property is invalid. The message is Kafka's, and is returned as INVALID_REQUEST, as in Kafka
+/// (KAFKA-13609).
 pub fn validate(properties: &Properties) -> Result<(), String> {
     check_size(properties)?;
     let names = properties.keys().map(String::as_str);

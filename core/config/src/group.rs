@@ -143,10 +143,10 @@ pub fn affected(before: &Properties, after: &Properties) -> Properties {
     affected
 }
 
-/// Whether a group may have these settings.
+/// Validates a group's settings.
 ///
 /// # Errors
-/// Why not.
+/// A setting is invalid.
 pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String> {
     for (name, text) in own {
         let key = KEYS
@@ -175,12 +175,12 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
     }
 }
 
-/// The pace of a group with these settings: its own, else the broker's; within bounds that may have
-/// changed since it was set.
+/// The timeouts of a group with these settings: its own, or else the broker's. They are clamped to
+/// the bounds, which may have changed since they were set.
 #[must_use]
 pub fn pace(own: &Properties, broker: Pace, least: Pace, most: Pace) -> Pace {
     let set = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i32>().ok());
-    // Bounds that contradict each other were refused at the start.
+    // Contradictory bounds were rejected at startup.
     let within = |value: i32, least: i32, most: i32| value.max(least).min(most);
     Pace {
         session_ms: set(SESSION)

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-/// The type of a value, as DescribeConfigs tells it.
+/// The type of a value, as DescribeConfigs reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// `true` or `false`, in any case.
@@ -28,7 +28,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// What a value of it looks like, for an operator who gave another one.
+    /// An example of a valid value, for error messages.
     #[must_use]
     pub fn example(self) -> &'static str {
         match self {
@@ -57,10 +57,10 @@ impl Kind {
     }
 }
 
-/// Which values of its type a key takes.
+/// The values of its type that a key accepts.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Valid {
-    /// All.
+    /// Any value.
     Any,
     /// This number and above.
     AtLeast(i64),
@@ -74,22 +74,22 @@ pub enum Valid {
     Throttled,
 }
 
-/// A value that its key takes.
+/// A valid value of a key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Of `Boolean`.
+    /// For `Boolean`.
     Flag(bool),
-    /// Of `Int`, `Short` and `Long`.
+    /// For `Int`, `Short` and `Long`.
     Number(i64),
-    /// Of `Double`.
+    /// For `Double`.
     Ratio(f64),
-    /// Of `String`, `Class` and `Password`.
+    /// For `String`, `Class` and `Password`.
     Text(String),
-    /// Of `List`.
+    /// For `List`.
     List(Vec<String>),
 }
 
-/// As Kafka prints it: what DescribeConfigs answers.
+/// Formats the value as Kafka does in DescribeConfigs responses.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -110,19 +110,19 @@ pub struct Key {
     pub name: &'static str,
     /// Its type.
     pub kind: Kind,
-    /// What counts where nobody sets it, as text; `None` is Kafka's null.
+    /// The default, as text. `None` is Kafka's null.
     pub default: Option<&'static str>,
-    /// Which values it takes.
+    /// The values that it accepts.
     pub valid: Valid,
     /// What it does, in a sentence.
     pub doc: &'static str,
 }
 
 impl Key {
-    /// The value that `text` means here.
+    /// Parses and validates `text` as a value of this key.
     ///
     /// # Errors
-    /// What is wrong, in Kafka's words (`ConfigException`'s message).
+    /// The value is invalid. The message is that of Kafka's `ConfigException`.
     pub fn parse(&self, text: &str) -> Result<Value, String> {
         let value = self.read(text)?;
         self.check(&value)?;

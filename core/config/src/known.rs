@@ -2,22 +2,22 @@
 //!
 //! The names and defaults come from Kafka's definitions; the classification is klamm's.
 
-/// What klamm does about a property that Kafka knows.
+/// How klamm handles a Kafka property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Acts on it.
+    /// klamm uses it.
     Used,
-    /// Accepts it and needs it not: said once in the log.
+    /// Accepted but not needed, which is logged once.
     Ignored,
     /// Belongs to a safety or security feature that klamm lacks. A value that asks for the feature
     /// is refused, and none is ignored silently.
     Refused,
 }
 
-/// What klamm does about the property `name`; `None` where nobody knows it.
+/// How klamm handles the property `name`. `None` if it is unknown.
 ///
-/// `listener.name.<listener>.<property>` is judged by its property. Only TLS and SASL settings take
-/// effect in that form.
+/// `listener.name.<listener>.<property>` is classified by its property. Only TLS and SASL settings
+/// take effect in that form.
 #[must_use]
 pub fn class(name: &str) -> Option<Class> {
     let property = without_listener(name);
@@ -67,7 +67,7 @@ pub fn is_allowed(name: &str, value: &str) -> bool {
         || default_of(name).is_some_and(|default| default.eq_ignore_ascii_case(value))
 }
 
-/// All names, in order: to find the nearest one to a misspelt one.
+/// All names, in order, for suggesting the closest match to a misspelled one.
 pub fn names() -> impl Iterator<Item = &'static str> {
     KNOWN.iter().map(|(name, _, _)| *name)
 }

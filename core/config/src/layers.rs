@@ -6,20 +6,20 @@
 use super::key::Key;
 use super::{Properties, limits};
 
-/// Where a value comes from, as DescribeConfigs tells it.
+/// Where a value comes from, as DescribeConfigs reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
     /// Set for this topic.
     Topic,
     /// Set for this group.
     Group,
-    /// Set for this broker while it ran.
+    /// Set dynamically for this broker.
     Broker,
-    /// Set for all brokers while they ran.
+    /// Set dynamically for all brokers.
     Cluster,
     /// Set in the broker's own file.
     Static,
-    /// Set by nobody.
+    /// Not set anywhere.
     Default,
 }
 
@@ -38,30 +38,30 @@ impl Source {
     }
 }
 
-/// One of the settings that bear on a key, the strongest first.
+/// One of the settings that apply to a key. They are listed in order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synonym {
     /// The name under which it was set.
     pub name: String,
     /// As it was set; `None` where it must not be shown.
     pub value: Option<String>,
-    /// By whom.
+    /// Where it was set.
     pub source: Source,
 }
 
-/// The layers beneath a topic, the strongest first.
+/// The layers below a topic's own configs, in order of precedence.
 #[derive(Clone, Copy, Debug)]
 pub struct Layers<'a> {
-    /// Set for this broker while it ran.
+    /// Set dynamically for this broker.
     pub broker: &'a Properties,
-    /// Set for all brokers while they ran.
+    /// Set dynamically for all brokers.
     pub cluster: &'a Properties,
     /// Set in its file.
     pub fixed: &'a Properties,
 }
 
 impl<'a> Layers<'a> {
-    /// The layers and what they are, the strongest first.
+    /// The layers and their sources, in order of precedence.
     pub fn each(&self) -> impl Iterator<Item = (Source, &'a Properties)> + use<'a> {
         [
             (Source::Broker, self.broker),
@@ -71,8 +71,7 @@ impl<'a> Layers<'a> {
         .into_iter()
     }
 
-    /// The value of a broker property and where it comes from. What does not parse any more is
-    /// passed over.
+    /// The value of a broker property and its source. Values that no longer parse are skipped.
     #[must_use]
     pub fn of(&self, key: &Key) -> (Option<String>, Source) {
         for (source, properties) in self.each() {
@@ -87,8 +86,8 @@ impl<'a> Layers<'a> {
         )
     }
 
-    /// What bears on the broker property `name`, as Kafka lists it: `family` are the names that
-    /// mean the same in other units, the strongest first; the list begins at `name`.
+    /// The synonyms of the broker property `name`, as Kafka lists them. `family` has the equivalent
+    /// keys in other units, in order of precedence. The list starts at `name`.
     #[must_use]
     pub fn synonyms(&self, name: &str, family: &[&Key]) -> Vec<Synonym> {
         let mut found = Vec::new();
@@ -106,8 +105,8 @@ impl<'a> Layers<'a> {
                 found.push(synonym(key, Some(value), Source::Default));
             }
         }
-        // Kafka drops what stands before the asked name, so that a broker that sets only hours
-        // shows no synonym of the milliseconds.
+        // Kafka drops the entries before the requested name, so a broker that sets only hours shows
+        // no synonym for the milliseconds.
         let first = found.iter().position(|s| s.name == name).unwrap_or(found.len());
         found.split_off(first)
     }

@@ -34,7 +34,7 @@ pub use layers::{Layers, Source, Synonym};
 pub use quorum::{QuorumConfig, Roles};
 pub use topic::TopicConfig;
 
-/// The properties of one resource that somebody set, by name.
+/// The properties that are explicitly set for one resource, by name.
 pub type Properties = std::collections::BTreeMap<String, String>;
 
 /// The entries of `after` that are new or have another value. Only these are validated: another

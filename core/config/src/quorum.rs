@@ -16,7 +16,7 @@ use std::time::Duration;
 pub const METADATA_FOLDER: &str = "__cluster_metadata-0";
 /// A hidden cluster default: the offsets of the metadata log that repairs have skipped.
 pub const SKIPPED_OFFSETS: &str = "klamm.metadata.skipped.offsets";
-/// The quorum's feature levels that klamm speaks: fixed voters, and voters that change (KIP-853).
+/// The `kraft.version` levels that klamm supports: static voters, and dynamic voters (KIP-853).
 pub const KRAFT_VERSIONS: KRaftVersionFeature =
     KRaftVersionFeature { min_supported_version: 0, max_supported_version: 1 };
 
@@ -30,7 +30,7 @@ pub struct Roles {
 }
 
 impl Roles {
-    /// As the property says; both where it is not set.
+    /// Parses the property. If it is not set, the node has both roles.
     #[must_use]
     pub fn of(fixed: &Properties) -> Self {
         let Some(roles) = fixed.get("process.roles").filter(|roles| !roles.trim().is_empty())
@@ -42,23 +42,23 @@ impl Roles {
     }
 }
 
-/// What a node is told of the metadata quorum.
+/// A node's configuration of the metadata quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct QuorumConfig {
     /// `process.roles`
     pub roles: Roles,
     /// The log directory that has, or gets, the metadata log.
     pub dir: DirId,
-    /// Its `directory.id`: with the node's id it names a voter.
+    /// Its `directory.id`, which identifies a voter together with the node id.
     pub directory: Uuid,
-    /// Who voted when the newest snapshot was made, or is to vote at first. No voters: this node
-    /// does not know them, and asks `bootstrap`.
+    /// The voters as of the newest snapshot, or the initial voters. If there are none, this node
+    /// does not know them and asks `bootstrap`.
     pub initial: QuorumOf,
-    /// Whom to ask for the leader: `controller.quorum.bootstrap.servers`, or the addresses in
+    /// The nodes to ask for the leader: `controller.quorum.bootstrap.servers`, or the addresses in
     /// `controller.quorum.voters`.
     pub bootstrap: Vec<Address>,
-    /// `controller.listener.names`: of a voter's endpoints the one with the first of these names is
-    /// dialled.
+    /// `controller.listener.names`. Connections to a voter use its endpoint with the first of these
+    /// names.
     pub listeners: Vec<String>,
     /// `controller.quorum.election.timeout.ms`
     pub election_timeout: Duration,
@@ -72,20 +72,20 @@ pub struct QuorumConfig {
     pub fetch_max_bytes: i32,
     /// `controller.quorum.fetch.snapshot.max.bytes`
     pub fetch_snapshot_max_bytes: i32,
-    /// What becomes of the metadata log.
+    /// The settings of the metadata log.
     pub log: MetadataLog,
 }
 
-/// When the metadata log gets snapshots, and what of it is kept.
+/// The snapshot and retention settings of the metadata log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MetadataLog {
     /// `metadata.log.max.record.bytes.between.snapshots`
     pub snapshot_bytes: u64,
     /// `metadata.log.max.snapshot.interval.ms`; `None` is never.
     pub snapshot_interval: Option<Duration>,
-    /// `metadata.max.retention.bytes`; `None` is without bound.
+    /// `metadata.max.retention.bytes`; `None` is unlimited.
     pub retention_bytes: Option<u64>,
-    /// `metadata.max.retention.ms`; `None` is for ever.
+    /// `metadata.max.retention.ms`; `None` is unlimited.
     pub retention_ms: Option<i64>,
     /// `metadata.log.segment.bytes`; Kafka's `internal.metadata.log.segment.bytes`, for tests,
     /// takes its place and may be smaller.
@@ -131,8 +131,7 @@ pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRec
     }
 }
 
-/// `controller.listener.names`, in capitals as all names of listeners; `CONTROLLER` where it is not
-/// set.
+/// `controller.listener.names`, in upper case like all listener names. Defaults to `CONTROLLER`.
 #[must_use]
 pub fn listener_names(fixed: &Properties) -> Vec<String> {
     let names = fixed.get("controller.listener.names").map_or("CONTROLLER", String::as_str);

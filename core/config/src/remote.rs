@@ -130,7 +130,7 @@ impl fmt::Display for RemoteTopicId {
 /// How a topic came to be tiered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// It was created so.
+    /// It was created as a tiered topic.
     Created,
     /// It existed before, so its log may start above 0 without a manifest.
     Altered {
@@ -191,7 +191,7 @@ pub struct TieredTopic {
     pub is_copy_disabled: bool,
     /// Its local limits are the total ones, so each replica should have all records.
     pub keeps_all_locally: bool,
-    /// `None` is without limit.
+    /// `None` is unlimited.
     pub local_retention_ms: Option<i64>,
     pub local_retention_bytes: Option<u64>,
 }

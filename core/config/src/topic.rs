@@ -11,21 +11,21 @@ use klamm_protocol::id::{BrokerId, PartitionIndex};
 use klamm_protocol::wire::batch::Compression;
 use std::collections::BTreeSet;
 
-/// One topic configuration and the broker properties beneath it.
+/// One topic configuration and the broker properties that supply its default.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicKey {
     /// The configuration itself.
     pub key: Key,
-    /// The broker properties that hold where the topic sets nothing, the strongest first.
+    /// The broker properties that apply if the topic sets no value, in order of precedence.
     pub server: &'static [(&'static str, Unit)],
     /// Whether it is hidden from listings.
     pub is_internal: bool,
 }
 
-/// In what a broker property counts what its topic configuration counts in milliseconds.
+/// The unit of a broker property whose topic configuration is in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// In the same.
+    /// The same unit as the topic configuration.
     Same,
     /// Minutes.
     Minutes,
@@ -46,7 +46,8 @@ pub fn key(name: &str) -> Option<&'static TopicKey> {
 }
 
 impl TopicKey {
-    /// What holds for a topic with the settings `own`, and why. `None` is Kafka's null.
+    /// The effective value for a topic with the settings `own`, and its source. `None` is Kafka's
+    /// null.
     #[must_use]
     pub fn effective(&self, own: &Properties, layers: Layers<'_>) -> (Option<Value>, Source) {
         if let Some(value) = own.get(self.key.name).and_then(|text| self.key.parse(text).ok()) {
@@ -64,7 +65,7 @@ impl TopicKey {
         (self.key.default_value(), Source::Default)
     }
 
-    /// What bears on it, as Kafka lists it, the strongest first.
+    /// Its synonyms, as Kafka lists them, in order of precedence.
     #[must_use]
     pub fn synonyms(&self, own: &Properties, layers: Layers<'_>) -> Vec<Synonym> {
         let mut all = Vec::new();
@@ -87,7 +88,7 @@ impl TopicKey {
 
     fn convert(&self, text: &str, unit: Unit) -> Option<Value> {
         let by = match unit {
-            // Of brokers any negative retention is "for ever", too.
+            // In a broker property, any negative retention also means unlimited.
             Unit::Same
                 if self.key.name == RETENTION
                     && text.trim().parse::<i64>().is_ok_and(|ms| ms < 0) =>
@@ -98,19 +99,19 @@ impl TopicKey {
             Unit::Minutes => 60_000,
             Unit::Hours => 3_600_000,
         };
-        // A negative time is "for ever" in any unit.
+        // A negative time means unlimited in any unit.
         let count: i64 = text.trim().parse().ok()?;
         Some(Value::Number(if count < 0 { -1 } else { count.checked_mul(by)? }))
     }
 }
 
-/// For how long records stay.
+/// The key for the retention time.
 const RETENTION: &str = "retention.ms";
 
-/// Judges the settings `own` that a topic would have.
+/// Validates the settings `own` that a topic would have.
 ///
 /// # Errors
-/// What is wrong, in Kafka's words; answered as INVALID_CONFIG.
+/// A setting is invalid. The message is Kafka's, and is returned as INVALID_CONFIG.
 pub fn validate(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
     validate_keys(own)?;
     validate_lags(own, layers)?;
@@ -155,11 +156,11 @@ pub fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String>
     Ok(())
 }
 
-/// Judges for how long a broker is to keep the records of all topics that do not say so themselves.
+/// Validates a broker's default retention time for topics.
 ///
 /// # Errors
-/// Not at all, which a topic may ask for itself: said of all of them, it is more likely meant as
-/// "without limit". In Kafka's words.
+/// The retention is zero. A single topic may ask for that, but as the default for all topics it was
+/// more likely meant as "unlimited". The message is Kafka's.
 pub fn judge_retention(ms: Option<&str>) -> Result<(), String> {
     if ms.is_some_and(|ms| ms.trim().parse() == Ok(0_i64)) {
         return Err(
@@ -178,13 +179,13 @@ pub struct Cleanup {
     pub compact: bool,
 }
 
-/// Whose time a stored record has.
+/// Which timestamp a stored record has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TimestampType {
-    /// Its creator's.
+    /// The time set by its producer.
     #[default]
     Create,
-    /// That of its append.
+    /// The time of its append.
     Append,
 }
 
@@ -193,15 +194,15 @@ pub enum TimestampType {
 pub enum Throttled {
     /// Every replica of the topic.
     All,
-    /// These.
+    /// No replica.
     #[default]
     None,
-    /// Partitions and brokers.
+    /// These pairs of a partition and a broker.
     Some(BTreeSet<(PartitionIndex, BrokerId)>),
 }
 
 impl Throttled {
-    /// Whether the replica of `partition` on `broker` is.
+    /// Whether the replica of `partition` on `broker` is throttled.
     #[must_use]
     pub fn has(&self, partition: PartitionIndex, broker: BrokerId) -> bool {
         match self {
@@ -224,30 +225,30 @@ impl Throttled {
     }
 }
 
-/// What holds for one topic, typed.
+/// The effective, typed configuration of one topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TopicConfig {
     /// What happens to old segments.
     pub cleanup: Cleanup,
     /// The codec to store batches in; `None` keeps each batch's own.
     pub compression: Option<Compression>,
-    /// How hard gzip compresses; −1 is its own default.
+    /// The gzip compression level. −1 is gzip's own default.
     pub gzip_level: i32,
-    /// How hard lz4 compresses.
+    /// The lz4 compression level.
     pub lz4_level: i32,
-    /// How hard zstd compresses.
+    /// The zstd compression level.
     pub zstd_level: i32,
     /// How long tombstones stay, in ms.
     pub delete_retention_ms: i64,
     /// How long a deleted file stays before it is unlinked, in ms.
     pub file_delete_delay_ms: i64,
-    /// Whose fetching is throttled.
+    /// The followers whose fetches are throttled.
     pub throttled_followers: Throttled,
-    /// Whose serving of followers is throttled.
+    /// The leaders whose responses to followers are throttled.
     pub throttled_leaders: Throttled,
-    /// Sync after so many records, whatever the durability.
+    /// Sync after this many records, in either durability mode.
     pub flush_messages: i64,
-    /// Sync after so many ms, whatever the durability.
+    /// Sync after this many ms, in either durability mode.
     pub flush_ms: i64,
     /// Bytes of log between two index entries.
     pub index_interval_bytes: u32,
@@ -260,27 +261,27 @@ pub struct TopicConfig {
     pub is_local_tier: bool,
     /// How far a record's time may lie behind the clock, in ms.
     pub timestamp_before_max_ms: i64,
-    /// Whose time records have.
+    /// Which timestamp records have.
     pub timestamp_type: TimestampType,
     /// A record is compacted at the latest after this time, in ms.
     pub max_compaction_lag_ms: i64,
     /// A record is not compacted before this time, in ms.
     pub min_compaction_lag_ms: i64,
-    /// The uncompacted share that wakes compaction, in millionths.
+    /// The dirty ratio that triggers compaction, in parts per million.
     pub min_cleanable_dirty_ppm: u32,
     /// In-sync replicas that an acks=all write needs.
     pub min_insync_replicas: u32,
-    /// Whether the space of a segment is taken at once.
+    /// Whether a segment's space is preallocated.
     pub preallocate: bool,
-    /// How large a partition may grow; `None` is without limit.
+    /// The maximum size of a partition. `None` is unlimited.
     pub retention_bytes: Option<u64>,
-    /// How long records stay, in ms; `None` is for ever.
+    /// The retention time, in ms. `None` is unlimited.
     pub retention_ms: Option<i64>,
-    /// How large a segment grows.
+    /// The maximum size of a segment.
     pub segment_bytes: u32,
-    /// How large an index grows.
+    /// The maximum size of an index.
     pub segment_index_bytes: u32,
-    /// By how much at most a roll comes earlier, in ms.
+    /// The maximum jitter by which a segment rolls early, in ms.
     pub segment_jitter_ms: i64,
     /// When a segment is closed even if it is not full, in ms.
     pub segment_ms: i64,
@@ -289,7 +290,8 @@ pub struct TopicConfig {
 }
 
 impl TopicConfig {
-    /// What holds for a topic with the settings `own`. What does not parse any more is passed over.
+    /// The effective config of a topic with the settings `own`. Values that no longer parse are
+    /// skipped.
     #[must_use]
     pub fn new(own: &Properties, layers: Layers<'_>) -> Self {
         let long = |name| number_of(name, own, layers);
@@ -332,8 +334,8 @@ impl TopicConfig {
             segment_index_bytes: size("segment.index.bytes"),
             segment_jitter_ms: long("segment.jitter.ms"),
             segment_ms: match long("max.compaction.lag.ms") {
-                // What is to be compacted in time must be in a sealed segment by then (Kafka's
-                // `LogConfig.maxSegmentMs`).
+                // To be compacted within the lag, records must be in a sealed segment by then
+                // (Kafka's `LogConfig.maxSegmentMs`).
                 lag if lag > 0 && cleanup(own, layers).compact => long("segment.ms").min(lag),
                 _ => long("segment.ms"),
             },
@@ -395,7 +397,8 @@ fn timestamp_type(own: &Properties, layers: Layers<'_>) -> TimestampType {
 }
 
 fn dirty_ppm(own: &Properties, layers: Layers<'_>) -> u32 {
-    // The table bounds it to 0..=1, but Kafka takes NaN too: then nothing is ever dirty enough.
+    // The table limits it to 0..=1, but Kafka also accepts NaN, with which no log is ever dirty
+    // enough.
     match value_of("min.cleanable.dirty.ratio", own, layers) {
         Value::Ratio(ratio) if ratio.is_finite() => (ratio * 1_000_000.0) as u32,
         Value::Ratio(_) | Value::Flag(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => {
