@@ -35,7 +35,7 @@ pub struct Located {
     pub region: Region,
     /// The base offset of the first batch: at or below what was asked for.
     pub first: Offset,
-    /// The offset behind the last batch.
+    /// The offset after the last batch.
     pub next: Offset,
 }
 

@@ -5,9 +5,9 @@ use klamm_protocol::id::{LeaderEpoch, Offset};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// Up to where each log was known to be committed.
+/// The high watermark of each log.
 pub const HIGHS_FILE: &str = "replication-offset-checkpoint";
-/// Where each log begins, unless that is where its first segment does.
+/// The start offset of each log, unless it is the base offset of the first segment.
 pub const STARTS_FILE: &str = "log-start-offset-checkpoint";
 
 /// The last epoch and end offset of a metadata log that was dropped as corrupt. The file exists
@@ -31,8 +31,8 @@ pub fn decode_tail(bytes: &[u8]) -> Option<(LeaderEpoch, Offset)> {
     Some((LeaderEpoch(epoch.parse().ok()?), Offset(end.parse().ok()?)))
 }
 
-/// The text of a file that names an offset for each log's folder: version, count, one
-/// `topic partition offset` a line.
+/// The text of a file with an offset for each log folder: the version, the count, and one
+/// `topic partition offset` per line.
 ///
 /// # Panics
 /// If a folder is not named `topic-partition`.
@@ -47,7 +47,7 @@ pub fn encode(offsets: &BTreeMap<String, Offset>) -> String {
     text
 }
 
-/// Reads that text; `None` where it is not of that form.
+/// Parses that text. `None` if it is malformed.
 #[must_use]
 pub fn decode(text: &str) -> Option<BTreeMap<String, Offset>> {
     let mut lines = text.lines();

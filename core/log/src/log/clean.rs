@@ -37,34 +37,34 @@ const SPENT_MARKERS_MAX: usize = 1 << 20;
 /// overlap only if little else is done between them.
 const LOOKUP_RECORDS: usize = 256;
 
-/// What decides about records beside the records.
+/// The inputs to compaction besides the records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Terms {
-    /// What time it is.
+    /// The current wall clock time.
     pub wall: Timestamp,
-    /// How long tombstones stay that are found now.
+    /// How long the tombstones that this compaction finds are retained.
     pub delete_retention_ms: i64,
-    /// Tombstones stay though their time is over: a replica has yet to fetch them, and would keep
-    /// what they delete.
+    /// Keep expired tombstones, because a replica has yet to fetch them and would otherwise keep
+    /// the records that they delete.
     pub keeps_tombstones: bool,
-    /// The producers that are remembered.
+    /// The producers that the log has state for.
     pub producers: BTreeSet<ProducerId>,
-    /// Segments are joined up to so many bytes.
+    /// Segments are merged up to this size.
     pub segment_bytes: u32,
-    /// Memory for keys: what does not fit is cleaned the next time.
+    /// The memory for keys. Whatever does not fit is left for the next compaction.
     pub key_bytes: u64,
 }
 
-/// What a cleaning has read: the newest offset of each key in what is dirty, and the producers as
-/// of its end.
+/// What a compaction has read: the newest offset of each key in the dirty section, and the producer
+/// state at its end.
 #[derive(Clone, Debug)]
 pub struct Newest {
     offsets: OffsetMap,
     salt: u64,
-    /// Not as of the log's end: what stands behind may be lost or cut, and those before must be
-    /// known then.
+    /// This is not the state at the log's end: later batches may be lost or truncated, and the
+    /// earlier ones must then still be known.
     producers: Producers,
-    /// Behind the last batch that was taken in.
+    /// The offset after the last batch that was read.
     end: Offset,
     outcomes: Outcomes,
     /// The end of the part that was compacted before, which has no aborted records.
@@ -78,7 +78,7 @@ pub struct Newest {
 }
 
 impl Newest {
-    /// Of nothing so far, with so much memory for keys.
+    /// An empty state, with `room` bytes of memory for keys.
     #[must_use]
     pub fn new(room: u64) -> Self {
         Self::with_salt(room, 0)
@@ -131,14 +131,14 @@ impl Newest {
         }
     }
 
-    /// Whether another batch may be taken in. The last one may take more than there is: a log whose
-    /// batches are larger is cleaned all the same.
+    /// Whether another batch may be read. The last one may exceed the memory limit, so that a log
+    /// with larger batches is still compacted.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.offsets.has_room()
     }
 
-    /// Takes in the batch that follows, which was cleaned before: only its producer matters.
+    /// Reads the next batch, which was compacted before, so only its producer matters.
     pub fn pass(&mut self, header: &BatchHeader) {
         self.producers.replay(header);
         self.end = header.next_offset();
@@ -165,7 +165,7 @@ impl Newest {
         self.end = header.next_offset();
     }
 
-    /// Takes in the batch that follows, with its keys.
+    /// Reads the next batch and its keys.
     pub fn take_in(&mut self, batch: &Batch) {
         self.take_in_within(batch, &mut Work::unlimited()).expect("the budget is unlimited");
     }
@@ -173,7 +173,7 @@ impl Newest {
     /// As [`take_in`](Self::take_in), under a CPU budget.
     ///
     /// # Errors
-    /// The budget ran out; nothing was taken in.
+    /// The budget ran out. The batch was not added.
     pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
@@ -192,7 +192,7 @@ impl Newest {
         Ok(())
     }
 
-    /// Whether a producer is remembered by this batch.
+    /// Whether a producer's state depends on this batch.
     fn needs(&self, header: &BatchHeader, terms: &Terms) -> bool {
         if mutant!(CleanForgetsProducers) {
             return false;
@@ -219,14 +219,14 @@ impl Newest {
     }
 }
 
-/// What a cleaning leaves of a batch.
+/// What compaction leaves of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Left {
     /// All of it.
     Whole,
     /// Nothing.
     Nothing,
-    /// This instead.
+    /// A rewritten batch.
     Some(Batch),
 }
 
@@ -247,8 +247,8 @@ pub fn left_of_within(
     work: &mut Work,
 ) -> Result<Left, OverBudget> {
     let header = batch.header();
-    // Of what stands behind the keys that were read no older record has gone, so that no tombstone
-    // may.
+    // Beyond the keys that were read, no older record has been removed, so no tombstone may be
+    // removed either.
     let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end)
     else {
         return Ok(Left::Whole);
@@ -268,7 +268,8 @@ pub fn left_of_within(
         for (Record { head, body, .. }, stays) in records.iter().zip(&mut kept[first..]) {
             let is_tombstone = !body.has_value || header.is_control();
             let is_expired = is_tombstone && is_over;
-            // Compacted topics take none without a key; this one was not always compacted.
+            // Compacted topics reject records without a key, but this topic was not always
+            // compacted.
             *stays &= body.has_key && !is_aborted && !is_expired;
             if *stays {
                 latest = latest.max(Some(head.timestamp(header)));
@@ -284,8 +285,8 @@ pub fn left_of_within(
         has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
     let fresh =
         needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
-    // So a committed batch stands behind each gap: whoever is in sync has that one's epoch, and is
-    // not told to cut within the gap.
+    // This keeps a committed batch after each gap. Every in-sync replica has that batch's epoch,
+    // and so is never asked to truncate within the gap.
     let is_last = header.next_offset() == newest.end;
     if !kept.contains(&true) && !is_remembered && !is_last {
         if header.is_control() {
@@ -338,24 +339,24 @@ fn read_records(
     })
 }
 
-/// What of a log may be cleaned.
+/// The part of a log that may be compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dirt {
-    /// From here on nothing was cleaned.
+    /// The first offset that was never compacted.
     pub from: Offset,
     /// Exclusive: the base offset of the first segment that may not be cleaned.
     pub until: Offset,
     /// Bytes that were cleaned before.
     pub clean_bytes: u64,
-    /// Bytes that were not, and may be.
+    /// Bytes that were not cleaned before, and may be now.
     pub dirty_bytes: u64,
     /// Some of it has waited for `max.compaction.lag.ms`.
     pub is_overdue: bool,
 }
 
 impl Dirt {
-    /// Looks at a log that begins at `start`, was cleaned up to `cleaned`, and is committed below
-    /// `limit`. `None` where nothing may be cleaned.
+    /// Examines a log that starts at `start`, was cleaned up to `cleaned`, and is committed below
+    /// `limit`. `None` if nothing may be cleaned.
     #[must_use]
     pub fn of(
         segments: &Segments,
@@ -368,8 +369,8 @@ impl Dirt {
         let from = cleaned.max(start);
         let mut dirt =
             Self { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
-        // The last batch stays, lest a follower that fetches it all ends below its leader: it may
-        // stand before an active segment that is empty.
+        // The last batch is kept, because the active segment after it may be empty. Otherwise a
+        // follower that fetches everything could end below its leader.
         let last = segments.all().iter().rposition(|segment| segment.bytes > 0).unwrap_or(0);
         for pair in segments.all()[..=last].windows(2) {
             let (segment, end) = (&pair[0], pair[1].base);
@@ -392,7 +393,7 @@ impl Dirt {
         (dirt.dirty_bytes > 0).then_some(dirt)
     }
 
-    /// The share that is dirty, in millionths.
+    /// The dirty ratio, in parts per million.
     #[must_use]
     pub fn ppm(&self) -> u32 {
         let ppm = u128::from(self.dirty_bytes) * 1_000_000

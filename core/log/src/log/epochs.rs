@@ -6,19 +6,19 @@ use klamm_protocol::mutant;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use std::fmt::Write as _;
 
-/// Start offsets by epoch: both strictly rising.
+/// The start offset of each epoch. Both are strictly increasing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Epochs(Vec<(LeaderEpoch, Offset)>);
 
 impl Epochs {
-    /// Notes that `epoch` appended at `start`. Nothing happens where the epoch is already known or
+    /// Records that `epoch` appended at `start`. Does nothing if the epoch is already known or
     /// older.
     pub fn assign(&mut self, epoch: LeaderEpoch, start: Offset) {
         if self.latest().is_some_and(|latest| epoch <= latest) {
             return;
         }
-        // An epoch that began at or behind this offset has no record left below it: it is as if it
-        // never wrote.
+        // An epoch that started at or after this offset has no records below it, so it is dropped
+        // as if it had never written.
         self.0.retain(|(_, at)| *at < start);
         self.0.push((epoch, start));
     }
@@ -35,9 +35,10 @@ impl Epochs {
         &self.0
     }
 
-    /// The largest known epoch at or below `asked`, and where it ended (`OffsetForLeaderEpoch`). An
-    /// epoch before all that is known ended where that begins: what a follower has of it beyond was
-    /// never committed, or is deleted here (Kafka's `LeaderEpochFileCache.endOffsetFor`).
+    /// The largest known epoch at or below `asked`, and its end offset (`OffsetForLeaderEpoch`). An
+    /// epoch older than all known ones ends where the first known one starts: a follower's later
+    /// records of that epoch were never committed, or have been deleted here (Kafka's
+    /// `LeaderEpochFileCache.endOffsetFor`).
     #[must_use]
     pub fn end_of(&self, asked: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
         let next = self.0.partition_point(|(epoch, _)| *epoch <= asked);
@@ -45,24 +46,24 @@ impl Epochs {
         (known, self.0.get(next).map_or(log_end, |(_, start)| *start))
     }
 
-    /// The epoch whose record stands at `offset`; `None` below the first entry.
+    /// The epoch of the record at `offset`. `None` below the first entry.
     #[must_use]
     pub fn at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let next = self.0.partition_point(|(_, start)| *start <= offset);
         Some(self.0.get(next.checked_sub(1)?)?.0)
     }
 
-    /// Whether the batch, read back from this log, was written in the epoch that it names. No
-    /// checksum covers that, since leaders write it anew.
+    /// Whether a batch that was read back from this log has the epoch in which it was written. No
+    /// checksum covers the epoch, because leaders overwrite it.
     #[must_use]
     pub fn explain(&self, header: &BatchHeader) -> bool {
         self.at(header.base_offset).is_none_or(|epoch| epoch == header.leader_epoch)
             || mutant!(RottenEpochTaken)
     }
 
-    /// How many of the `batches` that a leader in epoch `current` sent may follow, from the first
-    /// one on: none is of an epoch before the one that stands in front of it, nor of one that is
-    /// yet to come (KAFKA-18723).
+    /// How many of the leading `batches` from a leader in epoch `current` may be appended: a
+    /// batch's epoch must be neither below that of its predecessor nor above `current`
+    /// (KAFKA-18723).
     #[must_use]
     pub fn followed_by(&self, batches: &[Batch], current: LeaderEpoch) -> usize {
         let mut last = self.latest().unwrap_or(LeaderEpoch(-1));
@@ -74,21 +75,21 @@ impl Epochs {
         batches.iter().map(|batch| batch.header().leader_epoch).take_while(may_follow).count()
     }
 
-    /// Forgets what began at or behind `end`.
+    /// Removes the epochs that start at or after `end`.
     pub fn cut_end(&mut self, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
     }
 
-    /// Forgets what a log of `start..end` has no record of. Of one that is empty the newest epoch
-    /// stays, as when its records are deleted: else it would not be told that an unclean leader
+    /// Removes the epochs that have no record in `start..end`. An empty log keeps its newest epoch,
+    /// as it does when its records are deleted. Otherwise it would not learn that an unclean leader
     /// never had them.
     pub fn cut_to(&mut self, start: Offset, end: Offset) {
         let is_emptied = start == end && start > Offset::ZERO;
         self.cut_end(if is_emptied { end.plus(1) } else { end });
     }
 
-    /// Moves the beginning to `start`: the epoch that holds `start` begins there, older ones are
-    /// forgotten.
+    /// Moves the start to `start`. The epoch that contains `start` now starts there, and older ones
+    /// are removed.
     pub fn cut_start(&mut self, start: Offset) {
         let keep = self.0.partition_point(|(_, at)| *at <= start).saturating_sub(1);
         self.0.drain(..keep);
@@ -97,7 +98,7 @@ impl Epochs {
         }
     }
 
-    /// The file's text: version, count, one `epoch offset` a line.
+    /// The file's text: the version, the count, and one `epoch offset` per line.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.0.len());
@@ -107,7 +108,7 @@ impl Epochs {
         text
     }
 
-    /// Reads the file's text; `None` where it is not of that form, or does not rise.
+    /// Parses the file's text. `None` if it is malformed or not increasing.
     #[must_use]
     pub fn decode(text: &str) -> Option<Self> {
         let mut lines = text.lines();

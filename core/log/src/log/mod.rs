@@ -35,7 +35,7 @@ use segments::{Segment, Segments};
 use std::collections::{BTreeMap, VecDeque};
 use store_op::{Cleaned, StoreFault, StoreOp};
 
-/// A log as its files say, after recovery: everything in it is written and synced.
+/// A log's state as recovered from its files. All of it is written and synced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recovered {
     /// The log start offset.
@@ -44,22 +44,22 @@ pub struct Recovered {
     pub end: Offset,
     /// In order; the last one is the active one. Never empty.
     pub segments: Vec<Segment>,
-    /// Cut to `start..end`.
+    /// Truncated to `start..end`.
     pub epochs: Epochs,
-    /// Whether the file of the epochs has all of them; on a full disk it may lack some.
+    /// Whether the leader epoch checkpoint has all epochs. On a full disk it may lack some.
     pub epochs_saved: bool,
     /// Equal to a replay of the whole log.
     pub producers: Producers,
     /// Whether compaction may have left gaps between its batches.
     pub has_gaps: bool,
-    /// Below here it was cleaned.
+    /// The log was compacted below this offset.
     pub cleaned: Offset,
-    /// As of where the newest producer snapshot is that was found whole, and is durable.
+    /// The offset of the newest producer snapshot that was found intact and is durable.
     pub snapshot: Option<Offset>,
 }
 
 impl Recovered {
-    /// A log that was just made.
+    /// A newly created log.
     #[must_use]
     pub fn empty() -> Self {
         Self {
@@ -76,12 +76,12 @@ impl Recovered {
     }
 }
 
-/// A log directory as the store found it at its start.
+/// A log directory as the store found it at startup.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FoundDir {
-    /// Which of `log.dirs`.
+    /// Its index in `log.dirs`.
     pub dir: DirId,
-    /// Its `directory.id`: a new one at each format.
+    /// Its `directory.id`, which changes each time it is formatted.
     pub id: Uuid,
     /// What was written when it was closed cleanly; `None` after a crash.
     pub clean: Option<Bytes>,
@@ -91,14 +91,14 @@ pub struct FoundDir {
     pub saved: BTreeMap<String, Bytes>,
 }
 
-/// A log that the store found at its start.
+/// A log that the store found at startup.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FoundLog {
     /// The handle that the store gave it.
     pub log: LogId,
     /// Its folder: `topic-partition`.
     pub name: String,
-    /// From `partition.metadata`; `Uuid::ZERO` where that file is missing.
+    /// From `partition.metadata`; `Uuid::ZERO` if that file is missing.
     pub topic: Uuid,
     /// The log, or why it is offline.
     pub state: Result<Recovered, StoreFault>,
@@ -121,8 +121,8 @@ pub struct Log {
     syncing: bool,
     segments: Segments,
     epochs: Epochs,
-    /// The same of all segments that are there, as the file has them: until its start is durable, a
-    /// crash takes the log back to where the first segment begins.
+    /// The epochs of all existing segments, as in the checkpoint file. Until the log start offset
+    /// is durable, a crash resets it to the start of the first segment.
     file_epochs: Epochs,
     producers: Producers,
     has_gaps: bool,
@@ -133,7 +133,7 @@ pub struct Log {
     /// The bytes that were appended since the last snapshot, and that snapshot's size.
     bytes_since_snapshot: u64,
     snapshot_bytes: u64,
-    /// The file of the epochs could not be saved, and lacks some.
+    /// The leader epoch checkpoint could not be saved, and lacks some epochs.
     epochs_unsaved: bool,
     /// That file lacks the latest epochs, and has not been given to the store yet.
     epochs_deferred: bool,
@@ -198,8 +198,8 @@ impl Log {
         self.start
     }
 
-    /// Whether it is empty, and `batch` holds its first offset, but not as the first one of its
-    /// records.
+    /// Whether it is empty, and its start offset is inside `batch` but not at the batch's first
+    /// record.
     #[must_use]
     pub fn begins_within(&self, batch: &Batch) -> bool {
         let header = batch.header();
@@ -212,13 +212,13 @@ impl Log {
         self.end
     }
 
-    /// Up to where it is readable.
+    /// The offset up to which it is readable.
     #[must_use]
     pub fn written(&self) -> Offset {
         self.written
     }
 
-    /// Up to where an acknowledgement may count on it.
+    /// The offset up to which it is durable enough to acknowledge.
     #[must_use]
     pub fn durable(&self) -> Offset {
         match self.durability {
@@ -227,19 +227,19 @@ impl Log {
         }
     }
 
-    /// Up to where it survives power loss.
+    /// The offset up to which it survives a power loss.
     #[must_use]
     pub fn synced(&self) -> Offset {
         self.synced
     }
 
-    /// Whether a batch need not begin where the one before ended: compaction has taken some away.
+    /// Whether there may be gaps between batches, because compaction has removed some.
     #[must_use]
     pub fn has_gaps(&self) -> bool {
         self.has_gaps
     }
 
-    /// Below here it was cleaned.
+    /// The offset below which it was compacted.
     #[must_use]
     pub fn cleaned(&self) -> Offset {
         self.cleaned
@@ -355,7 +355,7 @@ impl Log {
         (!bytes.is_empty()).then(|| (aborted::index_path(&self.name, base), bytes))
     }
 
-    /// Forgets producers that have been silent since `before`.
+    /// Expires the producers that have been idle since `before`.
     pub fn expire_producers(&mut self, before: Timestamp) {
         self.producers.expire(before);
     }
@@ -365,8 +365,8 @@ impl Log {
         self.producers.evict_marker_only();
     }
 
-    /// Takes `batch` in at the end, under `epoch`, rolling first where it must. What the store has
-    /// to do is pushed to `ops`, in order. Returns the stamped batch.
+    /// Appends `batch` in `epoch`, rolling first if necessary. The store operations are pushed to
+    /// `ops` in order. Returns the stamped batch.
     pub fn append_as_leader(
         &mut self,
         batch: &Batch,
@@ -380,8 +380,8 @@ impl Log {
         stamped
     }
 
-    /// Takes in a batch as its leader stamped it: it begins at the end, or behind it, where
-    /// compaction has taken away what stood between.
+    /// Appends a batch as its leader stamped it. It starts at the log end offset, or later if
+    /// compaction has removed the batches in between.
     pub fn append_stamped(
         &mut self,
         stamped: &Batch,
@@ -397,8 +397,8 @@ impl Log {
             self.end,
             self.name
         );
-        // Behind a gap a new epoch is taken to begin with that: the one before may have ended
-        // anywhere in it.
+        // A new epoch after a gap is taken to start where the gap starts, because the previous
+        // epoch may have ended anywhere in it.
         let gap = self.end;
         if header.base_offset > gap {
             probe!("a follower takes in a batch behind a gap");
@@ -406,8 +406,8 @@ impl Log {
         }
         let is_far = |base: Offset| header.last_offset().since(base) > i64::from(i32::MAX);
         if is_far(self.end) {
-            // KAFKA-4451: behind a gap that compaction has left no file of the segment before could
-            // name it.
+            // KAFKA-4451: after a large compaction gap, the relative offset would not fit in the
+            // previous segment's files.
             probe!("a segment begins behind a gap of billions");
             self.end = header.base_offset;
         }
@@ -441,7 +441,7 @@ impl Log {
         self.end = header.next_offset();
     }
 
-    /// Seals the active segment. The producers as of its end go to a snapshot.
+    /// Seals the active segment, and snapshots the producer state at its end.
     pub fn roll_segment(&mut self, ops: &mut store_op::Ops) {
         self.segments.roll(self.end);
         ops.writes.push(StoreOp::Roll { log: self.id, at: self.end });
@@ -449,8 +449,8 @@ impl Log {
         self.save_producers(ops);
     }
 
-    /// Recovery reads only what stands behind the newest snapshot: none is taken while the file of
-    /// the epochs lacks some of those before.
+    /// Recovery reads only the batches after the newest snapshot, so none is taken while the leader
+    /// epoch checkpoint lacks earlier epochs.
     fn save_producers(&mut self, ops: &mut store_op::Ops) {
         if mutant!(DiscardUnremembered) || self.epochs_unsaved {
             return;
@@ -503,7 +503,7 @@ impl Log {
             .map(|(at, _)| *at)
     }
 
-    /// Whether the store has saved the epochs.
+    /// Records whether the store has saved the epochs.
     pub fn epochs_saved(&mut self, is_saved: bool) {
         if !is_saved {
             probe!("the epochs of a log could not be saved");
@@ -544,7 +544,7 @@ impl Log {
         self.snapshot()
     }
 
-    /// Whether the store has saved the producers as of `at`.
+    /// Records whether the store has saved the producer snapshot at `at`.
     pub fn producers_saved(&mut self, at: Offset, is_saved: bool) {
         if is_saved {
             self.snapshots.insert(at, true);
@@ -554,7 +554,7 @@ impl Log {
         }
     }
 
-    /// The store has passed over the snapshot as of `at`, for a later one.
+    /// The store has skipped the snapshot at `at` in favor of a later one.
     pub fn forget_snapshot(&mut self, at: Offset) {
         self.snapshots.remove(&at);
     }
@@ -567,8 +567,8 @@ impl Log {
         *self.producers.aborted_mut() = aborted;
     }
 
-    /// Whether the snapshots that were given to the store have become durable is not known, and
-    /// nobody will say so.
+    /// Forgets all snapshots, because it is unknown whether those given to the store became
+    /// durable, and that will never be reported.
     pub fn forget_snapshots(&mut self) {
         self.snapshots.clear();
     }
@@ -583,13 +583,13 @@ impl Log {
         self.durability == Durability::Fsync
     }
 
-    /// Whether a sync is due; the caller must then issue it. At most one is under way: the next
-    /// covers all that came meanwhile.
+    /// Whether a sync is due. The caller must then issue it. At most one is in flight, and the next
+    /// covers everything appended meanwhile.
     pub fn wants_sync(&mut self) -> bool {
         self.syncs_appends() && self.begin_sync()
     }
 
-    /// The same in either mode of durability.
+    /// Like `wants_sync`, but in either durability mode.
     pub fn begin_sync(&mut self) -> bool {
         let due = !self.syncing && self.synced < self.end;
         self.syncing |= due;
@@ -622,15 +622,15 @@ impl Log {
         }
         assert!(to <= self.end, "the start {to} would pass the end {}", self.end);
         self.start = to;
-        // Should the store recover the log anew, it shall begin there.
+        // If the store recovers the log again, it must start there.
         ops.writes.push(StoreOp::Discard { log: self.id, start: to, below: Offset::ZERO });
         self.epochs.cut_start(to);
     }
 
-    /// Discards the segments below the start whose producers a durable snapshot holds: after a
-    /// crash nothing else would tell what a producer's next batch is. Where none does, one is taken
-    /// now, and the segments go another time. A snapshot that is not committed, or lies above what
-    /// is durable here, may be cut off, and does not count.
+    /// Discards the segments below the start offset whose producer state is in a durable snapshot.
+    /// After a crash, nothing else would give a producer's next sequence. If there is no such
+    /// snapshot, one is taken now and the segments are discarded later. A snapshot that is not
+    /// committed, or is above the local durable offset, may be truncated away and does not count.
     pub fn discard_segments(&mut self, high: Offset, ops: &mut store_op::Ops) {
         if let Some(at) = self.committed_snapshot(high) {
             self.discard_segments_below(at, ops);
@@ -662,18 +662,18 @@ impl Log {
         }
     }
 
-    /// Forgets its leader epochs: it has no record of any.
+    /// Removes all leader epochs, because the log has no records of any.
     pub fn clear_epochs(&mut self, ops: &mut store_op::Ops) {
         (self.epochs, self.file_epochs) = (Epochs::default(), Epochs::default());
         ops.saves.push(self.epoch_checkpoint());
     }
 
-    /// A cleaning begins: from now on a batch may be missing between others.
+    /// A compaction begins, so from now on there may be gaps between batches.
     pub fn expect_gaps(&mut self) {
         self.has_gaps = true;
     }
 
-    /// What a cleaning needs to know of it.
+    /// The inputs that a compaction of this log needs.
     #[must_use]
     pub fn terms(
         &self,
@@ -692,15 +692,15 @@ impl Log {
         }
     }
 
-    /// What of it may be cleaned, where it is committed below `limit`.
+    /// The part that may be compacted, if the log is committed below `limit`.
     #[must_use]
     pub fn dirt(&self, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<Dirt> {
         Dirt::of(&self.segments, self.start, self.cleaned, limit, config, wall)
     }
 
-    /// The store has cleaned it, or a part. The producer snapshots of segments that were joined to
-    /// others go, below the newest one that is durable, and so do their transaction indexes, if
-    /// they have no aborted records left. Returns their names.
+    /// Applies a complete or partial compaction by the store. The producer snapshots of merged
+    /// segments are removed if they are below the newest durable one, and so are their transaction
+    /// indexes if they have no aborted records left. Returns the names of those files.
     pub fn take_over_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
         self.has_gaps |= cleaned.has_gaps;
         self.cleaned = cleaned.dirty;
@@ -733,7 +733,7 @@ impl Log {
         }
     }
 
-    /// What must hold of it after every step.
+    /// Checks the invariants that must hold after every step.
     pub fn check(&self, high: Offset) {
         assert!(self.start <= high, "start {} passed high {high} of {}", self.start, self.name);
         assert!(high <= self.end, "high {high} passed the end {} of {}", self.end, self.name);
@@ -769,9 +769,9 @@ pub fn snapshot_path(folder: &str, at: Offset) -> String {
 pub struct SmallFile {
     /// Its path below the log directory.
     pub name: String,
-    /// What it shall hold.
+    /// Its content.
     pub bytes: Bytes,
-    /// What that is.
+    /// The kind of content.
     pub holds: Holds,
 }
 
@@ -797,7 +797,8 @@ mod tests {
     use klamm_protocol::testing::panics;
     use klamm_protocol::wire::batch::BatchHeader;
 
-    /// A log that ends at 1, where it was rolled, durable up to there. All of it may go.
+    /// A log that ends at 1, where it was rolled, and is durable up to there. All of it may be
+    /// deleted.
     fn rolled() -> Log {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
@@ -867,7 +868,7 @@ mod tests {
         assert_eq!(rolls, [false, false, false, true]);
     }
 
-    /// KAFKA-4451: files name offsets by their distance from the segment's first, in 32 bits.
+    /// KAFKA-4451: files store offsets relative to the segment's base offset, in 32 bits.
     #[test]
     fn behind_a_gap_of_billions_a_segment_begins() {
         passes!("a segment begins behind a gap of billions");
@@ -1017,8 +1018,8 @@ mod tests {
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
     }
 
-    /// Seed 42 of three nodes: the start was not durable when the node died, and the file said of
-    /// the first records that they were of the next epoch.
+    /// Seed 42 with three nodes: the log start offset was not durable when the node crashed, and
+    /// the checkpoint assigned the first records to the next epoch.
     #[test]
     fn the_file_of_epochs_tells_of_all_segments_that_are_there() {
         let mut epochs = Epochs::default();
@@ -1033,8 +1034,8 @@ mod tests {
         assert_eq!(log.epoch_checkpoint().bytes, text);
     }
 
-    /// Seed 30369 of two nodes: recovery found an epoch, had no room to save it, and a snapshot
-    /// told the next one to pass it over.
+    /// Seed 30369 with two nodes: recovery found an epoch but had no space to save it, and a
+    /// snapshot made the next recovery skip it.
     #[test]
     fn epochs_that_recovery_could_not_save_are_saved_before_any_snapshot() {
         let mut epochs = Epochs::default();

@@ -38,9 +38,9 @@ pub struct Remembered {
     pub last_sequence: Sequence,
     /// Its last offset.
     pub last_offset: Offset,
-    /// Last less first offset; the same for sequences.
+    /// The last offset minus the first. The sequences differ by the same amount.
     pub offset_delta: i32,
-    /// Its largest time.
+    /// Its largest timestamp.
     pub timestamp: Timestamp,
 }
 
@@ -86,23 +86,23 @@ pub struct Producers {
 pub enum Verdict {
     /// It is new: append it.
     Accept,
-    /// It stands in the log: answer as its original was answered, no earlier.
+    /// It is already in the log. Respond as for the original, but no earlier than for that.
     Duplicate {
         /// The original's first offset.
         base: Offset,
         /// The original's last offset.
         last: Offset,
-        /// The original's largest time.
+        /// The original's largest timestamp.
         timestamp: Timestamp,
     },
 }
 
-/// A snapshot file that is not one.
+/// A malformed snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadSnapshot;
 
 impl Producers {
-    /// Takes in a batch that is in the log, which may be a transaction marker.
+    /// Applies a batch that is in the log, which may be a transaction marker.
     pub fn replay_batch(&mut self, batch: &Batch) {
         let Some(marker) = Marker::of(batch) else { return self.replay(batch.header()) };
         self.in_epoch(batch.header());
@@ -122,7 +122,7 @@ impl Producers {
         producer
     }
 
-    /// Takes in a batch that is in the log. Batches without a producer id change nothing, and
+    /// Applies a batch that is in the log. Batches without a producer id change nothing, and
     /// markers need [`replay_batch`](Self::replay_batch).
     pub fn replay(&mut self, header: &BatchHeader) {
         if !header.is_idempotent() || header.is_control() {
@@ -143,14 +143,14 @@ impl Producers {
     /// without a producer id are always accepted.
     ///
     /// # Errors
-    /// `INVALID_PRODUCER_EPOCH` for a fenced incarnation, `OUT_OF_ORDER_SEQUENCE_NUMBER` where a
-    /// batch is missing before this one, or this one is older than what is remembered.
+    /// `INVALID_PRODUCER_EPOCH` for a fenced incarnation. `OUT_OF_ORDER_SEQUENCE_NUMBER` if a batch
+    /// is missing before this one, or this one is older than the retained batches.
     /// `INVALID_TXN_STATE` for a batch outside of the producer's open transaction.
     pub fn judge(&self, header: &BatchHeader) -> Result<Verdict, ErrorCode> {
         if !header.is_idempotent() {
             return Ok(Verdict::Accept);
         }
-        // KIP-360: a producer whose state has expired goes on where it was.
+        // KIP-360: a producer whose state has expired continues with its current sequence.
         let Some(producer) = self.by_id.get(&header.producer_id) else {
             return Ok(Verdict::Accept);
         };
@@ -349,7 +349,7 @@ impl Producers {
     /// [`Aborted::import`].
     ///
     /// # Errors
-    /// `BadSnapshot` where version, checksum or length is wrong.
+    /// `BadSnapshot` if the version, checksum or length is wrong.
     pub fn decode(mut file: Bytes) -> Result<Self, BadSnapshot> {
         if file.len() < 10 || file.get_i16() != VERSION || file.get_u32() != crc32c::crc32c(&file) {
             return Err(BadSnapshot);

@@ -33,16 +33,15 @@ pub fn has_expired(
 /// One segment of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Segment {
-    /// The offset in its file's name: no record in it lies below.
+    /// The base offset in its file name. No record in it is below this.
     pub base: Offset,
     /// Bytes in its log file.
     pub bytes: u64,
-    /// The time of its first batch (that batch's largest time); `Timestamp::NONE` while it is
-    /// empty.
+    /// The largest timestamp of its first batch. `Timestamp::NONE` while it is empty.
     pub first_timestamp: Timestamp,
-    /// The largest time of its records; `Timestamp::NONE` while it is empty.
+    /// The largest timestamp of its records. `Timestamp::NONE` while it is empty.
     pub max_timestamp: Timestamp,
-    /// The last offset of the first batch that has that time: a time-index entry.
+    /// The last offset of the first batch with that timestamp, as in a time index entry.
     pub max_timestamp_offset: Offset,
 }
 
@@ -59,7 +58,7 @@ impl Segment {
         }
     }
 
-    /// Takes in a batch that was appended to it.
+    /// Accounts for a batch that was appended to it.
     pub fn append(&mut self, header: &BatchHeader) {
         if self.bytes == 0 {
             self.first_timestamp = header.max_timestamp;
@@ -72,7 +71,7 @@ impl Segment {
     }
 
     /// Whether `header` must go to a new segment (Kafka's `LogSegment.shouldRoll`): by size, by the
-    /// age of the first record, or because a file's relative offsets would not reach.
+    /// age of the first record, or because a file's relative offsets would overflow.
     #[must_use]
     pub(crate) fn must_roll(
         &self,
@@ -89,8 +88,8 @@ impl Segment {
         let ages_until = config.segment_ms - self.jitter(config);
         let old = self.first_timestamp != Timestamp::NONE
             && newest.0.saturating_sub(self.first_timestamp.0) > ages_until;
-        // An index entry takes 8 bytes and is due once in `index_interval_bytes`; a batch has one
-        // at most, and one offset at least.
+        // An index entry takes 8 bytes and is written once per `index_interval_bytes`. A batch has
+        // at most one entry and at least one offset.
         let offsets = u64::try_from(header.base_offset.since(self.base)).unwrap_or(0);
         let entries = offsets.min(self.bytes / u64::from(config.index_interval_bytes.max(1)));
         let index_full = entries >= u64::from(config.segment_index_bytes / 8);
@@ -100,9 +99,9 @@ impl Segment {
 }
 
 impl Segment {
-    /// By how many ms it rolls earlier than its age asks for (`segment.jitter.ms`), so that logs
-    /// that began at once do not roll at once. Drawn from what tells segments apart, so that a log
-    /// that is opened again rolls where it would have (Kafka draws anew).
+    /// How many ms early the segment rolls (`segment.jitter.ms`), so that logs that were created
+    /// together do not roll together. It is derived from the segment's identity, so a reopened log
+    /// rolls at the same point. Kafka draws a new value instead.
     fn jitter(&self, config: &TopicConfig) -> i64 {
         let most = config.segment_jitter_ms.min(config.segment_ms);
         if most <= 0 {
@@ -120,7 +119,8 @@ impl Segment {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Segments {
     all: Vec<Segment>,
-    /// Segments that end at or below here are forgotten, whoever may still know of them.
+    /// Segments that end at or below this offset are discarded, even if they are still listed
+    /// elsewhere.
     gone: Offset,
     /// When this replica last appended to each segment, by base offset. Entries of segments that
     /// compaction has joined to others stay.
@@ -154,7 +154,7 @@ impl Segments {
         self.all.last().expect("never empty")
     }
 
-    /// Takes in a batch at the end of the active segment.
+    /// Accounts for a batch at the end of the active segment.
     pub fn append(&mut self, header: &BatchHeader) {
         self.all.last_mut().expect("never empty").append(header);
     }
@@ -253,8 +253,8 @@ impl Segments {
         self.all.iter().map(|s| s.bytes).sum()
     }
 
-    /// The largest time, and an offset that has it; among equals the oldest. Segments that end at
-    /// or below `start` are left out.
+    /// The largest timestamp and an offset that has it, the oldest if there are several. Segments
+    /// that end at or below `start` are ignored.
     #[must_use]
     pub fn youngest(&self, start: Offset) -> Option<(Timestamp, Offset)> {
         let below = self.all.windows(2).take_while(|pair| pair[1].base <= start).count();
@@ -266,9 +266,9 @@ impl Segments {
         Some((best.max_timestamp, best.max_timestamp_offset))
     }
 
-    /// The log start offset that retention asks for: segments go whole, oldest first, by age and by
-    /// size, none that reaches above `limit` (the high watermark). The active one counts too if it
-    /// has aged; its records then lie below the returned offset.
+    /// The log start offset that retention requires. Whole segments are deleted, oldest first, by
+    /// age and by size, but none that reaches above `limit` (the high watermark). The active
+    /// segment counts too if it has expired. Its records are then below the returned offset.
     #[must_use]
     pub fn retained_from(
         &self,
@@ -296,8 +296,8 @@ impl Segments {
         from
     }
 
-    /// Whether the active segment holds only records older than retention allows: it is rolled, so
-    /// that it can go.
+    /// Whether all records of the active segment are past retention. It is then rolled, so that it
+    /// can be deleted.
     #[must_use]
     pub fn active_aged(&self, config: &TopicConfig, wall: Timestamp) -> bool {
         self.active().bytes > 0 && self.is_aged(self.all.len() - 1, config, wall)
@@ -312,8 +312,9 @@ impl Segments {
         gone > 0
     }
 
-    /// Puts what a cleaning has made in the place of the segments below `until`. Returns the bases
-    /// of those that were joined to others. What was forgotten meanwhile stays so.
+    /// Replaces the segments below `until` with the output of a compaction. Returns the base
+    /// offsets of those that were merged into others. Segments that were discarded meanwhile stay
+    /// discarded.
     pub fn replace(&mut self, cleaned: &[Segment], until: Offset) -> Vec<Offset> {
         let kept = self.all.partition_point(|segment| segment.base < until).min(self.all.len() - 1);
         let times: Vec<_> =

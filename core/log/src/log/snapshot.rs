@@ -7,13 +7,13 @@ use super::epochs::Epochs;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 
-/// How the files of snapshots end.
+/// The suffix of snapshot files.
 pub const CHECKPOINT: &str = ".checkpoint";
 
-/// A snapshot, by what it stands for: the log below `end`, whose last record is of `epoch`.
+/// Identifies a snapshot of the log below `end`, whose last record has `epoch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
-    /// The offset behind the last record that it holds.
+    /// The offset after its last record.
     pub end: Offset,
     /// That record's epoch.
     pub epoch: LeaderEpoch,
@@ -41,25 +41,26 @@ impl SnapshotId {
     }
 }
 
-/// Where a replica stands that has everything below an offset, the last record of some epoch.
+/// How a replica's log relates to the leader's, given its end offset and last epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// Its log is a part of the leader's.
+    /// Its log is a prefix of the leader's.
     Sound,
-    /// The leader's log ends that epoch, or the one before it, at `end`: the replica parts from it
-    /// there, or before.
+    /// That epoch, or the one before it, ends at `end` in the leader's log. The replica diverges
+    /// there or earlier.
     Diverging {
-        /// The largest epoch of the leader's that is not above the replica's.
+        /// The leader's largest epoch that is not above the replica's.
         epoch: LeaderEpoch,
         /// Where it ends.
         end: Offset,
     },
-    /// The log alone does not tell, or no longer has what follows: it begins with this snapshot.
+    /// The log alone cannot validate the position, or no longer has the following records. The
+    /// replica must start from this snapshot.
     Behind(SnapshotId),
 }
 
-/// What a leader's log knows of a replica's. `kept` are the leader's snapshots, in order. An epoch
-/// of −1 is that of a log without records.
+/// Validates a replica's position against the leader's log. `kept` are the leader's snapshots, in
+/// order. An epoch of −1 means a log without records.
 pub fn standing(
     (start, end): (Offset, Offset),
     epochs: &Epochs,
@@ -70,8 +71,8 @@ pub fn standing(
     let latest = kept.next_back().or(earliest);
     if let (Some(earliest), Some(latest)) = (earliest, latest) {
         let is_between = offset == start && start > Offset::ZERO && epoch != earliest.epoch;
-        // A snapshot is shorter than the log that it stands for: whoever has nothing begins with it
-        // in any case.
+        // A snapshot is shorter than the log that it replaces, so an empty replica always starts
+        // from it.
         if offset == Offset::ZERO || offset < start || is_between || epoch < earliest.epoch {
             return Standing::Behind(latest);
         }

@@ -12,87 +12,89 @@ use klamm_protocol::wire::batch::Batch;
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreOp {
-    /// Makes the folder `name` (Kafka's `topic-partition`) with an empty segment at offset 0,
-    /// durably.
+    /// Durably creates the folder `name` (Kafka's `topic-partition`) with an empty segment at
+    /// offset 0.
     Create {
         /// Its handle from now on.
         log: LogId,
-        /// Where.
+        /// The log directory.
         dir: DirId,
         /// `topic-partition`
         name: String,
-        /// Goes to `partition.metadata`.
+        /// Written to `partition.metadata`.
         topic: Uuid,
     },
     /// Durably removes the log: the folder is renamed at once and unlinked later. Regions that were
     /// located stay readable for a while.
     Delete {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// The folder stays, under a name that ends in `-stray`: nobody knows whose it is.
+        /// Keep the folder under a name that ends in `-stray`, because its owner is unknown.
         aside: bool,
     },
-    /// Writes stamped batches behind the log's end.
+    /// Appends stamped batches at the log's end.
     Append {
-        /// Which.
+        /// The log.
         log: LogId,
         /// The base offset of the first batch: must be the log's end.
         at: Offset,
-        /// In order, each beginning where the one before ended; later, where the leader's log has a
+        /// In order. Each starts where the previous one ended, or later if the leader's log has a
         /// gap.
         batches: Vec<Batch>,
     },
     /// Seals the active segment and begins the next at `at`. The sealed one is synced before the
     /// recovery point passes it.
     Roll {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// The new segment's base offset: the log's end, or behind it, where compaction has taken
-        /// away what stood between.
+        /// The new segment's base offset: the log end offset, or a later one if compaction has
+        /// removed the batches in between.
         at: Offset,
     },
     /// Makes all appends issued before durable.
     Sync {
-        /// Which.
+        /// The log.
         log: LogId,
     },
-    /// Cuts the log so that it ends at `to`, durably.
+    /// Durably truncates the log so that it ends at `to`.
     Truncate {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// The new end; if it lies inside of a batch, that batch goes whole.
+        /// The new end offset. If it is inside a batch, that whole batch is removed.
         to: Offset,
     },
-    /// Drops everything that the log holds, so that it begins and ends at `at`, durably: no record,
-    /// no leader epoch, no producer. A log that is `Damaged` takes it as well, and is whole again;
-    /// so does one that a full disk has closed. The files of the segments above `at` stay as
-    /// [replaced segments](super::replaced).
+    /// Durably drops the log's records, leader epochs and producers, so that it starts and ends at
+    /// `at`. This also works on a log that is `Damaged` or that a full disk has closed, and makes
+    /// it usable again. The files of the segments above `at` stay as [replaced
+    /// segments](super::replaced).
     Restart {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// Its only offset.
+        /// The new log start and end offset.
         at: Offset,
     },
     /// Moves the log start up, and unlinks the segments that end at or below `below`; never the
     /// active one.
     Discard {
-        /// Which.
+        /// The log.
         log: LogId,
         /// The log start offset.
         start: Offset,
         /// At most `start`.
         below: Offset,
     },
-    /// Reduces sealed segments to the newest record of each key, and joins small ones. Offsets
-    /// stay. What is not known to be durable stays as it is.
+    /// Compacts sealed segments to the newest record of each key, and merges small ones. Offsets
+    /// are preserved. Data that is not known to be durable is left unchanged.
     Clean {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// From here on nothing was ever cleaned: the keys of what stands here tell what may go.
+        /// The first offset that was never compacted. The keys from here on determine what may be
+        /// removed.
         dirty: Offset,
-        /// Exclusive, the base offset of a segment: nothing at or above is looked at.
+        /// The exclusive end, which is the base offset of a segment. Nothing at or above it is
+        /// read.
         until: Offset,
-        /// What else decides.
+        /// The other inputs to compaction.
         terms: Box<Terms>,
         /// The other replicas have compacted their logs up to here. Later tombstones and markers
         /// get no delete horizon yet.
@@ -100,37 +102,37 @@ pub enum StoreOp {
     },
     /// Closes the log and recovers it from its files, as at start.
     Reopen {
-        /// Which.
+        /// The log.
         log: LogId,
     },
     /// Finds and verifies the bytes of whole batches from the one that holds `from` up to `until`,
     /// within one segment.
     Locate {
-        /// Which.
+        /// The log.
         log: LogId,
         /// An offset within the log.
         from: Offset,
         /// Exclusive: high watermark, last stable offset or log end.
         until: Offset,
-        /// At most so many bytes, but one whole batch in any case.
+        /// The size limit. At least one whole batch is returned regardless.
         max_bytes: u32,
     },
     /// Reads and checks whole batches, from the one that holds `from`.
     Load {
-        /// Which.
+        /// The log.
         log: LogId,
         /// An offset within the log.
         from: Offset,
         /// Exclusive.
         until: Offset,
-        /// At most so many bytes, but one whole batch in any case.
+        /// The size limit. At least one whole batch is returned regardless.
         max_bytes: u32,
     },
     /// Finds the first record whose time is at or after `time`.
     FindTime {
-        /// Which.
+        /// The log.
         log: LogId,
-        /// The time asked for.
+        /// The target timestamp.
         time: Timestamp,
         /// The log start offset: only records from there on count.
         from: Offset,
@@ -139,7 +141,7 @@ pub enum StoreOp {
     },
     /// Replaces a small file, atomically and durably.
     Save {
-        /// Where.
+        /// The log directory.
         dir: DirId,
         /// Relative path.
         name: String,
@@ -148,30 +150,30 @@ pub enum StoreOp {
     },
     /// Removes a small file, if it is there, or [replaced segments](super::replaced).
     Remove {
-        /// Where.
+        /// The log directory.
         dir: DirId,
         /// Relative path.
         name: String,
     },
     /// Reads a part of a small file.
     Read {
-        /// Where.
+        /// The log directory.
         dir: DirId,
         /// Relative path.
         name: String,
         /// The first byte.
         from: u64,
-        /// At most so many bytes.
+        /// The maximum number of bytes.
         max_bytes: u32,
     },
     /// How large the directory's file system is, and how many bytes of it are free.
     Space {
-        /// Which.
+        /// The log directory.
         dir: DirId,
     },
 }
 
-/// What the store shall do: writes in order, and small files of the log's folder.
+/// Operations for the store: ordered writes, and small files in the log's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ops {
     /// In this order.
@@ -180,13 +182,13 @@ pub struct Ops {
     pub saves: Vec<SmallFile>,
 }
 
-/// A log that was cleaned.
+/// The result of a compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cleaned {
-    /// Below here no key has a newer record below here: what is dirty begins here now. Where it
-    /// was, if the cleaning ended early.
+    /// The new start of the dirty section: below it, each key has only its newest record. Unchanged
+    /// if the compaction ended early.
     pub dirty: Offset,
-    /// Exclusive: the base offset of the first segment that is as it was.
+    /// The exclusive end: the base offset of the first unchanged segment.
     pub until: Offset,
     /// The segments below that.
     pub segments: Vec<Segment>,
@@ -194,32 +196,32 @@ pub struct Cleaned {
     pub has_gaps: bool,
     /// Bytes that were read and written.
     pub bytes: u64,
-    /// Why it ended early; what was done stays done.
+    /// Why it ended early. Completed steps remain in effect.
     pub fault: Option<StoreFault>,
 }
 
-/// How an operation ended badly.
+/// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreFault {
-    /// The log directory is offline: this operation, everything outstanding there, and everything
-    /// to come there fails.
+    /// The log directory is offline. This operation fails, as do all outstanding and future ones in
+    /// that directory.
     Offline {
         /// Which directory.
         dir: DirId,
         /// What happened, for the operator.
         why: String,
     },
-    /// A bad batch below the recovery point: this log is offline, and nothing of it was cut.
+    /// A corrupt batch below the recovery point. This log is offline, and nothing was truncated.
     Damaged {
         /// Where the damage begins.
         at: Offset,
         /// What is wrong, for the operator.
         why: String,
     },
-    /// The disk is full: what was half written was cut back. Appends and `Truncate` of this log
-    /// fail until `Reopen`; one that could not be made is unknown.
+    /// The disk is full, and the partial write was truncated. Appends and `Truncate` on this log
+    /// fail until `Reopen`. A log that could not be created does not exist.
     Full,
-    /// An append of this log failed before; it wants `Reopen`.
+    /// An earlier append to this log failed. It needs `Reopen`.
     Closed,
     /// No such log (deleted meanwhile), an offset outside of it, or no such small file.
     Gone,

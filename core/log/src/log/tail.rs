@@ -11,7 +11,7 @@ use klamm_protocol::mutant;
 use klamm_protocol::wire::batch::Batch;
 use std::collections::{VecDeque, vec_deque};
 
-/// So many batches are looked at from a log's end before all are searched.
+/// This many batches at a log's end are checked before all are searched.
 const LAST_FEW: usize = 8;
 
 /// The newest batches of all logs.
@@ -60,7 +60,7 @@ impl Tails {
         }
     }
 
-    /// What must hold of it after every step.
+    /// Checks the invariants that must hold after every step.
     pub fn check(&self) {
         assert!(
             self.held <= self.limit,
@@ -70,21 +70,21 @@ impl Tails {
         );
     }
 
-    /// The offset behind the oldest batch that is held of `log`.
+    /// The offset after the oldest cached batch of `log`.
     #[must_use]
     pub fn oldest_end(&self, log: LogId) -> Option<Offset> {
         Some(self.logs.get(&log)?.front()?.header().next_offset())
     }
 
-    /// Forgets a log: it was deleted, or cut.
+    /// Evicts a log that was deleted or truncated.
     pub fn forget(&mut self, log: LogId) {
         let Some(batches) = self.logs.remove(&log) else { return };
         self.held -= batches.iter().map(|b| u64::from(b.header().bytes)).sum::<u64>();
         self.order.retain(|other| *other != log);
     }
 
-    /// Forgets what a log holds below `offset`: it was cleaned there. Who read on here what is gone
-    /// from the disk would later miss the tombstone that went with it.
+    /// Evicts a log's batches below `offset`, where it was compacted. A reader that got removed
+    /// records from the cache would later miss the tombstone that was removed with them.
     pub fn forget_below(&mut self, log: LogId, offset: Offset) {
         let Some(batches) = self.logs.get_mut(&log) else { return };
         let mut gone = batches.partition_point(|batch| batch.header().next_offset() <= offset);
@@ -117,7 +117,7 @@ impl Tails {
     }
 
     /// Whole batches from the one that holds `from`, all below `until`, at most `max_bytes` but at
-    /// least one. `None` where `from` is not in memory.
+    /// least one. `None` if `from` is not in memory.
     #[must_use]
     pub fn read(
         &self,
@@ -181,7 +181,7 @@ mod tests {
         builder.finish(Identity::NONE).stamp(Offset(offset), LeaderEpoch(0))
     }
 
-    /// From where on `log` is in memory, of the offsets 0 to 9.
+    /// The first of the offsets 0 to 9 from which `log` is in memory.
     fn held(tails: &Tails, log: u64) -> Option<i64> {
         (0..10).find(|from| {
             tails

@@ -8,16 +8,16 @@ use klamm_protocol::wire::batch::Batch;
 
 pub use crate::log::store_op::StoreOp;
 
-/// How an operation ended.
+/// The result of an operation.
 pub type Outcome = Result<Stored, StoreFault>;
 
-/// How an operation ended well.
+/// The result of a successful operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Stored {
-    /// `Create`, `Delete`, `Roll`, `Discard`, `Save`, `Remove`: nothing more to say.
+    /// `Create`, `Delete`, `Roll`, `Discard`, `Save`, `Remove`: no further result.
     Done,
-    /// A producer snapshot was not saved: that of a later segment waits behind it, at or below the
-    /// log's start, so that its own is about to go.
+    /// A producer snapshot was skipped. That of a later segment, at or below the log start offset,
+    /// is queued after it, so its own segment is about to be deleted.
     Superseded,
     /// `Append`: written up to here, readable.
     Appended {
@@ -33,17 +33,17 @@ pub enum Stored {
     Reopened(Box<Recovered>),
     /// `Clean`
     Cleaned(Box<Cleaned>),
-    /// `Locate`: `None` where nothing lies between `from` and `until`.
+    /// `Locate`: `None` if there is nothing between `from` and `until`.
     Located(Option<Located>),
     /// `Load`: batches in order.
     Loaded(Vec<Batch>),
-    /// `FindTime`: `None` where no record is that young.
+    /// `FindTime`: `None` if no record is that recent.
     Found(Option<FoundTime>),
     /// `Read`
     Read {
         /// How long the file is.
         size: u64,
-        /// Its bytes; none at or behind its end.
+        /// The bytes read, which are empty at or after the end of the file.
         bytes: Bytes,
     },
     /// `Space`

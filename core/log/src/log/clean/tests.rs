@@ -12,7 +12,7 @@ fn records_of(batch: &Batch) -> Result<Vec<Record>, BadRecords> {
     Records::of(batch, 1 << 20)?.collect()
 }
 
-/// A batch at `base`: a key and a value each, at the time that its offset says.
+/// A batch at `base` with these keys and values. The timestamps are derived from the offsets.
 fn batch(base: i64, records: &[(&str, Option<&str>)], producer: Identity) -> Batch {
     let mut builder = BatchBuilder::new(Compression::Lz4, None);
     for (at, (key, value)) in (base..).zip(records) {
@@ -48,7 +48,7 @@ fn newest(batches: &[Batch]) -> Newest {
     newest
 }
 
-/// Offsets and keys of what is left; `None` where the batch goes.
+/// The offsets and keys of the remaining records. `None` if the batch is removed.
 fn left(left: &Left, of: &Batch) -> Option<Vec<(i64, String)>> {
     let batch = match left {
         Left::Nothing => return None,
@@ -219,8 +219,8 @@ fn keys_take_memory_once() {
     assert!(!newest.has_room());
 }
 
-/// Segments of 100 bytes that begin every ten offsets, their times being their offsets; the last
-/// one is the active one.
+/// Segments of 100 bytes that start every ten offsets, with timestamps equal to their offsets. The
+/// last one is active.
 fn log(segments: i64) -> Segments {
     let segment = |at: i64| {
         let base = at * 10;
