@@ -186,7 +186,7 @@ impl ErrorCode {
         self.row().map_or("UNKNOWN_ERROR_CODE", |row| row.name)
     }
 
-    /// A few words for people.
+    /// A short human-readable description.
     #[must_use]
     pub fn message(self) -> &'static str {
         self.row().map_or("unknown error code", |row| row.message)

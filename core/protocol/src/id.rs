@@ -20,23 +20,23 @@ macro_rules! ids {
 ids! {
     /// The position of a record in a partition's log, from 0.
     Offset(i64),
-    /// One leadership of one partition; grows by one with each election. −1 where unknown.
+    /// The leader epoch of a partition, which increases by one with each election. −1 if unknown.
     LeaderEpoch(i32),
-    /// A node's id, as `node.id` gives it; not negative.
+    /// A node's id, from `node.id`. It is not negative.
     BrokerId(i32),
     /// A partition's number within its topic, from 0.
     PartitionIndex(i32),
-    /// An idempotent producer's identity, given by `InitProducerId`. −1 where there is none.
+    /// An idempotent producer's id, assigned by `InitProducerId`. −1 if there is none.
     ProducerId(i64),
-    /// One incarnation of a producer id; a higher one fences the lower. −1 where there is none.
+    /// One incarnation of a producer id; a higher one fences the lower. −1 if there is none.
     ProducerEpoch(i16),
     /// A record's number within one producer, epoch and partition. Wraps from `i32::MAX` to 0. −1
-    /// where there is none.
+    /// if there is none.
     Sequence(i32),
     /// One client connection of a broker, from its opening to its close; never used twice by one
     /// process.
     ConnId(u64),
-    /// Which listener a connection came in by.
+    /// The listener that accepted a connection.
     ListenerId(u16),
     /// A request's number within its connection, as its client chose it.
     CorrelationId(i32),
@@ -54,7 +54,7 @@ ids! {
 impl Offset {
     /// The first offset of every log.
     pub const ZERO: Self = Self(0);
-    /// What the wire says where an offset is unknown.
+    /// The wire value for an unknown offset.
     pub const UNKNOWN: Self = Self(-1);
 
     /// The offset `records` further on.
@@ -92,8 +92,8 @@ impl Sequence {
 pub struct Uuid(pub [u8; 16]);
 
 impl Ord for Uuid {
-    // As the bytes are ordered, in two comparisons of words: partitions are looked up by it a
-    // hundred thousand times a second in a large cluster.
+    // Byte order, computed with two word comparisons: a large cluster looks up partitions by id a
+    // hundred thousand times a second.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
@@ -110,8 +110,7 @@ impl Uuid {
     /// All zero: no id.
     pub const ZERO: Self = Self([0; 16]);
 
-    /// The identity that Kafka's text form names: 22 characters of URL-safe base64. `None` for
-    /// anything else.
+    /// Parses Kafka's text form: 22 characters of URL-safe base64. `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() != 22 {

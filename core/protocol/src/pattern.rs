@@ -98,7 +98,7 @@ fn unquoted(expression: &str) -> String {
             plain.push_str(&regex_syntax::escape(text));
             rest = after;
         } else {
-            // The next character belongs to it, be it another backslash.
+            // The next character is part of the escape, even if it is another backslash.
             let end = escape.char_indices().nth(2).map_or(escape.len(), |(end, _)| end);
             plain.push_str(&escape[..end]);
             rest = &escape[end..];

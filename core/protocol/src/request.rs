@@ -2,10 +2,10 @@
 
 use crate::id::ConnId;
 
-/// One request of one connection, from its decision to its answer.
+/// Identifies one request of one connection, from when it is handled until its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
-    /// By which connection it came.
+    /// The connection that it arrived on.
     pub conn: ConnId,
     /// Its number within that connection, from 0.
     pub seq: u64,

@@ -4,14 +4,14 @@
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
-/// The generator handed to everything that needs chance. Bring `rand::RngExt` into scope to draw.
+/// The generator for everything that needs randomness. Import `rand::RngExt` to draw from it.
 pub type Rng = ChaCha8Rng;
 
-/// The stream named `concern` of the run that `seed` names: a new concern does not shift the draws
-/// of the others.
+/// The stream named `concern` for the given `seed`. Adding a concern does not shift the draws of
+/// the others.
 #[must_use]
 pub fn stream(seed: u64, concern: &str) -> Rng {
-    // FNV-1a, for a stable number of the name.
+    // FNV-1a, as a stable hash of the name.
     let hash = concern
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));

@@ -4,7 +4,7 @@ use crate::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, BatchHeader, build};
 
-/// A check that asserts fails, and with these words.
+/// Asserts that `check` panics with a message that contains `words`.
 #[track_caller]
 pub fn panics(words: &str, check: impl FnOnce()) {
     let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err(words);

@@ -14,7 +14,7 @@ impl Instant {
         Self(self.0.saturating_add(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long ago `earlier` was; zero if it lies ahead.
+    /// The time since `earlier`, or zero if that is in the future.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -26,8 +26,8 @@ impl Instant {
     }
 }
 
-/// Wall-clock milliseconds since the Unix epoch. −1 where there is none. May jump; never used to
-/// order events.
+/// Wall-clock milliseconds since the Unix epoch. −1 if there is none. May jump; never used to order
+/// events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub i64);
 
@@ -39,7 +39,7 @@ impl Timestamp {
 /// The moment at which an input is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For time-outs and delays.
+    /// For timeouts and delays.
     pub at: Instant,
     /// For record times and retention only. A driver passes its own clock, and a broker passes the
     /// cluster's time to its components.

@@ -6,9 +6,9 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// Holds share groups.
 pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
-/// The metadata log; no topic that a client sees.
+/// The metadata log, which clients do not see as a topic.
 pub const CLUSTER_METADATA: &str = "__cluster_metadata";
-/// Characters that a topic's name may have.
+/// The maximum length of a topic name, in characters.
 pub const LENGTH_MAX: usize = 249;
 
 /// Whether Kafka calls it internal: tools leave it alone.
@@ -17,10 +17,10 @@ pub fn is_internal(name: &str) -> bool {
     matches!(name, OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_STATE_TOPIC)
 }
 
-/// Judges a topic's name.
+/// Validates a topic name.
 ///
 /// # Errors
-/// What is wrong with it, in Kafka's words; answered as INVALID_TOPIC_EXCEPTION.
+/// The name is invalid. The message is Kafka's, and is returned as INVALID_TOPIC_EXCEPTION.
 pub fn validate(name: &str) -> Result<(), String> {
     let why = if name.is_empty() {
         "the empty string is not allowed".to_owned()

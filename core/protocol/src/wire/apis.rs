@@ -44,8 +44,8 @@ macro_rules! apis {
                 }
             }
 
-            /// The versions that can be decoded and encoded. What a broker advertises is a matter
-            /// of its own.
+            /// The versions that can be decoded and encoded. A broker decides separately which ones
+            /// it advertises.
             #[must_use]
             pub fn versions(self) -> RangeInclusive<i16> {
                 match self {
@@ -77,7 +77,7 @@ macro_rules! apis {
         }
 
         impl Request {
-            /// Which API it asks.
+            /// The request's API.
             #[must_use]
             pub fn api(&self) -> ApiKey {
                 match self {
@@ -106,7 +106,7 @@ macro_rules! apis {
         }
 
         impl Response {
-            /// Which API it answers.
+            /// The response's API.
             #[must_use]
             pub fn api(&self) -> ApiKey {
                 match self {
@@ -142,7 +142,7 @@ macro_rules! apis {
     };
 }
 
-// Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not spoken unless
+// Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not offered unless
 // `unstable.api.versions.enable` is set.
 apis! {
     0 Produce: 3..=13, flexible 9, produce::{ProduceRequest, ProduceResponse};

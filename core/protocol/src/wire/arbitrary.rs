@@ -25,7 +25,8 @@ impl Gen {
         self.0.random_range(0..n)
     }
 
-    /// Mostly short, now and then past the border of one-byte varints, rarely past that of copying.
+    /// Usually short, occasionally longer than a one-byte varint can express, and rarely above the
+    /// threshold for copying.
     fn len(&mut self) -> usize {
         match self.below(40) {
             0 => 1100 + self.below(900),

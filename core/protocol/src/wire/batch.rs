@@ -21,7 +21,7 @@ const CODEC_BITS: i16 = 7;
 const APPEND_TIME: i16 = 0x08;
 /// The attribute of a batch that belongs to a transaction.
 pub const TRANSACTIONAL: i16 = 0x10;
-/// The attribute of a batch whose records are markers, or another matter of the log's own.
+/// The attribute of a batch that holds transaction markers or other control records.
 pub(super) const CONTROL: i16 = 0x20;
 /// The attribute of a batch whose base timestamp is its delete horizon (KIP-534).
 const HORIZON: i16 = 0x40;
@@ -31,7 +31,7 @@ pub const CRC_FROM: usize = 21;
 /// How a batch's records are compressed: the low three bits of its attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// gzip
@@ -45,7 +45,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// The codec that the attributes name; `None` for a number nobody assigned.
+    /// The codec in the attributes. `None` for an unassigned number.
     #[must_use]
     pub fn of(attributes: i16) -> Option<Self> {
         Some(match attributes & CODEC_BITS {
@@ -84,13 +84,13 @@ pub struct BatchHeader {
     pub crc: u32,
     /// Compression, timestamp type, transactional, control, delete horizon.
     pub attributes: i16,
-    /// The last record's offset, less the base offset.
+    /// The last record's offset minus the base offset.
     pub last_offset_delta: i32,
     /// The first record's time (or the delete horizon, where the attributes say so).
     pub base_timestamp: Timestamp,
     /// The largest time of its records, or the append time.
     pub max_timestamp: Timestamp,
-    /// Who produced it; `ProducerId::NONE` if not idempotent.
+    /// The producer id, or `ProducerId::NONE` if not idempotent.
     pub producer_id: ProducerId,
     /// The producer's incarnation.
     pub producer_epoch: ProducerEpoch,
@@ -100,8 +100,7 @@ pub struct BatchHeader {
     pub records: i32,
 }
 
-/// Why bytes are not a batch. Whose fault it is depends on where they came from: a client, or our
-/// disk.
+/// Why bytes are not a valid batch. The cause depends on their source: a client or the local disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BadBatch {
     /// Fewer bytes than the batch, or its header, needs.
@@ -112,16 +111,16 @@ pub enum BadBatch {
     Magic(i8),
     /// The checksum does not match.
     Crc {
-        /// As the header says.
+        /// The checksum in the header.
         stored: u32,
-        /// Of the bytes that are there.
+        /// The checksum of the actual bytes.
         actual: u32,
     },
-    /// More than one batch where exactly one must stand, or bytes behind it.
+    /// More than one batch where exactly one is required, or trailing bytes.
     NotOne,
     /// No records, or a count or last offset delta that does not fit them.
     Count,
-    /// Compression codec that nobody assigned.
+    /// An unknown compression codec.
     Codec,
     /// Records that do not have the structure which the header claims.
     Records,
@@ -145,7 +144,7 @@ impl std::fmt::Display for BadBatch {
 }
 
 impl BatchHeader {
-    /// Reads the header at the start of `bytes`, which may end anywhere behind it. Does not check
+    /// Reads the header at the start of `bytes`, which may end anywhere after it. Does not check
     /// the checksum.
     ///
     /// # Errors
@@ -195,7 +194,7 @@ impl BatchHeader {
         Offset(self.base_offset.0.saturating_add(delta))
     }
 
-    /// The offset behind the last record.
+    /// The offset after the last record.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         self.offset_at(i64::from(self.last_offset_delta) + 1)
@@ -207,7 +206,7 @@ impl BatchHeader {
         self.base_sequence.plus(self.last_offset_delta)
     }
 
-    /// The codec of its records; `None` for a number nobody assigned.
+    /// The codec of its records. `None` for an unassigned number.
     #[must_use]
     pub fn compression(&self) -> Option<Compression> {
         Compression::of(self.attributes)
@@ -231,19 +230,19 @@ impl BatchHeader {
         self.attributes & CONTROL != 0
     }
 
-    /// When its tombstones may go, where a cleaning has said so (KIP-534).
+    /// The time after which its tombstones may be removed, if compaction has set one (KIP-534).
     #[must_use]
     pub fn delete_horizon(&self) -> Option<Timestamp> {
         (self.attributes & HORIZON != 0).then_some(self.base_timestamp)
     }
 
-    /// The same with that delete horizon. The times of the records count from there.
+    /// The header with that delete horizon. The records' timestamps are relative to it.
     #[must_use]
     pub(super) fn with_delete_horizon(self, horizon: Timestamp) -> Self {
         Self { attributes: self.attributes | HORIZON, base_timestamp: horizon, ..self }
     }
 
-    /// The same for no records at all: without a codec, and without a delete horizon.
+    /// The header for an empty batch, without a codec or a delete horizon.
     #[must_use]
     pub(super) fn without_records(self) -> Self {
         let attributes = self.attributes & !(HORIZON | CODEC_BITS);
@@ -257,18 +256,18 @@ impl BatchHeader {
     }
 }
 
-/// A whole batch whose checksum held when it was made. Cheap to clone.
+/// A complete batch whose checksum was valid when it was created. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Batch {
     header: BatchHeader,
-    /// The fresh bytes of a stamp; empty while the original ones stand.
+    /// The new bytes of a stamp. Empty while the original ones apply.
     head: Bytes,
-    /// The rest, as it came.
+    /// The rest, as it was received.
     body: Bytes,
 }
 
 impl Batch {
-    /// The same with bytes of its own: whatever it was cut from need not be kept for it.
+    /// A copy with its own bytes, so that it does not keep the buffer it was sliced from alive.
     #[must_use]
     pub fn detached(&self) -> Self {
         Self {
@@ -311,8 +310,8 @@ impl Batch {
         }
     }
 
-    /// Takes the batches at the start of `bytes` up to the first one that is bad, and says in what
-    /// way; `Short` where nothing or a part of one is left.
+    /// Reads the batches at the start of `bytes` up to the first invalid one, and returns that
+    /// one's error. The error is `Short` if nothing or only part of a batch remains.
     #[must_use]
     pub fn readable(bytes: &Bytes) -> (Vec<Self>, BadBatch) {
         let mut rest = bytes.clone();
@@ -328,8 +327,8 @@ impl Batch {
         }
     }
 
-    /// What a producer sent for one partition: exactly one batch of at least one record, its deltas
-    /// dense (Kafka's `LogValidator`).
+    /// Validates what a producer sent for one partition: exactly one batch of at least one record,
+    /// with consecutive offset deltas (Kafka's `LogValidator`).
     ///
     /// # Errors
     /// Any `BadBatch`.
@@ -380,8 +379,8 @@ impl Batch {
         })
     }
 
-    /// The same batch, whose records' own times count and are `latest` at most; itself, if its
-    /// header says so already.
+    /// The batch with create time timestamps, of which `latest` is the largest. It is returned
+    /// unchanged if its header already says so.
     #[must_use]
     pub(crate) fn create_time(self, latest: Timestamp) -> Self {
         if self.header.max_timestamp == latest && !self.header.is_log_append_time() {
@@ -461,7 +460,7 @@ pub fn build(header: BatchHeader, records: &[u8]) -> Batch {
     Batch { header, head: Bytes::new(), body: whole.freeze() }
 }
 
-/// How many batches of a producer are remembered; a client has at most so many in flight.
+/// How many batches of each producer are retained. A client has at most this many in flight.
 pub const BATCHES_REMEMBERED: usize = 5;
 
 #[cfg(test)]
@@ -525,8 +524,8 @@ mod tests {
             assert_eq!(Batch::first(&good.slice(..at)), Err(BadBatch::Short), "cut at {at}");
             let mut bad = good.to_vec();
             bad[at] ^= 0x40;
-            // Base offset and leader epoch are outside of the checksum, and are the broker's to
-            // write.
+            // The checksum does not cover the base offset and the leader epoch, which the broker
+            // sets.
             assert_eq!(
                 Batch::produced(&bad.into()).is_ok(),
                 at < 8 || (12..16).contains(&at),

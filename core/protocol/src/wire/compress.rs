@@ -1,7 +1,7 @@
 //! The four codecs of record batches, in the framings that Kafka's clients write and read.
 //!
-//! Decompression is bounded by its caller: hostile bytes never cost more than the limit. Never
-//! knows what a record is.
+//! The caller bounds decompression, so hostile input never costs more than the limit. This module
+//! does not parse records.
 
 use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
@@ -54,8 +54,8 @@ pub fn compress(codec: Compression, level: Option<i32>, plain: &Bytes) -> Bytes 
     }
 }
 
-// To make a context costs more than a small batch; what a context was used for before does not show
-// in what it gives.
+// Creating a context costs more than compressing a small batch. A context's earlier use does not
+// affect its output.
 thread_local! {
     static PACKER: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
     static UNPACKER: RefCell<zstd::zstd_safe::DCtx<'static>> = RefCell::new(zstd::zstd_safe::DCtx::create());
@@ -265,11 +265,11 @@ pub fn decompress(
     }
 }
 
-/// Lets `with` read what is in a batch's records, to the end, but never more than one byte beyond
-/// the limit.
+/// Passes a reader of a batch's decompressed records to `with`. It reads to the end, but never more
+/// than one byte beyond the limit.
 ///
 /// # Errors
-/// What `with` says; `TooLarge` or `Corrupt` where that is known before there is anything to read.
+/// The error of `with`, or `TooLarge` or `Corrupt` if that is known before anything is read.
 pub(crate) fn unpacked<T, E: From<BadCompression>>(
     codec: Compression,
     packed: &[u8],
@@ -294,8 +294,8 @@ pub(crate) fn unpacked<T, E: From<BadCompression>>(
     }
 }
 
-/// What lies behind the bytes that were sent: a decoder of lz4 takes their end for that of the
-/// frame, with or without its mark.
+/// A reader that fails after the end of the input. The lz4 decoder would otherwise take the end of
+/// the input for the end of the frame, with or without an end mark.
 struct Beyond;
 
 impl std::io::Read for Beyond {

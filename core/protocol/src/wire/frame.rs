@@ -1,5 +1,5 @@
-//! What goes out: a frame as a list of pieces, of which the large ones are references. Bytes are
-//! not copied, and file regions not read, to build one.
+//! Outgoing frames as lists of chunks, of which the large ones are references. Building a frame
+//! neither copies those bytes nor reads file regions.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,12 +16,12 @@ const COPY_BELOW: usize = 1024;
 pub enum Chunk {
     /// Bytes in memory.
     Bytes(Bytes),
-    /// A slice of a segment's file, which whoever sends it reads, or leaves to `sendfile`.
+    /// A slice of a segment file, which the sender reads or passes to `sendfile`.
     Region(Region),
 }
 
 impl Chunk {
-    /// How many bytes it stands for.
+    /// Its length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -30,7 +30,7 @@ impl Chunk {
         }
     }
 
-    /// Whether it stands for no bytes.
+    /// Whether its length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -43,13 +43,13 @@ impl Chunk {
 pub struct Records(pub Vec<Chunk>);
 
 impl Records {
-    /// How many bytes all chunks stand for.
+    /// The total length of all chunks, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(Chunk::len).sum()
     }
 
-    /// Whether there is nothing.
+    /// Whether it has no bytes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(Chunk::is_empty)
@@ -101,7 +101,7 @@ fn gather(chunks: &[Chunk]) -> Option<Bytes> {
 pub struct Frame {
     /// The pieces; none is empty.
     pub chunks: Vec<Chunk>,
-    /// The error codes in it, for whoever counts them.
+    /// The error codes in it, for metrics.
     pub errors: Vec<ErrorCode>,
 }
 
@@ -112,7 +112,7 @@ impl Frame {
         self.chunks.iter().map(Chunk::len).sum()
     }
 
-    /// Never: a frame has its length prefix at least.
+    /// Always false, because a frame has at least its length prefix.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
@@ -153,8 +153,8 @@ impl Writer {
         }
     }
 
-    /// What follows is an answer. Where that quotes what was asked, it may come to more than a
-    /// string can hold: the rest is left out.
+    /// Marks what follows as a response. A string that quotes the request may exceed the maximum
+    /// string length, and is then truncated.
     pub(crate) fn begin_answer(&mut self) {
         self.is_answer = true;
     }
@@ -163,13 +163,13 @@ impl Writer {
         self.is_answer
     }
 
-    /// The form that is written now.
+    /// The current encoding.
     #[must_use]
     pub fn shape(&self) -> Shape {
         self.shape
     }
 
-    /// Writes on in another form, as after a header.
+    /// Switches to another encoding, for example after a header.
     pub(crate) fn set_shape(&mut self, shape: Shape) {
         self.shape = shape;
     }
@@ -179,12 +179,12 @@ impl Writer {
         self.in_tag
     }
 
-    /// What is written says that something failed.
+    /// Records an error code that is written.
     pub(crate) fn failed(&mut self, code: ErrorCode) {
         self.errors.push(code);
     }
 
-    /// Bytes as they are.
+    /// Writes raw bytes.
     #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
         self.small.extend_from_slice(bytes);
@@ -209,7 +209,7 @@ impl Writer {
         }
     }
 
-    /// An unsigned number of 7 bits a byte, the lowest first.
+    /// An unsigned varint: 7 bits per byte, least significant first.
     pub fn varint(&mut self, mut value: u32) {
         while value > 0x7f {
             self.put(&[value.to_le_bytes()[0] | 0x80]);
@@ -247,8 +247,8 @@ impl Writer {
         gather(&self.chunks())
     }
 
-    /// What was written, as a frame. Its first four bytes must be there already, as zeros: they
-    /// become the length.
+    /// Returns the output as a frame. Its first four bytes must already have been written as zeros,
+    /// and become the length.
     #[must_use]
     pub fn frame(mut self) -> Frame {
         let len = self.small.len() + self.large.iter().map(|(_, c)| c.len()).sum::<usize>() - 4;

@@ -1,5 +1,5 @@
-//! `message!`: one table is one message of Kafka's protocol. It becomes plain structs, and their
-//! reading and writing in every version.
+//! `message!`: each table defines one message of Kafka's protocol. It expands to plain structs and
+//! their encoding and decoding in every version.
 //!
 //! ```text
 //! message! {
@@ -13,15 +13,15 @@
 //! }
 //! ```
 //!
-//! Names, versions and defaults are those of Kafka's schemas; `null`, `tag` and `default` stand in
+//! Names, versions and defaults are those of Kafka's schemas; `null`, `tag` and `default` appear in
 //! this order. Without `default` it is Rust's: zero, empty, or null (where Kafka's schema has an
 //! empty value instead, the table says `default Some(…)`). Fields named `klamm_…` are klamm's own.
-//! They have tags from 10000, which Kafka and older releases skip. A table knows neither its range
-//! of versions nor which are flexible: that is said once, in `apis!`.
+//! They have tags from 10000, which Kafka and older releases skip. A table has neither its range of
+//! versions nor the flexible ones: those are declared once, in `apis!`.
 //!
 //! **A field that a version lacks is not written, whatever it holds.** Kafka refuses to write some
-//! of those (its fields that are not "ignorable"). Here the decision to speak a version is its
-//! author's, so that a test asks instead: `assert_eq!(decode(encode(m, v)), m)` fails where
+//! of those (its fields that are not "ignorable"). Here the caller is responsible for choosing the
+//! version, and a test can check it instead: `assert_eq!(decode(encode(m, v)), m)` fails if
 //! something was lost.
 
 macro_rules! message {

@@ -9,16 +9,16 @@ use super::primitive::{Malformed, Reader, Shape};
 use super::value::Wire;
 use crate::id::CorrelationId;
 
-/// What goes before a request's body.
+/// The header before a request's body.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RequestHeader {
-    /// Which API is asked.
+    /// The API.
     pub api: ApiKey,
-    /// In which of its versions, and so the answer's.
+    /// The version of the request, and therefore of the response.
     pub version: i16,
-    /// Comes back in the answer.
+    /// Returned in the response.
     pub correlation: CorrelationId,
-    /// What the client calls itself.
+    /// The client id.
     pub client_id: Option<String>,
 }
 
@@ -38,19 +38,19 @@ impl RequestHeader {
 /// Why a frame is not a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Refused {
-    /// No such API here: close.
+    /// The API is unknown. Close the connection.
     UnknownApi {
         /// Its key.
         key: i16,
         /// The version asked for.
         version: i16,
     },
-    /// No such version here: close, but answer `ApiVersions` with a body of version 0 and
-    /// `UNSUPPORTED_VERSION` (KIP-511).
+    /// The version is not supported. Close the connection, except for `ApiVersions`, which gets a
+    /// version 0 response with `UNSUPPORTED_VERSION` (KIP-511).
     UnsupportedVersion(RequestHeader),
-    /// The bytes are no such request: close.
+    /// The request is malformed. Close the connection.
     Malformed {
-        /// The API, if it got that far.
+        /// The API, if it could be read.
         api: Option<ApiKey>,
         /// What is wrong.
         error: Malformed,
@@ -81,8 +81,8 @@ const fn header(flexible: bool) -> Shape {
     Shape { version: 0, flexible }
 }
 
-/// The response header has tagged fields where the body has, but for `ApiVersions`: its reader may
-/// not know yet what the writer speaks (KIP-511).
+/// The response header has tagged fields if the body has, except for `ApiVersions`, whose reader
+/// may not yet know which versions the writer supports (KIP-511).
 fn response_header(api: ApiKey, version: i16) -> Shape {
     header(api != ApiKey::ApiVersions && api.shape(version).flexible)
 }
@@ -126,7 +126,7 @@ pub(crate) fn read_request(
 
 fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16) -> Result<RequestHeader, Malformed> {
     let correlation = CorrelationId::read(r)?;
-    // The client's name has its old form in every version.
+    // The client id has the non-compact encoding in every version.
     let client_id = Option::read(r)?;
     if api.shape(version).flexible {
         r.tags(|_, _| Ok(false))?;
@@ -162,7 +162,7 @@ pub(crate) fn write_request_header(
     w
 }
 
-/// Reads the answer to a request of `api` and `version`, from a frame without its length prefix.
+/// Reads the response to a request of `api` and `version`, from a frame without its length prefix.
 ///
 /// Bytes after the body are ignored, as in Kafka.
 pub fn decode_response(
@@ -190,7 +190,7 @@ pub(crate) fn read_response_header(
     Ok((correlation, r))
 }
 
-/// Writes the answer to a request of the body's API and `version`.
+/// Writes the response to a request of the body's API and `version`.
 ///
 /// # Panics
 /// If the API has no such version.
@@ -286,7 +286,7 @@ mod tests {
         }
     }
 
-    /// An answer may quote what was asked, which may be as long as a string can be.
+    /// A response may quote a string from the request, which may already have the maximum length.
     #[test]
     fn what_an_answer_has_no_room_for_is_left_out() {
         let words = format!("{}é{}", "x".repeat(32_766), "y".repeat(9_000));

@@ -1,5 +1,5 @@
-//! Kafka's wire formats, pure: whoever speaks them, in whichever direction, speaks them through
-//! here.
+//! Kafka's wire formats, without I/O. All encoding and decoding, in both directions, goes through
+//! this module.
 
 pub mod api;
 pub(crate) mod apis;

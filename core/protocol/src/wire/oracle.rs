@@ -1,6 +1,6 @@
-//! Every table against `kafka-protocol`, whose code comes from the same schemas by another way:
-//! random values of ours, written by us, must be read by it, written again to the same bytes, and
-//! read back by us. A version that it does not know must be named here.
+//! Checks every table against `kafka-protocol`, whose code is generated independently from the same
+//! schemas. It must decode random values that we have encoded and re-encode them to the same bytes,
+//! which we must then decode. Versions that it does not know must be listed here.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -16,7 +16,7 @@ use super::primitive::Shape;
 use super::records::{consumer, raft};
 use super::value::Wire;
 
-/// Values of each version. A developer may ask for more.
+/// The number of values for each version. A developer may ask for more.
 fn rounds() -> u64 {
     std::env::var("KLAMM_ORACLE_ROUNDS").ok().and_then(|n| n.parse().ok()).unwrap_or(40)
 }

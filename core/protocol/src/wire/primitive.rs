@@ -1,12 +1,12 @@
-//! Reads Kafka's primitive types from one frame, under a budget. Never panics, whatever the bytes
-//! say, and never allocates more than [`BUDGET_PER_BYTE`] bytes for each byte of the frame (plus
-//! one block of [`BUDGET_BASE`]).
+//! Reads Kafka's primitive types from one frame, under a budget. Never panics, whatever the input,
+//! and never allocates more than [`BUDGET_PER_BYTE`] bytes for each byte of the frame (plus one
+//! block of [`BUDGET_BASE`]).
 
 use bytes::Bytes;
 
 use super::limits::Limits;
 
-/// How many bytes of memory one byte of a frame can justify. An honest frame never needs more: the
+/// How many bytes of memory one byte of a frame can justify. A valid frame never needs more: the
 /// densest array is one of empty strings, which take 24 bytes for 1. Arrays of tables are checked
 /// against it at their first use (see [`Reader::reserve`]).
 pub(crate) const BUDGET_PER_BYTE: usize = 32;
@@ -17,7 +17,8 @@ pub(crate) const BUDGET_BASE: usize = 1024;
 /// The longest string of Kafka's protocol, in bytes.
 pub const STRING_MAX: usize = i16::MAX as usize;
 
-/// The peer broke the wire: the frame is not what its header says. The connection should be closed.
+/// A protocol violation by the peer: the frame does not match its header. The connection should be
+/// closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Malformed {
     /// What is wrong.
@@ -34,7 +35,7 @@ impl std::fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// Which of a message's forms is spoken.
+/// The encoding of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// The version of the message.
@@ -69,13 +70,13 @@ impl Reader {
         self.limits = limits;
     }
 
-    /// The form that is read now.
+    /// The current encoding.
     #[must_use]
     pub fn shape(&self) -> Shape {
         self.shape
     }
 
-    /// Reads on in another form, as after a header.
+    /// Switches to another encoding, for example after a header.
     pub(crate) fn set_shape(&mut self, shape: Shape) {
         self.shape = shape;
     }
@@ -86,7 +87,7 @@ impl Reader {
         self.end - self.at
     }
 
-    /// The error `why`, here.
+    /// An error with the reason `why` at the current position.
     #[must_use]
     pub fn malformed(&self, why: &'static str) -> Malformed {
         Malformed { why, at: self.at }
@@ -134,7 +135,7 @@ impl Reader {
         Ok(text)
     }
 
-    /// An unsigned number of 7 bits a byte, the lowest first, below 2³².
+    /// An unsigned varint below 2³²: 7 bits per byte, least significant first.
     pub fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value: u32 = 0;
         for shift in [0, 7, 14, 21, 28] {
@@ -213,9 +214,9 @@ impl Reader {
         Ok(Vec::with_capacity(1))
     }
 
-    /// A section of tagged fields. `known` reads the field of a tag, or says that it does not know
-    /// it: such a field is skipped. (Kafka keeps unknown fields in its objects; nothing in klamm
-    /// hands on a decoded message, so they are dropped.)
+    /// Reads a section of tagged fields. `known` reads the field of a tag, or reports that the tag
+    /// is unknown, in which case the field is skipped. Kafka keeps unknown fields in its objects,
+    /// but klamm never forwards a decoded message, so it drops them.
     pub fn tags(
         &mut self,
         mut known: impl FnMut(&mut Self, u32) -> Result<bool, Malformed>,

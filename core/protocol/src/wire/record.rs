@@ -10,7 +10,7 @@ use super::compress::{self, BadCompression};
 use crate::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
 
-/// One header of a record. Kafka wants names to be UTF-8; nothing here depends on it.
+/// One header of a record. Kafka requires names to be UTF-8; nothing here depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Header {
     /// Its name.
@@ -30,32 +30,32 @@ pub struct Payload {
     pub headers: Vec<Header>,
 }
 
-/// A record at its place in a log.
+/// A record with its position in a log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
-    /// Where it stands.
+    /// Its offset.
     pub offset: Offset,
-    /// When it was made, or appended, as its topic wants it.
+    /// Its create time or append time, depending on the topic's config.
     pub timestamp: Timestamp,
-    /// What it carries.
+    /// Its content.
     pub payload: Payload,
 }
 
 /// Why a batch's records cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadRecords {
-    /// The header names a codec that nobody assigned.
+    /// The header has an unknown codec.
     Codec,
     /// The codec cannot read them, or they are larger than the limit.
     Compression(BadCompression),
-    /// A length, count or varint that its bytes do not hold.
+    /// A length, count or varint that does not match the bytes.
     Malformed,
 }
 
-/// Who stands in the header of a batch: an idempotent producer, or nobody.
+/// The producer fields of a batch header: an idempotent producer, or none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// `ProducerId::NONE` for nobody.
+    /// `ProducerId::NONE` if there is none.
     pub id: ProducerId,
     /// Its incarnation.
     pub epoch: ProducerEpoch,
@@ -95,7 +95,7 @@ impl BatchBuilder {
         }
     }
 
-    /// Adds a record behind the others.
+    /// Appends a record.
     pub fn push(&mut self, timestamp: Timestamp, payload: &Payload) {
         if self.records == 0 {
             self.base_timestamp = timestamp;
@@ -135,7 +135,7 @@ impl BatchBuilder {
         self.close(identity, 0)
     }
 
-    /// The same as a control batch: consumers are not shown its records.
+    /// Like `finish`, but builds a control batch, whose records consumers do not see.
     ///
     /// # Panics
     /// If it is empty.
@@ -144,7 +144,7 @@ impl BatchBuilder {
         self.close(Identity::NONE, batch::CONTROL)
     }
 
-    /// The same as part of the producer's transaction.
+    /// Like `finish`, but the batch is part of the producer's transaction.
     ///
     /// # Panics
     /// If it is empty.
@@ -254,9 +254,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// Decompresses a batch's records, to at most `limit` bytes; what is not compressed takes no
-    /// more than it does already. The count in the header is believed only as far as the bytes
-    /// reach.
+    /// Decompresses a batch's records to at most `limit` bytes. Uncompressed records need no
+    /// additional memory. The count in the header is trusted only as far as there are bytes.
     ///
     /// # Errors
     /// `Codec` or `Compression`.
@@ -307,8 +306,8 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.left <= 0 {
-            // As Kafka: a batch whose bytes hold more than it counts is not read past its count,
-            // but not accepted either.
+            // As in Kafka, a batch with more bytes than its record count needs is not read past the
+            // count, and is rejected.
             let surplus = !std::mem::take(&mut self.rest).is_empty() && self.left == 0;
             return surplus.then_some(Err(BadRecords::Malformed));
         }
@@ -323,7 +322,7 @@ impl Iterator for Records {
 
 fn headers(buffer: &Bytes, body: &mut &[u8]) -> Result<Vec<Header>, BadRecords> {
     let count = usize::try_from(varint(body)?).map_err(|_| BadRecords::Malformed)?;
-    // A header takes two bytes at least, so that a count is never an excuse for a large allocation.
+    // A header takes at least two bytes, so a count alone cannot cause a large allocation.
     if count > body.len() / 2 {
         return Err(BadRecords::Malformed);
     }

@@ -1,6 +1,6 @@
-//! A batch of which compaction has taken records away: what is left keeps its offsets and times,
-//! and the batch its first and last offset, its producer and its epochs. Source: Kafka's
-//! `MemoryRecords.filterTo`, KIP-534.
+//! A batch from which compaction has removed records. The remaining records keep their offsets and
+//! timestamps, and the batch keeps its first and last offset, its producer and its epochs. Source:
+//! Kafka's `MemoryRecords.filterTo`, KIP-534.
 
 use super::batch::{self, Batch, BatchHeader};
 use super::compress;
@@ -10,9 +10,9 @@ use super::work::Work;
 use crate::time::Timestamp;
 use bytes::BytesMut;
 
-/// The batch with the records `kept` only, which are its own, in order. `horizon` says when its
-/// tombstones may go, if that was not said before. `keeps_time`: its largest time stays, though the
-/// record that has it may go.
+/// The batch with only the records `kept`, which must be its own and in order. `horizon` is its
+/// delete horizon, unless it already has one. With `keeps_time`, its largest timestamp stays even
+/// if the record that has it is removed.
 #[must_use]
 pub fn reduce(
     batch: &Batch,

@@ -1,5 +1,5 @@
-//! Whether a batch's records are what its header claims: they can be read, there are as many, and
-//! none is later.
+//! Checks that a batch's records match its header: they can be decoded, their count is right, and
+//! none has a later timestamp.
 //!
 //! Runs for every produced batch, as Kafka's `LogValidator` does. So records that a consumer could
 //! not read never enter a log, and no header says that its records are older than they are.
@@ -19,7 +19,7 @@ pub const PLAIN_BYTES_MAX: usize = 128 << 20;
 /// their times in its header.
 ///
 /// # Errors
-/// `Records` if they have not, `Codec` for a codec that nobody assigned.
+/// `Records` if they do not, or `Codec` for an unknown codec.
 pub fn checked(batch: Batch) -> Result<Batch, BadBatch> {
     batch.header().compression().ok_or(BadBatch::Codec)?;
     let summary = summarize(&batch, PLAIN_BYTES_MAX, &mut Work::unlimited())

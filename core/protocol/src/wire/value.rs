@@ -1,5 +1,5 @@
-//! How each Rust type of a `message!` table looks on the wire, in every form. Tables add themselves
-//! by the macro.
+//! The wire encoding of each Rust type in a `message!` table, in every version. The macro
+//! implements it for the tables themselves.
 
 use bytes::Bytes;
 
@@ -17,15 +17,15 @@ pub trait Wire: Sized {
     /// The fewest bytes that any value takes.
     fn least(shape: Shape) -> usize;
 
-    /// Reads one, in the reader's form.
+    /// Reads a value in the reader's encoding.
     fn read(r: &mut Reader) -> Result<Self, Malformed>;
 
-    /// Writes this one, in the writer's form.
+    /// Writes this value in the writer's encoding.
     fn write(&self, w: &mut Writer);
 }
 
-/// A value that can be null. A table is null as one byte, −1 instead of 1 (KIP-893), or 0 where it
-/// is a tagged field; what has a length is null as length −1.
+/// A nullable value. A null table is one byte: −1 instead of 1 (KIP-893), or 0 if it is a tagged
+/// field. A value with a length prefix is null if the length is −1.
 pub trait Nullable: Wire + Default {
     /// The fewest bytes that null or a value takes.
     fn least_nullable(_: Shape) -> usize {
@@ -43,7 +43,7 @@ pub trait Nullable: Wire + Default {
         if present { 1_i8 } else { null }.write(w);
     }
 
-    /// Writes null, where its form has a way to.
+    /// Writes null, if the encoding can express it.
     fn write_null(w: &mut Writer) {
         Self::write_presence(false, w);
     }
@@ -196,7 +196,7 @@ impl Wire for Uuid {
     }
 }
 
-/// What has a length before it: null is a length.
+/// Types with a length prefix, for which null is a special length.
 macro_rules! with_length {
     ($type:ty $(, $t:ident)?; $classic:ident, $shape:ident) => {
         impl$(<$t: Wire>)? Wire for $type {

@@ -29,7 +29,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     AddPartitionsToTxnResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = 4..,

@@ -5,7 +5,7 @@ use crate::id::{BrokerId, ProducerId};
 use crate::wire::macros::message;
 
 message! {
-    /// Who asks.
+    /// The requesting broker.
     AllocateProducerIdsRequest {
         broker_id: BrokerId = ..,
         broker_epoch: i64 = ..; default -1,

@@ -23,7 +23,7 @@ message! {
 }
 
 message! {
-    /// One error code a resource.
+    /// One error code per resource.
     AlterConfigsResponse {
         throttle_time_ms: i32 = ..,
         responses: Vec<AlterConfigsResourceResponse> = ..,

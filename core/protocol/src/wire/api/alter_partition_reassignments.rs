@@ -24,7 +24,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     AlterPartitionReassignmentsResponse {
         throttle_time_ms: i32 = ..,
         allow_replication_factor_change: bool = 1..; default true,

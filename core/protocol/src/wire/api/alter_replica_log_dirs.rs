@@ -5,7 +5,7 @@ use crate::id::PartitionIndex;
 use crate::wire::macros::message;
 
 message! {
-    /// Which replica goes where (KIP-113).
+    /// The target directory of each replica (KIP-113).
     AlterReplicaLogDirsRequest {
         dirs: Vec<AlterReplicaLogDir> = ..,
     }
@@ -22,7 +22,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     AlterReplicaLogDirsResponse {
         throttle_time_ms: i32 = ..,
         results: Vec<AlterReplicaLogDirTopicResult> = ..,

@@ -1,10 +1,10 @@
-//! ApiVersions: what a broker speaks, asked before anything else.
+//! ApiVersions: the API versions that a broker supports. Clients send it first.
 
 use crate::error::ErrorCode;
 use crate::wire::macros::message;
 
 message! {
-    /// Who asks, from version 3 on (KIP-511).
+    /// The client's software, from version 3 on (KIP-511).
     ApiVersionsRequest {
         client_software_name: String = 3..,
         client_software_version: String = 3..,

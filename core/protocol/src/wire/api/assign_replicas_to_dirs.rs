@@ -1,11 +1,11 @@
-//! AssignReplicasToDirs: in which folders a broker keeps its replicas (KIP-858).
+//! AssignReplicasToDirs: the directories in which a broker keeps its replicas (KIP-858).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// The folders.
+    /// The replicas in each directory.
     AssignReplicasToDirsRequest {
         broker_id: BrokerId = ..,
         broker_epoch: i64 = ..; default -1,
@@ -28,7 +28,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     AssignReplicasToDirsResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = ..,

@@ -1,11 +1,11 @@
-//! BeginQuorumEpoch: a new quorum leader tells the voters (KIP-595).
+//! BeginQuorumEpoch: a new quorum leader notifies the voters (KIP-595).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Who leads.
+    /// The new leader.
     BeginQuorumEpochRequest {
         cluster_id: Option<String> = ..,
         voter_id: BrokerId = 1..; default BrokerId(-1),
@@ -33,7 +33,7 @@ message! {
 }
 
 message! {
-    /// What the voter knows.
+    /// The voter's current leader and epoch.
     BeginQuorumEpochResponse {
         error_code: ErrorCode = ..,
         topics: Vec<TopicResult> = ..,

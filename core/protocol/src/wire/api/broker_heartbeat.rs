@@ -1,11 +1,11 @@
-//! BrokerHeartbeat: a broker lives (KIP-631).
+//! BrokerHeartbeat: keeps a broker's session alive (KIP-631).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// How far it has read the metadata, and what it wants.
+    /// The broker's metadata offset, and the state that it requests.
     BrokerHeartbeatRequest {
         broker_id: BrokerId = ..,
         broker_epoch: i64 = ..; default -1,

@@ -1,11 +1,12 @@
-//! BrokerRegistration: a broker enters the cluster (KIP-631).
+//! BrokerRegistration: a broker joins the cluster (KIP-631).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Who it is, what it speaks, and the epoch under which it last stopped cleanly (KIP-966).
+    /// The broker's identity, its supported features, and the epoch of its last clean shutdown
+    /// (KIP-966).
     BrokerRegistrationRequest {
         broker_id: BrokerId = ..,
         cluster_id: String = ..,

@@ -1,12 +1,13 @@
-//! ConsumerGroupHeartbeat: all of a member's life in the consumer protocol (KIP-848).
+//! ConsumerGroupHeartbeat: joins a consumer group, keeps the session alive, and leaves the group
+//! (KIP-848).
 
 use crate::error::ErrorCode;
 use crate::id::{PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// What changed since the last one. Member epoch 0 joins, −1 leaves, −2 leaves for a while as a
-    /// static member.
+    /// The changes since the last heartbeat. Member epoch 0 joins, −1 leaves, and −2 leaves
+    /// temporarily as a static member.
     ConsumerGroupHeartbeatRequest {
         group_id: String = ..,
         member_id: String = ..,

@@ -1,11 +1,11 @@
-//! ControllerRegistration: a controller enters the cluster (KIP-919).
+//! ControllerRegistration: a controller joins the cluster (KIP-919).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Who it is and what it speaks.
+    /// The controller's identity and supported features.
     ControllerRegistrationRequest {
         controller_id: BrokerId = ..,
         incarnation_id: Uuid = ..,

@@ -24,7 +24,7 @@ message! {
 }
 
 message! {
-    /// One error code a topic.
+    /// One error code per topic.
     CreatePartitionsResponse {
         throttle_time_ms: i32 = ..,
         results: Vec<CreatePartitionsTopicResult> = ..,

@@ -32,7 +32,7 @@ message! {
 }
 
 message! {
-    /// One result a topic.
+    /// One result per topic.
     CreateTopicsResponse {
         throttle_time_ms: i32 = ..,
         topics: Vec<CreatableTopicResult> = ..,

@@ -1,4 +1,4 @@
-//! DeleteGroups: forget empty groups.
+//! DeleteGroups: deletes empty groups.
 
 use crate::error::ErrorCode;
 use crate::wire::macros::message;
@@ -11,7 +11,7 @@ message! {
 }
 
 message! {
-    /// One error code a group.
+    /// One error code per group.
     DeleteGroupsResponse {
         throttle_time_ms: i32 = ..,
         results: Vec<DeletableGroupResult> = ..,

@@ -19,7 +19,7 @@ message! {
 }
 
 message! {
-    /// One error code a topic.
+    /// One error code per topic.
     DeleteTopicsResponse {
         throttle_time_ms: i32 = ..,
         responses: Vec<DeletableTopicResult> = ..,

@@ -14,7 +14,7 @@ message! {
 }
 
 message! {
-    /// What they are. From version 6 a group that does not exist is an error (KIP-1043).
+    /// Their descriptions. From version 6, a group that does not exist is an error (KIP-1043).
     DescribeGroupsResponse {
         throttle_time_ms: i32 = 1..,
         groups: Vec<DescribedGroup> = ..,

@@ -17,7 +17,7 @@ message! {
 }
 
 message! {
-    /// Sizes by folder. Version 4 tells the disk's size too (KIP-827).
+    /// Sizes by directory. Version 4 also reports the disk's size (KIP-827).
     DescribeLogDirsResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = 3..,

@@ -1,4 +1,4 @@
-//! DescribeProducers: the producers that a partition remembers.
+//! DescribeProducers: the producer state of a partition.
 
 use crate::error::ErrorCode;
 use crate::id::{Offset, PartitionIndex, ProducerId, Sequence};

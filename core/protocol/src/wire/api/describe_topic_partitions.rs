@@ -5,7 +5,7 @@ use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Which topics, and where to go on (KIP-966).
+    /// The topics, and the cursor to continue from (KIP-966).
     DescribeTopicPartitionsRequest {
         topics: Vec<TopicRequest> = ..,
         response_partition_limit: i32 = ..; default 2000,

@@ -19,7 +19,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     ElectLeadersResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = 1..,

@@ -5,7 +5,7 @@ use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Who resigns, and who should stand next.
+    /// The resigning leader and its preferred successors.
     EndQuorumEpochRequest {
         cluster_id: Option<String> = ..,
         topics: Vec<TopicData> = ..,
@@ -38,7 +38,7 @@ message! {
 }
 
 message! {
-    /// What the voter knows.
+    /// The voter's current leader and epoch.
     EndQuorumEpochResponse {
         error_code: ErrorCode = ..,
         topics: Vec<TopicResult> = ..,

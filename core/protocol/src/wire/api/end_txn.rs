@@ -5,7 +5,7 @@ use crate::id::{ProducerEpoch, ProducerId};
 use crate::wire::macros::message;
 
 message! {
-    /// Which way. Version 5 bumps the epoch with each transaction (KIP-890).
+    /// Whether to commit. Version 5 bumps the epoch with each transaction (KIP-890).
     EndTxnRequest {
         transactional_id: String = ..,
         producer_id: ProducerId = ..,

@@ -9,7 +9,7 @@ use crate::wire::macros::message;
 message! {
     /// What to read, as a change to a fetch session from version 7 (KIP-227). Version 12 detects
     /// divergence (KIP-595), 13 names topics by id (KIP-516), 15 moves the replica into a tag
-    /// (KIP-903), 18 tells the follower's high watermark (KIP-1166).
+    /// (KIP-903), 18 reports the follower's high watermark (KIP-1166).
     FetchRequest {
         cluster_id: Option<String> = 12..; tag 0,
         replica_id: BrokerId = ..=14; default BrokerId(-1),

@@ -1,10 +1,10 @@
-//! Heartbeat: a classic group's member lives.
+//! Heartbeat: keeps the session of a classic group's member alive.
 
 use crate::error::ErrorCode;
 use crate::wire::macros::message;
 
 message! {
-    /// A sign of life.
+    /// The member and its generation.
     HeartbeatRequest {
         group_id: String = ..,
         generation_id: i32 = ..,

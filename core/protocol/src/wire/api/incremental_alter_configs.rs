@@ -24,7 +24,7 @@ message! {
 }
 
 message! {
-    /// One error code a resource.
+    /// One error code per resource.
     IncrementalAlterConfigsResponse {
         throttle_time_ms: i32 = ..,
         responses: Vec<AlterConfigsResourceResponse> = ..,

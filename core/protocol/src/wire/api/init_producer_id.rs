@@ -6,7 +6,7 @@ use crate::wire::macros::message;
 
 message! {
     /// A transactional id, or null for an idempotent producer only. From version 3 a producer may
-    /// present what it has (KIP-360).
+    /// send its current id and epoch (KIP-360).
     InitProducerIdRequest {
         transactional_id: Option<String> = ..; default Some(String::new()),
         transaction_timeout_ms: i32 = ..,

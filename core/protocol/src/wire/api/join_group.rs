@@ -6,8 +6,8 @@ use crate::error::ErrorCode;
 use crate::wire::macros::message;
 
 message! {
-    /// A member and the protocols it can speak. From version 4 a new member must first be given an
-    /// id (KIP-394); 5 brings static members (KIP-345).
+    /// A member and the protocols that it supports. From version 4 a new member must first be given
+    /// an id (KIP-394). Version 5 adds static members (KIP-345).
     JoinGroupRequest {
         group_id: String = ..,
         session_timeout_ms: i32 = ..,

@@ -19,7 +19,7 @@ message! {
 }
 
 message! {
-    /// One error code a member from version 3.
+    /// One error code per member from version 3.
     LeaveGroupResponse {
         throttle_time_ms: i32 = 1..,
         error_code: ErrorCode = ..,

@@ -12,7 +12,7 @@ message! {
 }
 
 message! {
-    /// One line a group.
+    /// One entry per group.
     ListGroupsResponse {
         throttle_time_ms: i32 = 1..,
         error_code: ErrorCode = ..,

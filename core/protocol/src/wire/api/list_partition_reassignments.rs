@@ -1,4 +1,4 @@
-//! ListPartitionReassignments: moves under way.
+//! ListPartitionReassignments: reassignments in progress.
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, PartitionIndex};
@@ -18,7 +18,7 @@ message! {
 }
 
 message! {
-    /// The moves.
+    /// The reassignments.
     ListPartitionReassignmentsResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = ..,

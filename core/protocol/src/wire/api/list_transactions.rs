@@ -15,7 +15,7 @@ message! {
 }
 
 message! {
-    /// One line a transaction.
+    /// One entry per transaction.
     ListTransactionsResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = ..,

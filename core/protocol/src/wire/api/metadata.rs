@@ -1,4 +1,4 @@
-//! Metadata: brokers, topics, and who leads what.
+//! Metadata: brokers, topics and partition leaders.
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};

@@ -1,8 +1,8 @@
 //! One file per API: its request and its response as tables, with Kafka's own field names and
 //! versions.
 //!
-//! Facts of Kafka 4.3's schemas. Which versions are spoken, and from which on they are flexible, is
-//! in the one table of [`super`].
+//! The tables follow Kafka 4.3's schemas. The supported versions, and the first flexible one, are
+//! in the table in [`super`].
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;

@@ -1,11 +1,11 @@
-//! OffsetCommit: remember how far a group has read.
+//! OffsetCommit: stores a group's offsets.
 
 use crate::error::ErrorCode;
 use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Offsets to remember. Version 9 takes a member epoch (KIP-848); 10 names topics by id.
+    /// Offsets to commit. Version 9 takes a member epoch (KIP-848); 10 names topics by id.
     OffsetCommitRequest {
         group_id: String = ..,
         generation_id_or_member_epoch: i32 = ..; default -1,
@@ -30,7 +30,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     OffsetCommitResponse {
         throttle_time_ms: i32 = 3..,
         topics: Vec<OffsetCommitResponseTopic> = ..,

@@ -1,4 +1,4 @@
-//! OffsetDelete: forget committed offsets of topics to which no member is subscribed.
+//! OffsetDelete: deletes committed offsets of topics to which no member is subscribed.
 
 use crate::error::ErrorCode;
 use crate::id::PartitionIndex;
@@ -22,7 +22,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     OffsetDeleteResponse {
         error_code: ErrorCode = ..,
         throttle_time_ms: i32 = ..,

@@ -29,8 +29,8 @@ message! {
 }
 
 message! {
-    /// Where the batches went. With acks=0 it is never sent. Version 10 says who leads now
-    /// (KIP-951).
+    /// The offsets of the batches. With acks=0 it is never sent. Version 10 reports the current
+    /// leader (KIP-951).
     ProduceResponse {
         responses: Vec<TopicProduceResponse> = ..,
         throttle_time_ms: i32 = ..,

@@ -32,7 +32,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     TxnOffsetCommitResponse {
         throttle_time_ms: i32 = ..,
         topics: Vec<TxnOffsetCommitResponseTopic> = ..,

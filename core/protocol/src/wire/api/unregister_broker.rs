@@ -1,4 +1,4 @@
-//! UnregisterBroker: a broker leaves for good (KIP-631).
+//! UnregisterBroker: removes a broker permanently (KIP-631).
 
 use crate::error::ErrorCode;
 use crate::id::BrokerId;

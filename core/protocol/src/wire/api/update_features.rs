@@ -20,7 +20,7 @@ message! {
 }
 
 message! {
-    /// Up to version 1, one error code a feature.
+    /// Up to version 1, one error code per feature.
     UpdateFeaturesResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = ..,

@@ -28,7 +28,7 @@ message! {
 }
 
 message! {
-    /// Who leads.
+    /// The current leader.
     UpdateRaftVoterResponse {
         throttle_time_ms: i32 = ..,
         error_code: ErrorCode = ..,

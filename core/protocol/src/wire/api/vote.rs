@@ -5,7 +5,7 @@ use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Who stands, in which epoch, and how long its log is.
+    /// The candidate, its epoch, and the end of its log.
     VoteRequest {
         cluster_id: Option<String> = ..,
         voter_id: BrokerId = 1..; default BrokerId(-1),
@@ -31,7 +31,7 @@ message! {
 }
 
 message! {
-    /// Whether the vote is given.
+    /// Whether the vote is granted.
     VoteResponse {
         error_code: ErrorCode = ..,
         topics: Vec<TopicResult> = ..,

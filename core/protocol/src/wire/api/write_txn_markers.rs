@@ -26,7 +26,7 @@ message! {
 }
 
 message! {
-    /// One error code a partition.
+    /// One error code per partition.
     WriteTxnMarkersResponse {
         markers: Vec<WritableTxnMarkerResult> = ..,
     }

@@ -49,8 +49,8 @@ fn decode_appended<T: Wire>(bytes: Bytes) -> Result<T, Malformed> {
 }
 
 message! {
-    /// What a member wants. Version 1 says what it holds (KIP-429), 2 since which generation, 3 in
-    /// which rack (KIP-881).
+    /// A member's subscription. Version 1 adds its owned partitions (KIP-429), 2 their generation,
+    /// and 3 its rack (KIP-881).
     ConsumerProtocolSubscription {
         topics: Vec<String> = ..,
         user_data: Option<Bytes> = ..,
@@ -66,7 +66,7 @@ message! {
 }
 
 message! {
-    /// What a member is given.
+    /// A member's assignment.
     ConsumerProtocolAssignment {
         assigned_partitions: Vec<TopicPartition> = ..,
         user_data: Option<Bytes> = ..,

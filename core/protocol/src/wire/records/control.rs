@@ -1,5 +1,5 @@
-//! Control records of the metadata log and of its snapshots: which table stands in a record, by its
-//! key. And the snapshot that a format writes.
+//! Control records of the metadata log and its snapshots, whose key determines their type. Also the
+//! snapshot that formatting writes.
 //!
 //! Source: Kafka's `ControlRecordType`, `ControlRecordUtils`, `RecordsSnapshotWriter` and
 //! `Formatter`. Transaction markers are not here.
@@ -18,12 +18,12 @@ use crate::wire::primitive::{Malformed, Shape};
 use crate::wire::record::{BadRecords, BatchBuilder, Payload, Records};
 
 /// All of these tables are flexible. `LeaderChangeMessage` alone has a version 1, which its first
-/// field says.
+/// field indicates.
 const fn shape(version: i16) -> Shape {
     Shape { version, flexible: true }
 }
 
-/// A batch of control records holds few; more bytes than this are none of them.
+/// A batch of control records is small, so a larger one is invalid.
 const BATCH_BYTES_MAX: usize = 16 << 20;
 
 macro_rules! control_records {
@@ -104,7 +104,7 @@ impl ControlRecord {
     /// The records of a batch of control records, of the kinds that this version knows.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The batch is invalid.
     pub fn all(batch: &Batch) -> Result<Vec<Self>, BadControl> {
         let mut known = Vec::new();
         for record in Records::of(batch, BATCH_BYTES_MAX).map_err(BadControl::Records)? {
@@ -121,18 +121,18 @@ impl ControlRecord {
 /// Why bytes are not control records, or not a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BadControl {
-    /// A batch is damaged.
+    /// A batch is corrupt.
     Batch(BadBatch),
-    /// A batch's records are.
+    /// A batch's records are corrupt.
     Records(BadRecords),
-    /// A record's key or value is.
+    /// A record's key or value is corrupt.
     Record(Malformed),
     /// A snapshot without its footer: the rest of it is missing.
     NoFooter,
 }
 
-/// The file that a format puts into the folder of the metadata log: the snapshot up to offset 0 in
-/// epoch 0.
+/// The file that formatting puts into the folder of the metadata log: the snapshot up to offset 0
+/// in epoch 0.
 pub const FIRST_CHECKPOINT: &str = "00000000000000000000-0000000000.checkpoint";
 
 /// What `FIRST_CHECKPOINT` holds: the first voters, and the feature level at which they can change
@@ -142,8 +142,8 @@ pub fn first_checkpoint(voters: Vec<VotersRecordVoter>, time: Timestamp) -> Byte
     checkpoint(&QuorumOf { version: 1, voters }, LeaderEpoch(0), time, [])
 }
 
-/// A snapshot's bytes: what it says of the quorum, then `contents`, each batch behind the one
-/// before. `time` is that of the last record it holds.
+/// A snapshot's bytes: the quorum's records, then `contents` as consecutive batches. `time` is the
+/// timestamp of its last record.
 #[must_use]
 pub fn checkpoint(
     quorum: &QuorumOf,
@@ -178,7 +178,7 @@ pub fn checkpoint(
     bytes.freeze()
 }
 
-/// What a snapshot says of the quorum itself.
+/// The quorum state in a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct QuorumOf {
     /// The quorum's feature level: 0 has voters that are fixed by configuration, 1 has those of the
@@ -188,11 +188,11 @@ pub struct QuorumOf {
     pub voters: Vec<VotersRecordVoter>,
 }
 
-/// Reads what a snapshot says of the quorum; passes over what it says of the cluster, whose
-/// checksums are checked all the same.
+/// Reads the quorum state from a snapshot. The cluster metadata is skipped, but its checksums are
+/// still verified.
 ///
 /// # Errors
-/// It is damaged or cut short.
+/// The snapshot is corrupt or truncated.
 pub fn quorum_of(snapshot: &Bytes) -> Result<QuorumOf, BadControl> {
     let mut quorum = QuorumOf::default();
     let mut whole = false;

@@ -73,9 +73,9 @@ fn kind(key: &Bytes) -> Result<i16, Malformed> {
 
 impl CoordinatorRecord {
     /// The version in which the value is written, as Apache Kafka 4.3 chooses it: the newest
-    /// without tagged fields, but 4 for an offset whose topic's id is known, and 1 for one that
-    /// expires at a time of its own, which only that version can say. A group is never written in
-    /// 4: Burrow could not read it.
+    /// without tagged fields, but 4 for an offset whose topic's id is known, and 1 for one with its
+    /// own expiry time, which only that version can express. A group is never written in 4: Burrow
+    /// could not read it.
     fn written_version(&self) -> i16 {
         match self {
             Self::OffsetCommit(_, Some(value)) if value.expire_timestamp != Timestamp::NONE => 1,
@@ -93,7 +93,7 @@ impl CoordinatorRecord {
 }
 
 message! {
-    /// Whose offset of which partition. Types 0 and 1 have the same form.
+    /// The group and partition of an offset. Types 0 and 1 have the same form.
     OffsetCommitKey {
         group: String = ..,
         topic: String = ..,
@@ -194,7 +194,7 @@ message! {
 }
 
 message! {
-    /// What the member said of itself.
+    /// The metadata that the member has sent.
     ConsumerGroupMemberMetadataValue {
         instance_id: Option<String> = ..; default Some(String::new()),
         rack_id: Option<String> = ..; default Some(String::new()),

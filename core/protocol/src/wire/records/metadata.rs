@@ -32,8 +32,8 @@ macro_rules! metadata_records {
         }
 
         impl $Record {
-            /// The newest version of this kind of record. Which to write is the metadata version's
-            /// decision.
+            /// The newest version of this kind of record. The metadata version determines which one
+            /// is written.
             #[must_use]
             pub fn latest_version(&self) -> i16 {
                 match self {
@@ -186,7 +186,7 @@ message! {
 }
 
 message! {
-    /// A broker left for good.
+    /// A broker was removed permanently.
     UnregisterBrokerRecord {
         broker_id: BrokerId = ..,
         broker_epoch: i64 = ..,
@@ -286,7 +286,7 @@ message! {
 }
 
 message! {
-    /// A block of producer ids was given out (KIP-730).
+    /// A block of producer ids was allocated (KIP-730).
     ProducerIdsRecord {
         broker_id: BrokerId = ..,
         broker_epoch: i64 = ..; default -1,
@@ -317,19 +317,19 @@ message! {
 }
 
 message! {
-    /// What follows counts only if it ends well (KIP-868).
+    /// The following records apply only if the transaction commits (KIP-868).
     BeginTransactionRecord {
         name: Option<String> = ..; tag 0,
     }
 }
 
 message! {
-    /// It ended well.
+    /// The transaction committed.
     EndTransactionRecord {}
 }
 
 message! {
-    /// It did not: forget what followed its beginning.
+    /// The transaction aborted. The records since its start are discarded.
     AbortTransactionRecord {
         reason: Option<String> = ..; tag 0,
     }
@@ -360,7 +360,7 @@ message! {
 }
 
 message! {
-    /// The ELR of a topic, or of all, is void (KIP-966).
+    /// The ELR of one topic, or of all topics, was cleared (KIP-966).
     ClearElrRecord {
         topic_name: String = ..,
     }

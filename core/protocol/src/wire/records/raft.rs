@@ -69,8 +69,7 @@ message! {
 }
 
 message! {
-    /// `quorum-state`: what a voter must not forget. Written as JSON by Kafka; the fields are
-    /// these.
+    /// `quorum-state`: a voter's persistent state. Kafka writes these fields as JSON.
     QuorumStateData {
         cluster_id: String = ..=0,
         leader_id: BrokerId = ..; default BrokerId(-1),
