@@ -94,9 +94,8 @@ impl Script {
         })
     }
 
-    /// Registers a process and returns its broker epoch. The previous process loses its roles in
-    /// the partition: it leaves the ISR unless it is the last member, in which case it leads in a
-    /// new epoch.
+    /// Registers a process and returns its broker epoch. The broker leaves the ISR unless it is the
+    /// last member. If it was the leader, the first ISR member leads in a new epoch.
     pub(super) fn register(&mut self, request: &BrokerRegistrationRequest) -> i64 {
         let (id, epoch) = (request.broker_id, self.end.0);
         self.brokers.insert(id, epoch);

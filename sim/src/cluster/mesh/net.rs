@@ -190,7 +190,8 @@ impl Mesh {
         self.net.starved.insert((leader, follower), until);
     }
 
-    /// Makes a running node drop its connections to the others, and refuse new ones until `until`.
+    /// Makes a running node drop the connections from other nodes, and refuse new connections until
+    /// `until`.
     pub fn refuse(&mut self, node: u32, until: u64) {
         self.net.refusing.insert(node, until);
         let of_nodes =

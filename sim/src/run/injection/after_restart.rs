@@ -1,4 +1,4 @@
-//! Faults that strike when a node has just restarted.
+//! Faults that are injected when a node has just restarted.
 
 use super::SECOND;
 use crate::plan::current::Plan;
