@@ -1,10 +1,11 @@
 //! What a broker is started with: its configuration, and what the store recovered from disk.
 
-use super::SaslConfig;
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, QuorumConfig};
 use klamm_log::log::FoundDir;
 use klamm_metadata::quorum::startup;
+use klamm_metadata::security::sasl;
+use klamm_protocol::id::ListenerId;
 use klamm_protocol::id::{DirId, LogId, Offset};
 use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
@@ -91,4 +92,41 @@ pub(crate) fn ms(ms: i64) -> Duration {
 /// the current instant would fire forever.
 pub(crate) fn period(every: i64) -> Duration {
     ms(every.max(1))
+}
+
+/// The SASL settings of a node. `Debug` hides their secrets.
+#[derive(Clone, Debug)]
+pub struct SaslConfig {
+    pub(super) listeners: BTreeMap<ListenerId, sasl::Listener>,
+    pub(super) failure_delay: Duration,
+    pub(super) random: fn(&mut [u8]),
+    pub(super) node_users: Vec<String>,
+}
+
+impl SaslConfig {
+    /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in
+    /// production it must ask the operating system.
+    #[must_use]
+    pub fn new(
+        listeners: BTreeMap<ListenerId, sasl::Listener>,
+        failure_delay: Duration,
+        random: fn(&mut [u8]),
+    ) -> Self {
+        Self { listeners, failure_delay, random, node_users: Vec::new() }
+    }
+
+    /// Names the SCRAM users that this node logs in with at other nodes.
+    #[must_use]
+    pub fn with_node_users(self, node_users: Vec<String>) -> Self {
+        Self { node_users, ..self }
+    }
+}
+
+/// Without mechanisms, a SASL listener accepts nobody.
+impl Default for SaslConfig {
+    fn default() -> Self {
+        Self::new(BTreeMap::new(), Duration::ZERO, |_| {
+            unreachable!("no exchange starts without a mechanism")
+        })
+    }
 }

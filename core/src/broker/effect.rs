@@ -8,11 +8,16 @@
 //! then `SetLogLevel`, then `CheckRecords` and `ProduceDecided`.
 
 use super::io::{Halt, Lane, Level, Peer};
-use super::{RecordCheck, SecurityEvent};
+use super::record_check::RecordCheck;
 use klamm_log::remote::RemoteOp;
 use klamm_log::store::op::StoreOp;
+use klamm_metadata::security::acl::{Operation, ResourceType};
+use klamm_metadata::security::{Identity, Secret};
+use klamm_protocol::id::ListenerId;
 use klamm_protocol::id::{CallId, ConnId, CorrelationId, Ticket};
 use klamm_protocol::{ApiKey, Request, Response};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// An action that the driver performs for the broker.
 #[derive(Clone, Debug)]
@@ -163,4 +168,64 @@ pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
                 )
         }
     }
+}
+
+/// The content of [`Effect::Security`].
+#[derive(Clone, Debug)]
+pub enum SecurityEvent {
+    /// A connection has completed a SASL exchange. This precedes the effect with the last response.
+    Authenticated {
+        /// The connection.
+        conn: ConnId,
+    },
+    /// Verify an OAuth token, and pass the outcome as
+    /// [`Input::TokenVerified`](crate::broker::Input::TokenVerified).
+    VerifyToken {
+        /// The connection, which waits for the outcome.
+        conn: ConnId,
+        /// The listener whose settings apply.
+        listener: ListenerId,
+        /// The token.
+        token: Secret,
+    },
+    /// For the audit log: an operation was denied.
+    Denied {
+        /// Who sent the request.
+        identity: Identity,
+        /// The request's API.
+        api: &'static str,
+        /// The operation.
+        operation: Operation,
+        /// The kind of resource.
+        resource: ResourceType,
+        /// Its name, as the client sent it.
+        name: String,
+    },
+    /// For the audit log: a SASL exchange failed.
+    LoginFailed {
+        /// The client's address.
+        ip: IpAddr,
+        /// The listener's name.
+        listener: String,
+        /// The mechanism, as the client sent it.
+        mechanism: String,
+        /// The user name that the client sent, if it got that far.
+        user: Option<String>,
+        /// The cause.
+        reason: String,
+    },
+    /// For the audit log: this many events were left out because of its rate limit.
+    Suppressed {
+        /// The number of events.
+        count: u64,
+    },
+    /// Validate a change of this node's dynamic configs, and pass the outcome as
+    /// [`Input::ConfigsValidated`](crate::broker::Input::ConfigsValidated).
+    ValidateConfigs {
+        /// The connection, which waits for the outcome.
+        conn: ConnId,
+        /// All of its configs that would then [affect
+        /// access](klamm_config::security::affects_access).
+        configs: BTreeMap<String, Secret>,
+    },
 }

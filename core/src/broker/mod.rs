@@ -13,7 +13,7 @@
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
 //!   1  storage                                    log directories, checkpoints, folder names
 //!   0  context, config, io, effect, log_ends,     time, randomness, the outbox
-//!      health_reports
+//!      health_reports, record_check
 //! ```
 //!
 //! A component calls only lower layers, which it gets as parameters. It reports upwards by queueing
@@ -39,18 +39,17 @@ mod log_ends;
 mod maintenance;
 mod metadata;
 mod metrics;
+mod record_check;
 mod replica;
 mod requests;
 mod storage;
 mod tiering;
 mod view;
 
-pub use api::authentication::SaslConfig;
 pub use api::client_metrics::PushedMetrics;
-pub use api::produce::record_check::{ProduceBatches, RecordCheck};
-pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, TAIL_BYTES_DEFAULT};
-pub use context::{Alert, SecurityCounts, SecurityEvent};
-pub use effect::{Effect, is_for_controller};
+pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, SaslConfig, TAIL_BYTES_DEFAULT};
+pub use context::{Alert, SecurityCounts};
+pub use effect::{Effect, SecurityEvent, is_for_controller};
 pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, Report, batches_of, fetched_of};
 pub use maintenance::ScrubGauges;
@@ -58,6 +57,7 @@ pub use metrics::{
     ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges,
     TransactionGauges, UsageCounter,
 };
+pub use record_check::{ProduceBatches, RecordCheck};
 pub use replica::Traffic;
 pub use view::View;
 

@@ -13,11 +13,11 @@
 use super::connections::Connections;
 use super::delayed::Delayed;
 use super::{Origin, errors};
-use crate::broker::Effect;
-use crate::broker::config::ms;
-use crate::broker::context::{Context, Deadline, LOCAL, SecurityEvent};
+use crate::broker::config::{SaslConfig, ms};
+use crate::broker::context::{Context, Deadline, LOCAL};
 use crate::broker::controller::is_internal_controller_api;
 use crate::broker::metadata::MetadataManager;
+use crate::broker::{Effect, SecurityEvent};
 use klamm_metadata::security::sasl::{self, Exchange, Mechanism, Step, Verified};
 use klamm_metadata::security::scram::{Credential, Scram};
 use klamm_metadata::security::{Identity, Security};
@@ -29,7 +29,6 @@ use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateResponse;
 use klamm_protocol::wire::api::sasl_handshake::SaslHandshakeResponse;
 use klamm_protocol::{ApiKey, Request, Response};
 use klamm_protocol::{mutant, probe};
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -38,43 +37,6 @@ const SASL_PROTOCOLS: [i16; 2] = [2, 3];
 
 const UNEXPECTED: &str = "Unexpected Kafka request during SASL authentication.";
 const REVOKED: &str = "its user was deleted, or has a new password";
-
-/// The SASL settings of a node. `Debug` hides their secrets.
-#[derive(Clone, Debug)]
-pub struct SaslConfig {
-    listeners: BTreeMap<ListenerId, sasl::Listener>,
-    failure_delay: Duration,
-    random: fn(&mut [u8]),
-    node_users: Vec<String>,
-}
-
-impl SaslConfig {
-    /// `failure_delay` is `connection.failed.authentication.delay.ms`. `random` fills nonces: in
-    /// production it must ask the operating system.
-    #[must_use]
-    pub fn new(
-        listeners: BTreeMap<ListenerId, sasl::Listener>,
-        failure_delay: Duration,
-        random: fn(&mut [u8]),
-    ) -> Self {
-        Self { listeners, failure_delay, random, node_users: Vec::new() }
-    }
-
-    /// Names the SCRAM users that this node logs in with at other nodes.
-    #[must_use]
-    pub fn with_node_users(self, node_users: Vec<String>) -> Self {
-        Self { node_users, ..self }
-    }
-}
-
-/// Without mechanisms, a SASL listener accepts nobody.
-impl Default for SaslConfig {
-    fn default() -> Self {
-        Self::new(BTreeMap::new(), Duration::ZERO, |_| {
-            unreachable!("no exchange starts without a mechanism")
-        })
-    }
-}
 
 /// The sender of a request.
 #[derive(Clone, Debug)]

@@ -4,11 +4,11 @@
 //! Only produce requests overlap: several may wait for their acks at once. Any other request is
 //! handled when all before it have been answered.
 
-use super::produce::record_check::Submitted;
 use super::produce::{remove_duplicate_partitions, require_transactional_id};
 use crate::broker::Effect;
 use crate::broker::context::{Context, Deadline, Phase, TimerKind, Timers};
 use crate::broker::controller::is_internal_controller_api;
+use crate::broker::record_check::Submitted;
 use crate::broker::replica::METADATA;
 use klamm_metadata::controller::Image;
 use klamm_metadata::security::Identity;

@@ -19,7 +19,7 @@ pub(crate) use calls::{CONTROL_TIMEOUT, CallOutcome, Calls, LOCAL, broker_peer};
 pub(crate) use cluster_time::{ClusterTime, Jump};
 pub(crate) use disks::{Disks, Verdict, Write};
 pub(crate) use operations::{Operations, StoreOutcome};
-pub use security::{SecurityCounts, SecurityEvent};
+pub use security::SecurityCounts;
 pub(crate) use status::{Phase, Status};
 pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 

@@ -1,7 +1,6 @@
-use super::{
-    CONTROL_TIMEOUT, Calls, Context, Operations, SecurityEvent, TimerKind, Timers, earliest,
-};
+use super::{CONTROL_TIMEOUT, Calls, Context, Operations, TimerKind, Timers, earliest};
 use crate::broker::Effect;
+use crate::broker::SecurityEvent;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms, config};
 use crate::broker::io::{Lane, Peer};
 use klamm_log::store::op::StoreOp;

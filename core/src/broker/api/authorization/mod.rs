@@ -15,7 +15,8 @@ pub(crate) use responses::redact_metadata;
 pub(crate) use rules::may_commit_offsets;
 pub(super) use rules::{Verdict, authorize};
 
-use crate::broker::context::{Context, SecurityEvent};
+use crate::broker::SecurityEvent;
+use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use klamm_metadata::security::Identity;
 use klamm_metadata::security::acl::{CLUSTER_NAME, Operation, ResourceType};

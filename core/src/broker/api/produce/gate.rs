@@ -2,11 +2,11 @@
 //! for it. Later requests of the connection wait behind it, so their order is kept.
 
 use super::Target;
-use super::record_check::{Item, RecordCheck};
-use super::validate::Rules;
 use crate::broker::Effect;
 use crate::broker::api::connections::{Connections, QueuedRequest};
 use crate::broker::context::Context;
+use crate::broker::record_check::validate::Rules;
+use crate::broker::record_check::{Item, RecordCheck};
 use crate::broker::replica::ReplicaManager;
 use klamm_metadata::controller::Image;
 use klamm_protocol::Request;

@@ -1,9 +1,7 @@
 //! `Produce`: validates each batch, appends it, and responds when its acks are met.
 
 pub(crate) mod gate;
-pub(crate) mod record_check;
 mod transactional;
-mod validate;
 
 pub(super) use transactional::transactional_writes;
 
@@ -14,6 +12,8 @@ use super::delayed::{Delayed, local_deadline};
 use super::transactions::verify::Verifier;
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
+use crate::broker::record_check::validate::{self, Faults, Refused, Rules, refused};
+use crate::broker::record_check::{Progress, Submitted};
 use crate::broker::replica::{Appended, METADATA, ReplicaManager};
 use klamm_config::TopicConfig;
 use klamm_log::partition::isr::Isr;
@@ -33,8 +33,6 @@ use klamm_protocol::wire::api::produce::{
 };
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::{mutant, probe};
-use record_check::{Progress, Submitted};
-use validate::{Faults, Refused, Rules, refused};
 
 /// The errors of a partition that cannot be written for a while, after which the producer sends the
 /// batch again.

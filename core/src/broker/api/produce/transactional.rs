@@ -1,9 +1,9 @@
 //! The transactional batches of a produce request, which the `Verifier` must let pass.
 
 use super::Target;
-use super::validate::{Refused, refused};
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::api::transactions::verify::{Verifier, Writer};
+use crate::broker::record_check::validate::{Refused, refused};
 use crate::broker::replica::ReplicaManager;
 use klamm_coordinator::transaction::Producer;
 use klamm_log::log::Log;

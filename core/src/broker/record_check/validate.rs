@@ -19,11 +19,11 @@ use klamm_protocol::{mutant, probe};
 /// The rejection of one partition's batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Refused {
-    pub(super) code: ErrorCode,
-    pub(super) why: Option<String>,
+    pub(crate) code: ErrorCode,
+    pub(crate) why: Option<String>,
     /// The log start offset, or unknown if the batch was rejected before the log was consulted.
-    pub(super) start: Offset,
-    pub(super) faults: Option<Faults>,
+    pub(crate) start: Offset,
+    pub(crate) faults: Option<Faults>,
 }
 
 impl From<ErrorCode> for Refused {
@@ -32,7 +32,7 @@ impl From<ErrorCode> for Refused {
     }
 }
 
-pub(super) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
+pub(crate) fn refused(code: ErrorCode, why: impl Into<String>) -> Refused {
     Refused { why: Some(why.into()), ..code.into() }
 }
 
@@ -41,13 +41,13 @@ const RECORD_ERRORS_MAX: usize = 1_000;
 
 /// The indexes of a batch's invalid records, and the reason that they share.
 #[derive(Clone, Debug)]
-pub(super) struct Faults {
+pub(crate) struct Faults {
     records: Vec<i32>,
     why: &'static str,
 }
 
 impl Faults {
-    pub(super) fn into_errors(self) -> Vec<BatchIndexAndErrorMessage> {
+    pub(crate) fn into_errors(self) -> Vec<BatchIndexAndErrorMessage> {
         let error = |batch_index| BatchIndexAndErrorMessage {
             batch_index,
             batch_index_error_message: Some(self.why.to_owned()),
@@ -58,7 +58,7 @@ impl Faults {
 }
 
 /// Checks that a client may write a batch with this header.
-pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
+pub(crate) fn header(header: &BatchHeader) -> Result<(), Refused> {
     if header.is_control() {
         return Err(refused(
             ErrorCode::INVALID_RECORD,
@@ -82,22 +82,22 @@ pub(super) fn header(header: &BatchHeader) -> Result<(), Refused> {
 
 /// A topic's rules for records at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct Rules<'a> {
-    pub(super) config: &'a TopicConfig,
-    pub(super) wall: Timestamp,
+pub(crate) struct Rules<'a> {
+    pub(crate) config: &'a TopicConfig,
+    pub(crate) wall: Timestamp,
 }
 
 impl Rules<'_> {
     /// Whether `apply` has to read the records. Without a summary only the header can rule that
     /// out.
-    pub(super) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+    pub(crate) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
         self.may_lack_keys(summary)
             || self.may_be_out_of_range(header, summary)
             || self.target_codec(header).is_some()
     }
 
     /// The batch as the topic stores it, or why the topic rejects it.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         self,
         batch: &Batch,
         summary: Option<&Summary>,
@@ -220,7 +220,7 @@ fn reject_records(
 }
 
 /// The error that a producer gets for a failed scan.
-pub(super) fn unreadable(error: ScanError) -> Refused {
+pub(crate) fn unreadable(error: ScanError) -> Refused {
     match error {
         ScanError::Bad(BadRecords::Compression(BadCompression::TooLarge)) => refused(
             ErrorCode::MESSAGE_TOO_LARGE,
@@ -242,7 +242,7 @@ pub(super) fn unreadable(error: ScanError) -> Refused {
 
 /// Uses Kafka's error codes, which distinguish a batch that cannot be framed from one that is
 /// framed but invalid.
-pub(super) fn of_bad_batch(bad: BadBatch) -> Refused {
+pub(crate) fn of_bad_batch(bad: BadBatch) -> Refused {
     match bad {
         BadBatch::Crc { stored, actual } => refused(
             ErrorCode::CORRUPT_MESSAGE,

@@ -8,7 +8,8 @@
 //! the second step inline if it reads no records. Everything else is a [`RecordCheck`], which the
 //! broker issues only for batches whose topic, leader and size it has accepted.
 
-use super::validate::{Refused, Rules, of_bad_batch, refused, unreadable};
+pub(crate) mod validate;
+
 use klamm_config::TopicConfig;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
@@ -23,6 +24,7 @@ use klamm_protocol::wire::work::{OverBudget, Work};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use validate::{Refused, Rules, of_bad_batch, refused, unreadable};
 
 /// The batches of one request may decompress to `PLAIN_BYTES_MAX` plus this multiple of their own
 /// size.
@@ -36,12 +38,12 @@ pub(crate) type Submitted = Result<Candidate, Refused>;
 /// A batch with a valid checksum that has not been rejected so far.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
-    pub(super) batch: Batch,
-    pub(super) progress: Progress,
+    pub(crate) batch: Batch,
+    pub(crate) progress: Progress,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     Unread,
     /// The records are well formed. There is no summary if the driver checked that by itself.
     Read(Option<Summary>),
@@ -51,7 +53,7 @@ pub(super) enum Progress {
 
 impl Candidate {
     /// Whether completing it reads records.
-    pub(super) fn is_expensive(&self, rules: Rules<'_>) -> bool {
+    pub(crate) fn is_expensive(&self, rules: Rules<'_>) -> bool {
         match &self.progress {
             Progress::Unread => true,
             Progress::Read(summary) => rules.reads_records(self.batch.header(), summary.as_ref()),
@@ -60,7 +62,7 @@ impl Candidate {
     }
 
     /// Runs all remaining steps.
-    pub(super) fn complete(self, rules: Rules<'_>, start: Offset) -> Result<Batch, Refused> {
+    pub(crate) fn complete(self, rules: Rules<'_>, start: Offset) -> Result<Batch, Refused> {
         if !self.is_expensive(rules) {
             return Ok(self.batch);
         }
@@ -173,12 +175,12 @@ fn hash_submitted(submitted: &Submitted, state: &mut impl Hasher) {
 
 /// One batch of a [`RecordCheck`].
 #[derive(Clone, Debug)]
-pub(super) struct Item {
+pub(crate) struct Item {
     /// Its position among the request's batches.
-    pub(super) at: usize,
-    pub(super) candidate: Candidate,
-    pub(super) config: Arc<TopicConfig>,
-    pub(super) start: Offset,
+    pub(crate) at: usize,
+    pub(crate) candidate: Candidate,
+    pub(crate) config: Arc<TopicConfig>,
+    pub(crate) start: Offset,
 }
 
 /// Decompression, validation and recompression that a produce request waits for. The driver runs it
@@ -201,7 +203,7 @@ impl Hash for RecordCheck {
 }
 
 impl RecordCheck {
-    pub(super) fn new(items: Vec<Item>, wall: Timestamp) -> Self {
+    pub(crate) fn new(items: Vec<Item>, wall: Timestamp) -> Self {
         let bytes: usize =
             items.iter().map(|item| item.candidate.batch.header().bytes as usize).sum();
         let limit = bytes.saturating_mul(REQUEST_RATIO_MAX).saturating_add(PLAIN_BYTES_MAX);
@@ -248,7 +250,7 @@ impl RecordCheck {
     }
 
     /// The outcomes so far, each with its position among the request's batches.
-    pub(super) fn into_outcomes(self) -> Vec<(usize, Submitted)> {
+    pub(crate) fn into_outcomes(self) -> Vec<(usize, Submitted)> {
         self.done
     }
 }
