@@ -324,7 +324,7 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     assert_eq!(said.lines().count(), 1, "{said}");
     assert!(
         said.contains(&format!(
-            "WARN klamm::peer: cannot reach node 2 at {}: Connection refused",
+            "WARN klamm_server::peer: cannot reach node 2 at {}: Connection refused",
             peer.address
         )),
         "{said}"
@@ -339,7 +339,7 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     let said = lines.take();
     assert!(
         said.lines().count() == 1
-            && said.contains("INFO klamm::peer: node 2 at 127.0.0.1")
+            && said.contains("INFO klamm_server::peer: node 2 at 127.0.0.1")
             && said.contains("is reachable again"),
         "{said}"
     );
