@@ -3,7 +3,7 @@
 //! anew, name a command that runs `original/judge.clj`:
 //!
 //! ```text
-//! JEPSEN_ORIGINAL='java -cp … clojure.main original/judge.clj' cargo test -p klamm-jepsen original
+//! JEPSEN_ORIGINAL='java -cp … clojure.main original/judge.clj' cargo test -p klamm-checker original
 //! ```
 
 use std::collections::BTreeMap;
