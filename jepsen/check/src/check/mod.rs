@@ -59,8 +59,8 @@ pub struct Options {
 /// Judges `history`.
 ///
 /// ```
-/// use crate::check::{Kind, Options, Verdict, check};
-/// use crate::history::{Action, Completion, Key, Offset, Process, Record, Recorder, Value};
+/// use klamm_checker::check::{Kind, Options, Verdict, check};
+/// use klamm_checker::history::{Action, Completion, Key, Offset, Process, Record, Recorder, Value};
 /// let (a, b) = (Process::Client(0), Process::Client(1));
 /// let mut recorder = Recorder::default();
 /// recorder.invoke(0, a, Action::send(Key(0), Value(1)));

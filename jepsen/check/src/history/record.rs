@@ -8,7 +8,7 @@ use super::{Action, History, Holding, Key, Offset, Op, Process, Rules, Stage};
 /// A history under construction.
 ///
 /// ```
-/// use crate::history::{Action, Completion, Key, Offset, Process, Recorder, Value};
+/// use klamm_checker::history::{Action, Completion, Key, Offset, Process, Recorder, Value};
 /// let mut recorder = Recorder::default();
 /// let client = Process::Client(0);
 /// recorder.invoke(10, client, Action::send(Key(1), Value(7)));

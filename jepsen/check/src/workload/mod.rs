@@ -73,8 +73,8 @@ impl Default for Options {
 /// A workload in progress.
 ///
 /// ```
-/// use crate::history::{Action, Process};
-/// use crate::workload::{Options, Workload};
+/// use klamm_checker::history::{Action, Process};
+/// use klamm_checker::workload::{Options, Workload};
 /// use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 /// let mut rng = ChaCha8Rng::seed_from_u64(7);
 /// let mut workload = Workload::new(Options::default());
