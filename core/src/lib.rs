@@ -6,6 +6,7 @@
 //!
 //! It also re-exports the clients and the record format for applications.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod broker;
 

@@ -2,6 +2,7 @@
 //!
 //! It never decides about logs or groups. For applications, it exports [`client`] and [`clock`].
 #![deny(unsafe_code)]
+#![warn(missing_docs)]
 
 #[doc(hidden)]
 pub mod cli;

@@ -3,6 +3,7 @@
 //! A seed becomes a [`plan`]. A runner ([`run`]) builds its [`cluster`] in a simulated world, and
 //! starts its [`workload`]. The oracle ([`check`]) compares what the nodes do with a [`model`], and
 //! a [`report`] shows the result.
+#![warn(missing_docs)]
 
 pub mod app;
 pub mod check;

@@ -4,6 +4,7 @@
 //! It never uses a socket, clock or task, so the same code runs in the commands, the simulator and
 //! the consistency tests.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 use std::collections::BTreeMap;
 

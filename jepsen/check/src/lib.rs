@@ -4,6 +4,7 @@
 //! Sees only what a client sees: it knows nothing of any broker's insides, opens no socket and
 //! reads no clock.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod check;
 pub mod edn;

@@ -4,6 +4,7 @@
 //! every response. The model follows Apache Kafka's behavior, and shares only the codec with
 //! klamm's broker. This crate does no I/O and reads no clock.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod checker;
 mod client;

@@ -81,6 +81,7 @@ pub enum Done {
     },
 }
 
+/// A broker with its store and disks, on the mesh.
 pub struct Node {
     spec: Spec,
     /// The error in its configuration file at startup.

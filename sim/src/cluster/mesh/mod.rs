@@ -274,6 +274,7 @@ impl Mesh {
         crate::world::actor::node_address(id)
     }
 
+    /// The node with this id.
     #[must_use]
     pub fn node(&self, id: u32) -> &Node {
         &self.hosts[&id].node
