@@ -26,10 +26,44 @@ macro_rules! passes {
     };
 }
 
-/// Whether the named guard is taken away in this run: `if mutant!(TornTailKept) { … }`. Always
-/// false without the feature `sim`.
+/// Evaluates the expression. The named mutant skips it, and yields `false`, `None`, 0 or `()`.
+///
+/// `guard!(HwUnderMin, self.is_under_min())`
+#[macro_export]
+macro_rules! guard {
+    ($which:ident, $expression:expr $(,)?) => {
+        if $crate::probe::is_active($crate::probe::Mutation::$which) {
+            ::core::default::Default::default()
+        } else {
+            $expression
+        }
+    };
+}
+
+/// Evaluates the condition. The named mutant takes it for true.
+///
+/// `required!(FencedInIsr, broker.is_active())`
+#[macro_export]
+macro_rules! required {
+    ($which:ident, $condition:expr $(,)?) => {
+        $condition || $crate::probe::is_active($crate::probe::Mutation::$which)
+    };
+}
+
+/// A statement of one line that only the named mutant runs. A `let` replaces a variable's value.
+///
+/// `mutant!(RenameNoDirsync, return Ok(()));` `mutant!(TargetsUndated, let epoch = 0);`
 #[macro_export]
 macro_rules! mutant {
+    ($which:ident, let $name:ident = $wrong:expr) => {
+        let $name =
+            if $crate::probe::is_active($crate::probe::Mutation::$which) { $wrong } else { $name };
+    };
+    ($which:ident, $wrong:expr) => {
+        if $crate::probe::is_active($crate::probe::Mutation::$which) {
+            $wrong;
+        }
+    };
     ($which:ident) => {
         $crate::probe::is_active($crate::probe::Mutation::$which)
     };
