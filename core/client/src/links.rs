@@ -137,9 +137,7 @@ impl<P> Links<P> {
 
     /// Sets a peer's address, and closes any connection to its old address.
     pub(super) fn address(&mut self, peer: Peer, address: &Address) -> Vec<Outcome<P>> {
-        if mutant!(AddressKept) && self.addresses.contains_key(&peer) {
-            return Vec::new();
-        }
+        mutant!(AddressKept, let address = &self.addresses.get(&peer).unwrap_or(address).clone());
         match self.addresses.insert(peer, address.clone()) {
             Some(old) if old != *address => {
                 probe!("client: a broker has moved to another address");

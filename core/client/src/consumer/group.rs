@@ -700,8 +700,8 @@ impl Consumer {
                 state.committed = Some(offset);
             }
             Some((ErrorCode::NONE, _)) => self.reset(part),
-            _ if mutant!(LookupTakenForNone) => self.reset(part),
             Some(_) | None => {
+                mutant!(LookupTakenForNone, return self.reset(part));
                 let from = now.after(self.config.common.retry_backoff.after(1, self.cluster.rng()));
                 state.position = Position::Committed { asked: false, from };
             }

@@ -75,8 +75,9 @@ impl TopicPartitioner {
     ) -> PartitionIndex {
         match (&mut self.rule, key) {
             (Rule::BuiltIn(_) | Rule::KeyHash(_), Some(key)) => {
-                let available = u32::try_from(partitions.available.len()).unwrap_or(0).max(1);
-                by_key(key, if mutant!(KeyByAvailable) { available } else { partitions.count })
+                let count = partitions.count;
+                mutant!(KeyByAvailable, let count = partitions.available.len().max(1) as u32);
+                by_key(key, count)
             }
             (Rule::Crc32(_), Some(key @ [_, ..])) => by_crc32(key, partitions.count),
             (Rule::BuiltIn(rule), None) => rule.current(partitions, rng),

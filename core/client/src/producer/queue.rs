@@ -16,8 +16,7 @@
 use std::collections::VecDeque;
 
 use klamm_protocol::id::{ConnId, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::mutant;
-use klamm_protocol::probe;
+use klamm_protocol::{guard, probe, required};
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::batch::BATCHES_REMEMBERED;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -222,7 +221,7 @@ impl Queue {
                 "producer: a batch waits, since brokers would forget an older one that is in doubt"
             );
         }
-        mutant!(SpanUnbounded) || span < super::IN_FLIGHT_MAX
+        required!(SpanUnbounded, span < super::IN_FLIGHT_MAX)
     }
 
     /// Whether all in-flight batches are on `conn`. One on another connection could still fail
@@ -317,9 +316,7 @@ impl Queue {
         self.has_acknowledged = false;
         self.may_have_gap = false;
         self.count = 0;
-        if !mutant!(EpochBumpKeepsSeq) {
-            self.next = Sequence(0);
-        }
+        guard!(EpochBumpKeepsSeq, self.next = Sequence(0));
     }
 
     pub(super) fn is_in_flight(&self) -> bool {

@@ -27,7 +27,7 @@ use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use klamm_protocol::wire::reduce::retain;
 use klamm_protocol::wire::scan::{Body, Head, Origin, ScanError, finished, scan};
 use klamm_protocol::wire::work::{OverBudget, Work};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 use offset_map::OffsetMap;
 use std::collections::BTreeSet;
 
@@ -124,7 +124,7 @@ impl Newest {
         let may_be_aborted = header.is_transactional()
             && !header.is_control()
             && header.base_offset >= self.clean_end;
-        if may_be_aborted && !mutant!(CleanPastLso) {
+        if guard!(CleanPastLso, may_be_aborted) {
             self.outcomes.is_aborted(header)
         } else {
             Some(false)
@@ -147,8 +147,8 @@ impl Newest {
     /// As [`pass`](Self::pass), for a log that may have transactions.
     pub fn pass_batch(&mut self, batch: &Batch) {
         let header = batch.header();
-        let is_spent = self.producers.transactions().first_offset(header.producer_id).is_none()
-            || mutant!(MarkerRemovedEarly);
+        let first_offset = self.producers.transactions().first_offset(header.producer_id);
+        let is_spent = required!(MarkerRemovedEarly, first_offset.is_none());
         if header.is_control() && is_spent && self.spent_markers.len() < SPENT_MARKERS_MAX {
             self.spent_markers.push(header.base_offset);
         }
@@ -194,9 +194,7 @@ impl Newest {
 
     /// Whether a producer's state depends on this batch.
     fn needs(&self, header: &BatchHeader, terms: &Terms) -> bool {
-        if mutant!(CleanForgetsProducers) {
-            return false;
-        }
+        mutant!(CleanForgetsProducers, return false);
         let producer = self
             .producers
             .get(header.producer_id)
@@ -257,8 +255,8 @@ pub fn left_of_within(
         return Ok(Left::Whole);
     }
     let horizon = header.delete_horizon();
-    let is_over = horizon.is_some_and(|horizon| terms.wall >= horizon && !terms.keeps_tombstones)
-        || mutant!(TombstoneEarly);
+    let is_past_horizon = horizon.is_some_and(|horizon| terms.wall >= horizon);
+    let is_over = required!(TombstoneEarly, is_past_horizon && !terms.keeps_tombstones);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
     let read = read_records(batch, newest.salt, work, |records| {
         let first = kept.len();

@@ -8,14 +8,14 @@ use super::Log;
 use crate::log::store_op::Ops;
 use klamm_config::TopicConfig;
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 
 impl Log {
     /// Prepares an empty log that starts at the first segment of `source`.
     pub fn begin_copy(&mut self, source: &Self, ops: &mut Ops) {
-        if self.end > Offset::ZERO && !mutant!(MoveForgetsProducers) {
+        if guard!(MoveForgetsProducers, self.end > Offset::ZERO) {
             self.producers = source.producers.before(self.end);
             self.save_producers(ops);
         }

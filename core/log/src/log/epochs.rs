@@ -2,7 +2,7 @@
 //! the `leader-epoch-checkpoint` format.
 
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use std::fmt::Write as _;
 
@@ -57,8 +57,8 @@ impl Epochs {
     /// checksum covers the epoch, because leaders overwrite it.
     #[must_use]
     pub fn explain(&self, header: &BatchHeader) -> bool {
-        self.at(header.base_offset).is_none_or(|epoch| epoch == header.leader_epoch)
-            || mutant!(RottenEpochTaken)
+        let expected = self.at(header.base_offset);
+        required!(RottenEpochTaken, expected.is_none_or(|epoch| epoch == header.leader_epoch))
     }
 
     /// How many of the leading `batches` from a leader in epoch `current` may be appended: a
@@ -67,12 +67,14 @@ impl Epochs {
     #[must_use]
     pub fn followed_by(&self, batches: &[Batch], current: LeaderEpoch) -> usize {
         let mut last = self.latest().unwrap_or(LeaderEpoch(-1));
-        let may_follow = |named: &LeaderEpoch| {
-            let may = (last..=current).contains(named) || mutant!(RottenEpochTaken);
-            last = *named;
-            may
-        };
-        batches.iter().map(|batch| batch.header().leader_epoch).take_while(may_follow).count()
+        for (count, batch) in batches.iter().enumerate() {
+            let epoch = batch.header().leader_epoch;
+            if !required!(RottenEpochTaken, (last..=current).contains(&epoch)) {
+                return count;
+            }
+            last = epoch;
+        }
+        batches.len()
     }
 
     /// Removes the epochs that start at or after `end`.

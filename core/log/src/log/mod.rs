@@ -29,7 +29,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use producers::Producers;
 use segments::{Segment, Segments};
 use std::collections::{BTreeMap, VecDeque};
@@ -172,7 +172,7 @@ impl Log {
             has_gaps: found.has_gaps,
             cleaned: found.cleaned,
             snapshots: found.snapshot.map(|at| (at, true)).into_iter().collect(),
-            epochs_unsaved: !found.epochs_saved && !mutant!(EpochsTakenForSaved),
+            epochs_unsaved: guard!(EpochsTakenForSaved, !found.epochs_saved),
             epochs_deferred: false,
             unreplicated: VecDeque::new(),
             recovered_end: found.end,
@@ -452,12 +452,11 @@ impl Log {
     /// Recovery reads only the batches after the newest snapshot, so none is taken while the leader
     /// epoch checkpoint lacks earlier epochs.
     fn save_producers(&mut self, ops: &mut store_op::Ops) {
-        if mutant!(DiscardUnremembered) || self.epochs_unsaved {
+        mutant!(DiscardUnremembered, return);
+        if self.epochs_unsaved {
             return;
         }
-        if !mutant!(SnapshotOvertakesEpochs) {
-            self.save_deferred_epochs(ops);
-        }
+        guard!(SnapshotOvertakesEpochs, self.save_deferred_epochs(ops));
         self.snapshots.insert(self.end, false);
         let (name, bytes) = self.snapshot();
         (self.bytes_since_snapshot, self.snapshot_bytes) = (0, bytes.len() as u64);
@@ -635,9 +634,7 @@ impl Log {
         if let Some(at) = self.committed_snapshot(high) {
             self.discard_segments_below(at, ops);
         }
-        if mutant!(DiscardUnremembered) {
-            return self.discard_segments_below(self.end, ops);
-        }
+        mutant!(DiscardUnremembered, return self.discard_segments_below(self.end, ops));
         let Some(base) =
             self.segments.all().get(1).map(|next| next.base).filter(|base| *base <= self.start)
         else {
@@ -653,9 +650,9 @@ impl Log {
     pub fn discard_segments_below(&mut self, limit: Offset, ops: &mut store_op::Ops) {
         let below = self.start.min(limit);
         if self.segments.discard(below) {
-            let gone = if mutant!(SegmentsStay) { Offset::ZERO } else { below };
-            ops.writes.push(StoreOp::Discard { log: self.id, start: self.start, below: gone });
             self.snapshots = self.snapshots.split_off(&below);
+            mutant!(SegmentsStay, let below = Offset::ZERO);
+            ops.writes.push(StoreOp::Discard { log: self.id, start: self.start, below });
             self.file_epochs.cut_start(self.segments.all()[0].base);
             // The store deletes their indexes with the segments.
             self.producers.aborted_mut().forget_below(self.segments.all()[0].base);

@@ -16,7 +16,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BATCHES_REMEMBERED;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use klamm_protocol::wire::records::marker::Marker;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 use std::collections::VecDeque;
 
 /// The reason of a `StoreFault::Damaged` for a log whose records are intact. `StoreOp::Reopen` then
@@ -168,15 +168,15 @@ impl Producers {
             let fresh = header.base_sequence == Sequence(0);
             return if fresh { accept } else { Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) };
         }
-        let window = if mutant!(WindowOne) { 1 } else { BATCHES_REMEMBERED };
-        let known = producer.batches.iter().rev().take(window).find(|batch| {
+        let known = producer.batches.iter().rev().find(|batch| {
             batch.last_sequence == header.last_sequence()
                 && batch.offset_delta == header.last_offset_delta
         });
         let newest = producer.batches.back().expect("checked above");
+        mutant!(WindowOne, let known = known.filter(|batch| *batch == newest));
         if let Some(batch) = known {
             probe!("a duplicate is answered with its own offset");
-            let batch = if mutant!(DupWrongOffset) { newest } else { batch };
+            mutant!(DupWrongOffset, let batch = newest);
             let last = batch.last_offset;
             return Ok(Verdict::Duplicate {
                 base: last.plus(-i64::from(batch.offset_delta)),
@@ -261,7 +261,8 @@ impl Producers {
             // Most producers are recent, and need no lookup.
             let is_recent = producer.batches.back().is_some_and(|batch| batch.timestamp >= before)
                 || transactions.since(id) >= before;
-            is_recent != mutant!(ProducersForgotten) || transactions.first_offset(id).is_some()
+            mutant!(ProducersForgotten, let is_recent = !is_recent);
+            is_recent || transactions.first_offset(id).is_some()
         });
     }
 
@@ -269,7 +270,7 @@ impl Producers {
     /// batch that a retry could duplicate.
     pub(super) fn evict_marker_only(&mut self) {
         let is_evictable = |id, producer: &Producer| {
-            (producer.batches.is_empty() || mutant!(WritersEvicted))
+            required!(WritersEvicted, producer.batches.is_empty())
                 && self.transactions.first_offset(id).is_none()
         };
         let evictable = self.by_id.iter().filter(|(id, producer)| is_evictable(**id, producer));

@@ -4,7 +4,7 @@ use klamm_config::TopicConfig;
 use klamm_config::topic::TimestampType;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BatchHeader;
 
@@ -27,7 +27,7 @@ pub fn has_expired(
         config.timestamp_type == TimestampType::Append && age(newest) < -APPEND_RETENTION_MS;
     let newest = if is_misdated { written } else { newest };
     age(newest) > keep
-        && (age(written) > keep.min(APPEND_RETENTION_MS) || mutant!(RetentionIgnoresAppend))
+        && required!(RetentionIgnoresAppend, age(written) > keep.min(APPEND_RETENTION_MS))
 }
 
 /// One segment of a log.

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LogId, Offset};
-use klamm_protocol::mutant;
+use klamm_protocol::{guard, required};
 use klamm_protocol::wire::batch::Batch;
 use std::collections::{VecDeque, vec_deque};
 
@@ -45,9 +45,7 @@ impl Tails {
     /// Remembers a batch that was appended at the end of `log`.
     pub fn push(&mut self, log: LogId, batch: Batch) {
         self.held += u64::from(batch.header().bytes);
-        if !mutant!(TailsGrow) {
-            self.order.push_back(log);
-        }
+        guard!(TailsGrow, self.order.push_back(log));
         self.logs.entry(log).or_default().push_back(batch);
         while self.held > self.limit {
             let Some(oldest) = self.order.pop_front() else { break };
@@ -132,7 +130,7 @@ impl Tails {
         {
             let size = u64::from(batch.header().bytes);
             found.is_full =
-                (found.bytes > 0 || mutant!(LargeBatchStuck)) && found.bytes + size > max_bytes;
+                required!(LargeBatchStuck, found.bytes > 0) && found.bytes + size > max_bytes;
             if found.is_full {
                 break;
             }

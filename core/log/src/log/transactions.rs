@@ -5,7 +5,7 @@ use super::aborted::{Aborted, AbortedTxn};
 use bytes::{Buf, BufMut, BytesMut};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, ProducerId};
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_protocol::wire::records::marker::Marker;
@@ -105,7 +105,7 @@ impl Transactions {
         };
         self.open.remove(&first);
         if !marker.is_commit {
-            let oldest = self.oldest().filter(|_| !mutant!(AbortIndexStopsEarly));
+            let oldest = guard!(AbortIndexStopsEarly, self.oldest());
             let stable = oldest.map_or(header.next_offset(), |(first, _)| first);
             self.aborted.push(AbortedTxn {
                 producer: marker.producer,
@@ -165,13 +165,8 @@ impl Transactions {
         out.put_u64(self.producers.len() as u64);
         for (producer, entry) in &self.producers {
             out.put_i64(producer.0);
-            out.put_i64(
-                entry
-                    .open
-                    .filter(|_| !mutant!(SnapshotForgetsOpenTxn))
-                    .unwrap_or(Offset::UNKNOWN)
-                    .0,
-            );
+            let open = guard!(SnapshotForgetsOpenTxn, entry.open);
+            out.put_i64(open.unwrap_or(Offset::UNKNOWN).0);
             out.put_i32(entry.coordinator_epoch);
             out.put_i64(entry.since.0);
         }

@@ -6,7 +6,7 @@
 use super::isr::Isr;
 use super::leader::Leader;
 use klamm_protocol::id::{BrokerId, Offset};
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::time::Instant;
 
 /// The state of a leader that is about to be replaced.
@@ -38,7 +38,7 @@ impl Leader {
     /// The offset below which acks=1 is satisfied.
     pub fn acknowledged_by_one(&self) -> Offset {
         let written = self.log.written();
-        let Some(handover) = self.handover.as_ref().filter(|_| !mutant!(HandoverAcksAlone)) else {
+        let Some(handover) = guard!(HandoverAcksAlone, self.handover.as_ref()) else {
             return written;
         };
         let replicated =

@@ -10,7 +10,7 @@
 
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -171,12 +171,14 @@ impl Isr {
         self.confirmed.len() > self.replicas.len()
     }
 
+    /// Whether a pending proposal, or an earlier one that may still be accepted, lists `id`.
+    fn may_join(&self, id: BrokerId) -> bool {
+        self.proposed.as_ref().is_some_and(|proposed| proposed.contains(&id))
+            || self.doubted.contains(&id)
+    }
+
     fn is_maximal(&self, id: BrokerId) -> bool {
-        let joins =
-            |proposed: &BTreeSet<BrokerId>| proposed.contains(&id) && !mutant!(HwCommittedIsr);
-        self.confirmed.contains(&id)
-            || self.proposed.as_ref().is_some_and(joins)
-            || joins(&self.doubted)
+        self.confirmed.contains(&id) || guard!(HwCommittedIsr, self.may_join(id))
     }
 
     /// The members of the maximal ISR, unordered and possibly repeated.
@@ -191,13 +193,15 @@ impl Isr {
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
         if !self.is_placed
-            || (self.is_under_min() && !mutant!(HwUnderMin))
-            || (self.is_unconfirmed() && !mutant!(IsrUnconfirmed))
+            || guard!(HwUnderMin, self.is_under_min())
+            || guard!(IsrUnconfirmed, self.is_unconfirmed())
         {
             return None;
         }
         let members = self.replicas.iter().filter(|(id, _)| self.is_maximal(**id));
-        members.map(|(_, replica)| replica.end).try_fold(own, |least, end| Some(least.min(end?)))
+        let mut ends = members.map(|(_, replica)| replica.end);
+        mutant!(AckMinIsrOnly, return ends.flatten().take(self.min - 1).chain([own]).min());
+        ends.try_fold(own, |lowest, end| Some(lowest.min(end?)))
     }
 
     /// The lowest durable end offset of the followers in the maximal ISR or in `others`, and at
@@ -231,7 +235,7 @@ impl Isr {
     /// Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
     pub fn fullest(&self, offset: Offset, may: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
-        let is_member = |id: &BrokerId| self.confirmed.contains(id) || mutant!(PreferredNotInSync);
+        let is_member = |id: &BrokerId| required!(PreferredNotInSync, self.confirmed.contains(id));
         let holds = |replica: &Replica| {
             replica.start <= offset && replica.end >= Some(offset) && !replica.is_corrupt
         };
@@ -251,19 +255,6 @@ impl Isr {
         }
     }
 
-    /// The offset that the minimum number of ISR members have made durable. Used only by the
-    /// `AckMinIsrOnly` mutant.
-    pub(super) fn reached_by_min(&self, own: Offset) -> Option<Offset> {
-        let members = self
-            .replicas
-            .iter()
-            .filter(|(id, _)| self.confirmed.contains(*id))
-            .filter_map(|(_, replica)| replica.end);
-        let mut ends: Vec<Offset> = members.chain([own]).collect();
-        ends.sort_unstable_by(|one, other| other.cmp(one));
-        ends.get(self.effective_min() - 1).copied()
-    }
-
     /// Records a fetch from `id`, whose log durably holds the range `has`. `end` is the leader's
     /// end offset.
     pub fn fetched(
@@ -278,7 +269,7 @@ impl Isr {
         let offset = has.end;
         if offset >= end {
             replica.caught_up = now;
-        } else if offset >= replica.fetched.1 && !mutant!(CaughtUpOnlyAtEnd) {
+        } else if guard!(CaughtUpOnlyAtEnd, offset >= replica.fetched.1) {
             // It has reached the leader's end offset as of its previous fetch, so it was caught up
             // at that time.
             replica.caught_up = replica.caught_up.max(replica.fetched.0);
@@ -310,9 +301,7 @@ impl Isr {
     /// incarnation may have fewer records (KIP-903).
     #[must_use]
     pub fn proposed_epoch(&self, id: BrokerId) -> i64 {
-        if mutant!(ProposalNamesNewest) {
-            return self.replicas.get(&id).map_or(-1, |replica| replica.broker_epoch);
-        }
+        mutant!(ProposalNamesNewest, return self.replicas.get(&id).map_or(-1, |r| r.broker_epoch));
         self.proposed_epochs.get(&id).copied().unwrap_or(-1)
     }
 
@@ -402,9 +391,7 @@ impl Isr {
     /// accepted (`may_be_granted`), or the proposal was itself withdrawing one that may.
     pub fn refused(&mut self, may_be_granted: bool) -> Refusal {
         if may_be_granted || !self.doubted.is_empty() {
-            if !mutant!(ProposalNotTakenBack) {
-                self.withdraw();
-            }
+            guard!(ProposalNotTakenBack, self.withdraw());
             return Refusal::TakesBack;
         }
         self.proposed = None;
@@ -423,14 +410,14 @@ impl Isr {
         now: Instant,
     ) {
         let mut former = self.confirmed.iter().chain(&self.doubted);
-        let is_ahead = partition_epoch > self.partition_epoch && !mutant!(GrantedAhead);
+        let is_ahead = guard!(GrantedAhead, partition_epoch > self.partition_epoch);
         if is_ahead && !former.all(|member| isr.contains(member)) {
             probe!("an ISR shrink is accepted ahead of the metadata");
             return;
         }
         // An expansion must not advance the high watermark early either. Under the current minimum
         // the ISR may still be too small, and the ELR would lack those records.
-        if is_ahead && self.is_under_min() && !mutant!(GrownAhead) {
+        if is_ahead && guard!(GrownAhead, self.is_under_min()) {
             probe!("an ISR below the minimum expands ahead of the metadata");
             return;
         }

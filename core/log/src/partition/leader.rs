@@ -9,7 +9,7 @@ use crate::partition::handover::Handover;
 use crate::partition::isr::Isr;
 use crate::partition::wait::Waits;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 use klamm_protocol::request::Token;
 use std::collections::BTreeSet;
 
@@ -126,17 +126,7 @@ impl Leader {
     /// offset must not be reported (KIP-207).
     #[must_use]
     pub fn knows_its_end(&self) -> bool {
-        self.high >= self.epoch_start || mutant!(ElectServesLowHw)
-    }
-
-    /// The offset below which acks=all is satisfied: the high watermark.
-    pub fn acknowledged(&self) -> Offset {
-        let by_min = if mutant!(AckMinIsrOnly) {
-            self.isr().and_then(|isr| isr.reached_by_min(self.log.durable()))
-        } else {
-            None
-        };
-        by_min.unwrap_or_default().max(self.high)
+        required!(ElectServesLowHw, self.high >= self.epoch_start)
     }
 
     /// Whether the high watermark needs only this broker's disk to reach `offset`.

@@ -167,8 +167,8 @@ impl Role {
     /// The leader state to keep if this role ends now.
     #[must_use]
     pub fn led(&self, now: Instant) -> Option<Led> {
+        mutant!(LedForgotten, return None);
         match self {
-            Self::Leader(_) if mutant!(LedForgotten) => None,
             Self::Leader(leader) => {
                 leader.isr().map(|isr| Led { epoch: leader.epoch, isr: isr.clone(), until: now })
             }

@@ -6,7 +6,7 @@
 //! unknown generation has another writer.
 
 use klamm_config::remote::Owner;
-use klamm_protocol::mutant;
+use klamm_protocol::{guard, mutant};
 use std::fmt;
 
 const PREFIX: &str = "generation-";
@@ -124,15 +124,14 @@ impl Generations {
         };
         if self.is_taking_over() {
             Ownership::Unclaimed
-        } else if has_foreign && !mutant!(ForeignWriterIgnored) {
+        } else if guard!(ForeignWriterIgnored, has_foreign) {
             Ownership::Foreign
         } else if is_identified {
             Ownership::Own
         } else if self.is_new {
             Ownership::Unclaimed
-        } else if mutant!(BucketNotIdentified) {
-            Ownership::Own
         } else {
+            mutant!(BucketNotIdentified, return Ownership::Own);
             Ownership::Missing
         }
     }

@@ -2,7 +2,7 @@
 //! withholding partitions that their previous owner has not yet revoked.
 
 use crate::collections::{SortedMap, SortedSet};
-use crate::{mutant, probe};
+use crate::{guard, probe};
 use std::collections::BTreeMap;
 
 use super::{
@@ -154,7 +154,7 @@ fn resolve_claims(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Par
                 continue;
             }
             let others = claims[other].0;
-            if *generation < others && !mutant!(OwnedOfOldGeneration) {
+            if guard!(OwnedOfOldGeneration, *generation < others) {
                 probe!("sticky: a newer claim holds");
                 owner.insert(*part, other);
                 continue;

@@ -12,7 +12,7 @@ use super::record::{BadRecords, put_varint};
 use super::structure::PLAIN_BYTES_MAX;
 use super::work::{self, OverBudget, Work};
 use crate::id::Offset;
-use crate::mutant;
+use crate::{guard, required};
 use crate::time::Timestamp;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::borrow::Cow;
@@ -127,9 +127,8 @@ pub fn scan<T>(
     if codec == Compression::None {
         return read(&mut Scanner::new(header, codec, origin, &records, work));
     }
-    if let (Origin::Producer { .. }, Some(why)) =
-        (origin, compress::unsupported_by_kafka(codec, &records))
-        && !mutant!(UnreadableBatchStored)
+    if guard!(UnreadableBatchStored, matches!(origin, Origin::Producer { .. }))
+        && let Some(why) = compress::unsupported_by_kafka(codec, &records)
     {
         return Err(ScanError::Unsupported(why));
     }
@@ -161,11 +160,8 @@ impl<'a> Scanner<'a> {
         records: &'a [u8],
         work: &'a mut Work,
     ) -> Self {
-        let varint_bytes = if matches!(origin, Origin::Log) || mutant!(UnreadableBatchStored) {
-            VARLONG_BYTES
-        } else {
-            VARINT_BYTES
-        };
+        let is_lenient = required!(UnreadableBatchStored, matches!(origin, Origin::Log));
+        let varint_bytes = if is_lenient { VARLONG_BYTES } else { VARINT_BYTES };
         let (buffer, limit) = (Cow::Borrowed(records), origin.limit());
         Self {
             header,

@@ -47,8 +47,7 @@ impl Summary {
 
 /// Checks all records of a produced batch, which may decompress to `limit` bytes.
 pub fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary, ScanError> {
-    let _records: Option<Vec<_>> =
-        mutant!(HeadersInMemory).then(|| Records::of(batch, limit).into_iter().flatten().collect());
+    mutant!(HeadersInMemory, drop(Vec::from_iter(Records::of(batch, limit).into_iter().flatten())));
     let is_compressed = batch.header().compression() != Some(Compression::None);
     scan(batch, Origin::Producer { limit }, work, |scanner| {
         let mut summary =

@@ -10,7 +10,7 @@ use crate::remote::layout::{PartitionDir, SegmentName, sequences};
 use crate::remote::{RemoteFault, RemoteOp, RemoteOutcome, RemoteReply};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 
 /// Damage counts when this many loads in a row have read the same bytes. It may have happened in
 /// transit.
@@ -163,7 +163,7 @@ impl Rebuilder {
                 manifest.into_iter().for_each(|manifest| self.adopt(manifest));
                 self.request(Step::ListSegments)
             }
-            Err(error) if error.damage.is_none() || mutant!(ManifestNotRebuilt) => Err(error.why),
+            Err(error) if required!(ManifestNotRebuilt, error.damage.is_none()) => Err(error.why),
             Err(error) => {
                 let sightings = self
                     .damage
