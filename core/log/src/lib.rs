@@ -9,4 +9,5 @@ pub mod log;
 pub mod partition;
 pub mod remote;
 pub mod restore;
-pub mod store;
+
+pub use log::store;

@@ -5,7 +5,7 @@
 //! batch says: the producers of deleted segments, and the leader epochs of removed batches.
 
 use super::Log;
-use crate::log::store_op::Ops;
+use crate::log::store::Ops;
 use klamm_config::TopicConfig;
 use klamm_protocol::id::Offset;
 use klamm_protocol::guard;

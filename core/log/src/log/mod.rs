@@ -17,7 +17,7 @@ pub mod repair;
 pub mod replaced;
 pub mod segments;
 pub mod snapshot;
-pub mod store_op;
+pub mod store;
 pub mod tail;
 pub mod transactions;
 
@@ -33,7 +33,7 @@ use klamm_protocol::{guard, mutant, probe};
 use producers::Producers;
 use segments::{Segment, Segments};
 use std::collections::{BTreeMap, VecDeque};
-use store_op::{Cleaned, StoreFault, StoreOp};
+use store::{Cleaned, Ops, StoreFault, StoreOp};
 
 /// A log's state as recovered from its files. All of it is written and synced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -373,7 +373,7 @@ impl Log {
         epoch: LeaderEpoch,
         config: &TopicConfig,
         wall: Timestamp,
-        ops: &mut store_op::Ops,
+        ops: &mut Ops,
     ) -> Batch {
         let stamped = batch.stamp(self.end, epoch);
         self.append_stamped(&stamped, config, wall, ops);
@@ -387,7 +387,7 @@ impl Log {
         stamped: &Batch,
         config: &TopicConfig,
         wall: Timestamp,
-        ops: &mut store_op::Ops,
+        ops: &mut Ops,
     ) {
         let header = *stamped.header();
         assert!(
@@ -442,7 +442,7 @@ impl Log {
     }
 
     /// Seals the active segment, and snapshots the producer state at its end.
-    pub fn roll_segment(&mut self, ops: &mut store_op::Ops) {
+    pub fn roll_segment(&mut self, ops: &mut Ops) {
         self.segments.roll(self.end);
         ops.writes.push(StoreOp::Roll { log: self.id, at: self.end });
         self.seal_indexes();
@@ -451,7 +451,7 @@ impl Log {
 
     /// Recovery reads only the batches after the newest snapshot, so none is taken while the leader
     /// epoch checkpoint lacks earlier epochs.
-    fn save_producers(&mut self, ops: &mut store_op::Ops) {
+    fn save_producers(&mut self, ops: &mut Ops) {
         mutant!(DiscardUnremembered, return);
         if self.epochs_unsaved {
             return;
@@ -470,7 +470,7 @@ impl Log {
         &mut self,
         interval: u64,
         high: Offset,
-        ops: &mut store_op::Ops,
+        ops: &mut Ops,
     ) -> Vec<String> {
         let is_due = self.bytes_since_snapshot
             >= interval.saturating_mul(1 + self.snapshot_bytes / SNAPSHOT_BYTES_PER_INTERVAL);
@@ -515,7 +515,7 @@ impl Log {
     }
 
     /// Saves the epochs, if they could not be saved before.
-    pub fn retry_saving_epochs(&mut self, ops: &mut store_op::Ops) {
+    pub fn retry_saving_epochs(&mut self, ops: &mut Ops) {
         if self.epochs_unsaved {
             ops.saves.push(self.epoch_checkpoint());
         }
@@ -526,7 +526,7 @@ impl Log {
         self.epochs_deferred = true;
     }
 
-    pub fn save_deferred_epochs(&mut self, ops: &mut store_op::Ops) {
+    pub fn save_deferred_epochs(&mut self, ops: &mut Ops) {
         if std::mem::take(&mut self.epochs_deferred) {
             ops.saves.push(self.epoch_checkpoint());
         }
@@ -615,7 +615,7 @@ impl Log {
 
     /// Moves the start up to `to` (retention, `DeleteRecords`). The segments below stay until they
     /// are discarded.
-    pub fn raise_start(&mut self, to: Offset, ops: &mut store_op::Ops) {
+    pub fn raise_start(&mut self, to: Offset, ops: &mut Ops) {
         if to <= self.start {
             return;
         }
@@ -630,7 +630,7 @@ impl Log {
     /// After a crash, nothing else would give a producer's next sequence. If there is no such
     /// snapshot, one is taken now and the segments are discarded later. A snapshot that is not
     /// committed, or is above the local durable offset, may be truncated away and does not count.
-    pub fn discard_segments(&mut self, high: Offset, ops: &mut store_op::Ops) {
+    pub fn discard_segments(&mut self, high: Offset, ops: &mut Ops) {
         if let Some(at) = self.committed_snapshot(high) {
             self.discard_segments_below(at, ops);
         }
@@ -647,7 +647,7 @@ impl Log {
     }
 
     /// Discards the segments below the start that end at or below `limit`.
-    pub fn discard_segments_below(&mut self, limit: Offset, ops: &mut store_op::Ops) {
+    pub fn discard_segments_below(&mut self, limit: Offset, ops: &mut Ops) {
         let below = self.start.min(limit);
         if self.segments.discard(below) {
             self.snapshots = self.snapshots.split_off(&below);
@@ -660,7 +660,7 @@ impl Log {
     }
 
     /// Removes all leader epochs, because the log has no records of any.
-    pub fn clear_epochs(&mut self, ops: &mut store_op::Ops) {
+    pub fn clear_epochs(&mut self, ops: &mut Ops) {
         (self.epochs, self.file_epochs) = (Epochs::default(), Epochs::default());
         ops.saves.push(self.epoch_checkpoint());
     }
@@ -783,7 +783,6 @@ pub enum Holds {
 
 #[cfg(test)]
 mod tests {
-    use super::store_op::Ops;
     use super::*;
     use klamm_config::Properties;
     use klamm_config::layers::Layers;

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
     use crate::log::Recovered;
     use crate::log::segments::Segment;
-    use crate::log::store_op::Ops;
+    use crate::log::store::Ops;
     use klamm_config::Durability;
     use klamm_config::layers::Layers;
     use klamm_config::{Properties, TopicConfig};

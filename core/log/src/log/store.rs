@@ -1,13 +1,35 @@
-//! The store operations that a log issues, and the results that it handles. Exported by
-//! [`crate::store`], which states their contract.
+//! The interface between the core and storage: operations, results and faults.
+//!
+//! The store's contract, which one test suite checks against both the real disk and the simulated
+//! one:
+//!
+//! - Writes to one log (`Create`, `Append`, `Roll`, `Truncate`, `Restart`, `Discard`, `Delete`)
+//!   complete in issue order. A completed append is readable.
+//! - Syncs of one log complete in issue order, and each covers the appends issued before it. Synced
+//!   data survives power loss. A sync in flight does not delay appends:
+//!   `accepted ≥ written ≥ synced`.
+//! - `Truncate`, `Restart` and `Discard` are barriers for writes. Reads (`Locate`, `Load`,
+//!   `FindTime`) may overtake writes, and see at least what was complete when they were issued.
+//! - `Locate` and `Load` return only batches whose checksums match. A region ends before a corrupt
+//!   batch, and a read that begins there fails.
+//! - After an append fails, every later append to that log fails with the same fault, until
+//!   `Reopen`.
+//! - Compaction leaves offset gaps, through `Clean` or through an `Append` of batches with gaps. In
+//!   any other log, a gap is corruption.
+//! - `Clean` runs concurrently with other operations; truncating, discarding or closing the log
+//!   aborts it. Each step atomically replaces old segments with new ones.
+//! - A failed sync is never retried: the whole log directory goes offline, and all its outstanding
+//!   operations fail.
 
-use super::SmallFile;
 use super::clean::Terms;
 use super::segments::Segment;
+use super::{Recovered, SmallFile};
 use bytes::Bytes;
-use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
+use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
+
+pub use klamm_protocol::region::{Checksum, Region};
 
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -180,6 +202,75 @@ pub struct Ops {
     pub writes: Vec<StoreOp>,
     /// In any order.
     pub saves: Vec<SmallFile>,
+}
+
+/// The result of an operation.
+pub type Outcome = Result<Stored, StoreFault>;
+
+/// The result of a successful operation.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Stored {
+    /// `Create`, `Delete`, `Roll`, `Discard`, `Save`, `Remove`: no further result.
+    Done,
+    /// A producer snapshot was skipped. That of a later segment, at or below the log start offset,
+    /// is queued after it, so its own segment is about to be deleted.
+    Superseded,
+    /// `Append`: written up to here, readable.
+    Appended {
+        /// The written end.
+        end: Offset,
+    },
+    /// `Sync`: survives power loss up to here.
+    Synced {
+        /// The synced end.
+        end: Offset,
+    },
+    /// `Truncate`, `Restart`, `Reopen`: the log as it is now.
+    Reopened(Box<Recovered>),
+    /// `Clean`
+    Cleaned(Box<Cleaned>),
+    /// `Locate`: `None` if there is nothing between `from` and `until`.
+    Located(Option<Located>),
+    /// `Load`: batches in order.
+    Loaded(Vec<Batch>),
+    /// `FindTime`: `None` if no record is that recent.
+    Found(Option<FoundTime>),
+    /// `Read`
+    Read {
+        /// How long the file is.
+        size: u64,
+        /// The bytes read, which are empty at or after the end of the file.
+        bytes: Bytes,
+    },
+    /// `Space`
+    Space {
+        /// All its bytes.
+        total: u64,
+        /// Free bytes.
+        free: u64,
+    },
+}
+
+/// Whole batches of one segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Located {
+    /// Where they are.
+    pub region: Region,
+    /// The base offset of the first batch: at or below what was asked for.
+    pub first: Offset,
+    /// The offset after the last batch.
+    pub next: Offset,
+}
+
+/// A record found by its time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct FoundTime {
+    /// Its offset.
+    pub offset: Offset,
+    /// Its time.
+    pub time: Timestamp,
+    /// The leader epoch of its batch.
+    pub epoch: LeaderEpoch,
 }
 
 /// The result of a compaction.
