@@ -3,8 +3,8 @@
 //!
 //! Partitions are assigned manually or by the group. It never blocks. `part.rs` holds one
 //! partition's state, `fetch.rs` fetches, `list_offsets.rs` looks up offsets by time, `group.rs`
-//! talks to the coordinator, `member.rs` is the classic protocol and `consumer_protocol.rs` is
-//! KIP-848.
+//! talks to the coordinator, `offsets.rs` commits, `member.rs` is the classic protocol and
+//! `consumer_protocol.rs` is KIP-848.
 
 use klamm_protocol::collections::SortedMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,6 +28,7 @@ mod fetch;
 mod group;
 mod list_offsets;
 mod member;
+mod offsets;
 mod part;
 mod subscription;
 #[cfg(test)]

@@ -12,6 +12,7 @@ pub mod clean;
 mod copy;
 pub mod epochs;
 pub mod producers;
+mod recovered;
 #[doc(hidden)]
 pub mod repair;
 pub mod replaced;
@@ -21,88 +22,21 @@ pub mod store;
 pub mod tail;
 pub mod transactions;
 
+pub use recovered::{FoundDir, FoundLog, Recovered};
+
 use bytes::Bytes;
 use clean::{Dirt, Terms};
 use epochs::Epochs;
 use klamm_config::{Durability, TopicConfig};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{guard, mutant, probe};
 use producers::Producers;
-use segments::{Segment, Segments};
-use std::collections::{BTreeMap, VecDeque};
-use store::{Cleaned, Ops, StoreFault, StoreOp};
-
-/// A log's state as recovered from its files. All of it is written and synced.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Recovered {
-    /// The log start offset.
-    pub start: Offset,
-    /// The log end offset.
-    pub end: Offset,
-    /// In order; the last one is the active one. Never empty.
-    pub segments: Vec<Segment>,
-    /// Truncated to `start..end`.
-    pub epochs: Epochs,
-    /// Whether the leader epoch checkpoint has all epochs. On a full disk it may lack some.
-    pub epochs_saved: bool,
-    /// Equal to a replay of the whole log.
-    pub producers: Producers,
-    /// Whether compaction may have left gaps between its batches.
-    pub has_gaps: bool,
-    /// The log was compacted below this offset.
-    pub cleaned: Offset,
-    /// The offset of the newest producer snapshot that was found intact and is durable.
-    pub snapshot: Option<Offset>,
-}
-
-impl Recovered {
-    /// A newly created log.
-    #[must_use]
-    pub fn empty() -> Self {
-        Self {
-            start: Offset::ZERO,
-            end: Offset::ZERO,
-            segments: vec![Segment::empty(Offset::ZERO)],
-            epochs: Epochs::default(),
-            epochs_saved: true,
-            producers: Producers::default(),
-            has_gaps: false,
-            cleaned: Offset::ZERO,
-            snapshot: None,
-        }
-    }
-}
-
-/// A log directory as the store found it at startup.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct FoundDir {
-    /// Its index in `log.dirs`.
-    pub dir: DirId,
-    /// Its `directory.id`, which changes each time it is formatted.
-    pub id: Uuid,
-    /// What was written when it was closed cleanly; `None` after a crash.
-    pub clean: Option<Bytes>,
-    /// Its logs, by name.
-    pub logs: Vec<FoundLog>,
-    /// Every small file that was saved there, by relative path; the store's own are left out.
-    pub saved: BTreeMap<String, Bytes>,
-}
-
-/// A log that the store found at startup.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct FoundLog {
-    /// The handle that the store gave it.
-    pub log: LogId,
-    /// Its folder: `topic-partition`.
-    pub name: String,
-    /// From `partition.metadata`; `Uuid::ZERO` if that file is missing.
-    pub topic: Uuid,
-    /// The log, or why it is offline.
-    pub state: Result<Recovered, StoreFault>,
-}
+use segments::Segments;
+use std::collections::VecDeque;
+use store::{Cleaned, Ops, StoreOp};
 
 /// Producer snapshots within a segment are one more interval apart for each such part of their
 /// size.
