@@ -1,7 +1,7 @@
 //! A number that a group can override, within the bounds that the broker sets.
 
 use super::Properties;
-use super::broker::number;
+use super::broker_keys::number;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]

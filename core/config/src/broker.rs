@@ -2,36 +2,13 @@
 //!
 //! The table of properties is in `broker_keys.rs`.
 
-use super::broker_keys::KEYS;
-use super::key::{Key, Value};
+
 use super::{ConsumerGroups, Layers, Properties, TopicConfig};
 use klamm_protocol::id::{BrokerId, DirId, ListenerId, Uuid};
 use std::collections::BTreeSet;
 
-/// The broker property `name`, if klamm acts on it.
-#[must_use]
-pub fn key(name: &str) -> Option<&'static Key> {
-    KEYS.binary_search_by(|k| k.name.cmp(name)).ok().map(|at| &KEYS[at])
-}
-
-/// Every broker property that klamm acts on, by name.
-#[must_use]
-pub fn keys() -> &'static [Key] {
-    KEYS
-}
-
-/// A listener's advertised address.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Endpoint {
-    /// Its name in `listeners`.
-    pub name: String,
-    /// The advertised host.
-    pub host: String,
-    /// The advertised port.
-    pub port: u16,
-    /// Kafka's id for its security protocol: 0 is plaintext.
-    pub security: i16,
-}
+pub use super::broker_keys::{key, keys, number, text};
+pub use super::endpoint::Endpoint;
 
 /// The selector that sends clients to replicas in their rack (KIP-392).
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
@@ -318,28 +295,10 @@ impl BrokerConfig {
     }
 }
 
-fn value(fixed: &Properties, name: &str) -> Value {
-    let key = key(name).expect("a name of our own table");
-    let own = fixed.get(name).map(|text| key.parse(text).expect("judged before"));
-    own.or_else(|| key.default_value()).expect("every key asked for by type has a default")
-}
-
-pub fn number(fixed: &Properties, name: &str) -> i64 {
-    match value(fixed, name) {
-        Value::Number(number) => number,
-        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => {
-            panic!("{name} is no number: {other}")
-        }
-    }
-}
-
-pub fn text(fixed: &Properties, name: &str) -> String {
-    value(fixed, name).to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::broker_keys::KEYS;
     use crate::known::{Class, class};
 
     fn config(fixed: &[(&str, &str)]) -> Result<BrokerConfig, String> {

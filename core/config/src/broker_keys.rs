@@ -3,7 +3,39 @@
 //!
 //! Kafka's other properties are listed in `known.rs`.
 
-use super::key::{Key, Kind, Valid};
+use super::Properties;
+use super::key::{Key, Kind, Valid, Value};
+
+/// The broker property `name`, if klamm acts on it.
+#[must_use]
+pub fn key(name: &str) -> Option<&'static Key> {
+    KEYS.binary_search_by(|k| k.name.cmp(name)).ok().map(|at| &KEYS[at])
+}
+
+/// Every broker property that klamm acts on, by name.
+#[must_use]
+pub fn keys() -> &'static [Key] {
+    KEYS
+}
+
+fn value(fixed: &Properties, name: &str) -> Value {
+    let key = key(name).expect("a name of our own table");
+    let own = fixed.get(name).map(|text| key.parse(text).expect("judged before"));
+    own.or_else(|| key.default_value()).expect("every key asked for by type has a default")
+}
+
+pub fn number(fixed: &Properties, name: &str) -> i64 {
+    match value(fixed, name) {
+        Value::Number(number) => number,
+        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => {
+            panic!("{name} is no number: {other}")
+        }
+    }
+}
+
+pub fn text(fixed: &Properties, name: &str) -> String {
+    value(fixed, name).to_string()
+}
 
 /// Every broker property that klamm acts on, by name.
 pub(super) const KEYS: &[Key] = &[

@@ -2,7 +2,7 @@
 //! and validation follow Kafka.
 
 use super::Properties;
-use super::broker::{number, text};
+use super::broker_keys::{number, text};
 
 /// The session timeout and heartbeat interval of a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -82,7 +82,7 @@ pub const METRIC_REPORTERS: Key = Key {
 pub fn is_dynamic(name: &str) -> bool {
     let is_topic_default =
         keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
-    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limits::is_key(name))
+    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limit_keys::is_key(name))
         && broker::key(name).is_some();
     let is_of_listener = known::without_listener(name) != name;
     is_used

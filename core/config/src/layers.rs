@@ -3,8 +3,9 @@
 //!
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 
-use super::key::Key;
-use super::{Properties, limits};
+use super::key::{Key, Value};
+use super::limit_keys::{BASE_MEMORY, DETECTED_MEMORY, Limit, MEMORY};
+use super::{Properties, broker_keys};
 
 /// Where a value comes from, as DescribeConfigs reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -80,10 +81,28 @@ impl<'a> Layers<'a> {
             }
         }
         (
-            limits::default_of(key, *self)
+            self.memory_default(key)
                 .or_else(|| key.default_value().map(|value| value.to_string())),
             Source::Default,
         )
+    }
+
+    /// The value of a numeric broker property that has a default.
+    pub(super) fn number(&self, name: &str) -> i64 {
+        broker_keys::key(name)
+            .and_then(|key| self.of(key).0?.parse().ok())
+            .expect("the key is a number with a default")
+    }
+
+    /// The default of a key, if it depends on the node's memory.
+    fn memory_default(&self, key: &Key) -> Option<String> {
+        if key.name == MEMORY {
+            let detected = self.fixed.get(DETECTED_MEMORY).and_then(|text| text.parse().ok());
+            return Some(detected.unwrap_or(BASE_MEMORY).max(1).to_string());
+        }
+        let limit = Limit::of_key(key.name)?;
+        let Value::Number(base) = key.default_value()? else { return None };
+        Some(limit.scale(base, self.number(MEMORY)).to_string())
     }
 
     /// The synonyms of the broker property `name`, as Kafka lists them. `family` has the equivalent
@@ -100,7 +119,7 @@ impl<'a> Layers<'a> {
         }
         for key in family {
             if let Some(value) =
-                limits::default_of(key, *self).or_else(|| key.default.map(str::to_owned))
+                self.memory_default(key).or_else(|| key.default.map(str::to_owned))
             {
                 found.push(synonym(key, Some(value), Source::Default));
             }

@@ -4,7 +4,7 @@
 //! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and
 //! `KRaftConfigs`.
 
-use super::broker::number;
+use super::broker_keys::number;
 use super::{Endpoint, Properties};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};

@@ -1,8 +1,8 @@
 //! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the
 //! controller records where a topic is in the bucket.
 
-use super::broker::number;
-use super::topic::{flag_of, has_policy, number_of};
+use super::broker_keys::number;
+use super::topic_values::{flag_of, has_policy, number_of};
 use super::{Layers, Properties};
 use klamm_protocol::id::LeaderEpoch;
 use std::fmt;

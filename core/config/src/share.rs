@@ -3,7 +3,7 @@
 
 use super::Properties;
 use super::bounded::Bounded;
-use super::broker::number;
+use super::broker_keys::number;
 use std::time::Duration;
 
 /// The longest id of a share group, in bytes. It is part of every share partition's key.

@@ -5,7 +5,40 @@
 //! precedence.
 
 use super::key::{Key, Kind, Valid};
-use super::topic::{TopicKey, Unit};
+
+/// One topic configuration and the broker properties that supply its default.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicKey {
+    /// The configuration itself.
+    pub key: Key,
+    /// The broker properties that apply if the topic sets no value, in order of precedence.
+    pub server: &'static [(&'static str, Unit)],
+    /// Whether it is hidden from listings.
+    pub is_internal: bool,
+}
+
+/// The unit of a broker property whose topic configuration is in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// The same unit as the topic configuration.
+    Same,
+    /// Minutes.
+    Minutes,
+    /// Hours.
+    Hours,
+}
+
+/// Every topic configuration, by name, hidden ones included.
+#[must_use]
+pub fn keys() -> &'static [TopicKey] {
+    KEYS
+}
+
+/// The topic configuration `name`.
+#[must_use]
+pub fn key(name: &str) -> Option<&'static TopicKey> {
+    KEYS.binary_search_by(|k| k.key.name.cmp(name)).ok().map(|at| &KEYS[at])
+}
 
 /// Every topic configuration, by name.
 pub(super) const KEYS: &[TopicKey] = &[
