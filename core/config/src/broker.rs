@@ -62,6 +62,8 @@ pub struct BrokerConfig {
     /// The properties that were set in the file, on the command line or in the environment, with
     /// Kafka's names; defaults are not in it.
     pub fixed: Properties,
+    /// The bytes of memory available to the process, if the node could detect them.
+    pub detected_memory: Option<u64>,
     /// The names in `fixed` whose values DescribeConfigs must hide.
     pub hidden: BTreeSet<String>,
     /// While other nodes have more protective settings: this node's dynamic configs, with those
@@ -179,6 +181,7 @@ impl BrokerConfig {
                 Durability::Fsync
             },
             has_separate_metadata_dir: false,
+            detected_memory: None,
             hidden: BTreeSet::new(),
             overrides: None,
             num_partitions: int("num.partitions"),
@@ -225,7 +228,7 @@ impl BrokerConfig {
             return Err(words.to_owned());
         }
         let none = Properties::new();
-        let layers = Layers { broker: &none, cluster: &none, fixed: &config.fixed };
+        let layers = config.static_layers();
         super::topic::validate(&none, layers)?;
         let retention = super::topic::key("retention.ms")
             .expect("a name of our own table")
@@ -287,11 +290,15 @@ impl BrokerConfig {
         self.dirs().take(self.dirs.len().saturating_sub(self.has_separate_metadata_dir.into()))
     }
 
+    /// The layers that apply before any dynamic config is known.
+    pub fn static_layers(&self) -> Layers<'_> {
+        Layers { detected_memory: self.detected_memory, ..Layers::of_static(&self.fixed) }
+    }
+
     /// The config of a topic without overrides, before any dynamic change.
     #[must_use]
     pub fn topic_defaults(&self) -> TopicConfig {
-        let none = Properties::new();
-        TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &self.fixed })
+        TopicConfig::new(&Properties::new(), self.static_layers())
     }
 }
 

@@ -4,7 +4,7 @@
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 
 use super::key::{Key, Value};
-use super::limit_keys::{BASE_MEMORY, DETECTED_MEMORY, Limit, MEMORY};
+use super::limit_keys::{BASE_MEMORY, Limit, MEMORY};
 use super::{Properties, broker_keys};
 
 /// Where a value comes from, as DescribeConfigs reports it.
@@ -59,9 +59,17 @@ pub struct Layers<'a> {
     pub cluster: &'a Properties,
     /// Set in its file.
     pub fixed: &'a Properties,
+    /// The bytes of memory available to the process, which is the default of `node.memory.bytes`.
+    pub detected_memory: Option<u64>,
 }
 
 impl<'a> Layers<'a> {
+    /// Only static properties: there is no dynamic config, and no detected memory.
+    pub fn of_static(fixed: &'a Properties) -> Self {
+        static EMPTY: Properties = Properties::new();
+        Self { broker: &EMPTY, cluster: &EMPTY, fixed, detected_memory: None }
+    }
+
     /// The layers and their sources, in order of precedence.
     pub fn each(&self) -> impl Iterator<Item = (Source, &'a Properties)> + use<'a> {
         [
@@ -97,7 +105,7 @@ impl<'a> Layers<'a> {
     /// The default of a key, if it depends on the node's memory.
     fn memory_default(&self, key: &Key) -> Option<String> {
         if key.name == MEMORY {
-            let detected = self.fixed.get(DETECTED_MEMORY).and_then(|text| text.parse().ok());
+            let detected = self.detected_memory.and_then(|bytes| i64::try_from(bytes).ok());
             return Some(detected.unwrap_or(BASE_MEMORY).max(1).to_string());
         }
         let limit = Limit::of_key(key.name)?;

@@ -6,9 +6,7 @@
 
 /// The key with which an operator states the node's memory.
 pub const MEMORY: &str = "node.memory.bytes";
-/// An entry of [`BrokerConfig::fixed`](super::BrokerConfig::fixed) with the memory that is
-/// available to the process. It is the default of [`MEMORY`].
-pub const DETECTED_MEMORY: &str = "klamm.detected.memory.bytes";
+
 
 /// The memory that the table of keys assumes.
 pub(super) const BASE_MEMORY: i64 = 1 << 30;

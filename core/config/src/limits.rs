@@ -1,8 +1,8 @@
 //! Limits on the state that clients can make a node hold. Kafka has no keys for these.
 
-use super::{Layers, Properties};
+use super::Layers;
 
-pub use super::limit_keys::{DETECTED_MEMORY, Limit, MEMORY};
+pub use super::limit_keys::{ Limit, MEMORY};
 
 /// How much of a limit is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,11 +33,6 @@ impl Limits {
             values: Limit::ALL.map(|limit| size(limit.key())),
             producer_expiration_ms: layers.number( "producer.id.expiration.ms"),
         }
-    }
-
-    /// From the static properties, until the metadata is loaded.
-    pub fn of(fixed: &Properties) -> Self {
-        Self::new(Layers { broker: &Properties::new(), cluster: &Properties::new(), fixed })
     }
 
     /// The memory that the defaults follow.

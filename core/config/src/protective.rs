@@ -95,7 +95,7 @@ impl Setting {
         };
         let none = Properties::new();
         let (value, source) =
-            key.effective(&none, Layers { broker: &none, cluster: &none, fixed: properties });
+            key.effective(&none, Layers::of_static(properties));
         value.filter(|_| source != Source::Default).map(|value| self.canonical(value))
     }
 

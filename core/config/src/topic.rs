@@ -302,7 +302,7 @@ mod tests {
 
     fn with<T>(fixed: &[(&str, &str)], check: impl FnOnce(Layers<'_>) -> T) -> T {
         let (none, fixed) = (Properties::new(), properties(fixed));
-        check(Layers { broker: &none, cluster: &none, fixed: &fixed })
+        check(Layers::of_static(&fixed))
     }
 
     #[test]
@@ -356,7 +356,7 @@ mod tests {
             properties(&[("log.retention.ms", "8")]),
             Properties::new(),
         );
-        let layers = Layers { broker: &broker, cluster: &cluster, fixed: &none };
+        let layers = Layers { broker: &broker, cluster: &cluster, ..Layers::of_static(&none) };
         assert_eq!(topic_key.effective(&none, layers), (Some(Value::Number(8)), Source::Broker));
     }
 

@@ -733,7 +733,7 @@ mod tests {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
         let config =
-            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+            TopicConfig::new(&none, Layers::of_static(&none));
         let mut ops = Ops::default();
         log.append_as_leader(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
         log.roll_segment(&mut ops);
@@ -751,7 +751,7 @@ mod tests {
                 .map(|(name, value)| (name.to_owned(), value.to_owned()));
             let config = TopicConfig::new(
                 &Properties::from(own),
-                Layers { broker: &none, cluster: &none, fixed: &none },
+                Layers::of_static(&none),
             );
             let rolls = |base: &i64| {
                 let mut segment = Segment::empty(Offset(*base));
@@ -786,7 +786,7 @@ mod tests {
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
         let config = TopicConfig::new(
             &Properties::from(own),
-            Layers { broker: &none, cluster: &none, fixed: &none },
+            Layers::of_static(&none),
         );
         let mut segment = Segment::empty(Offset(0));
         let rolls = [0, 1, 2, 3].map(|at| {
@@ -804,7 +804,7 @@ mod tests {
         passes!("a segment begins behind a gap of billions");
         let none = Properties::new();
         let config =
-            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+            TopicConfig::new(&none, Layers::of_static(&none));
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         for (base, bases) in
             [(3_000_000_000, vec![0, 3_000_000_000]), (3_000_000_009, vec![0, 3_000_000_000])]
@@ -848,7 +848,7 @@ mod tests {
             [("retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let config = TopicConfig::new(
             &Properties::from(own),
-            Layers { broker: &none, cluster: &none, fixed: &none },
+            Layers::of_static(&none),
         );
         let segment = |base: i64, bytes: u64, time: i64| Segment {
             bytes,
@@ -889,7 +889,7 @@ mod tests {
     fn a_snapshot_within_a_segment_is_removed_only_when_a_later_one_is_committed() {
         let (mut log, none) = (rolled(), Properties::new());
         let config =
-            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+            TopicConfig::new(&none, Layers::of_static(&none));
         let interval = 2 * u64::from(numbered(0).header().bytes);
         // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are
         // removed.

@@ -121,7 +121,7 @@ mod tests {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
         let config =
-            TopicConfig::new(&none, Layers { broker: &none, cluster: &none, fixed: &none });
+            TopicConfig::new(&none, Layers::of_static(&none));
         log.append_as_leader(
             &numbered(0),
             LeaderEpoch(1),

@@ -239,7 +239,7 @@ fn log(segments: i64) -> Segments {
 fn config(own: &[(&str, &str)]) -> TopicConfig {
     let none = Properties::new();
     let own = own.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    TopicConfig::new(&own, Layers { broker: &none, cluster: &none, fixed: &none })
+    TopicConfig::new(&own, Layers::of_static(&none))
 }
 
 fn dirt(cleaned: i64, limit: i64, wall: i64, own: &[(&str, &str)]) -> Option<Dirt> {
