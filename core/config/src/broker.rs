@@ -3,7 +3,7 @@
 //! The table of properties is in `broker_keys.rs`.
 
 
-use super::{ConsumerGroups, Layers, Properties, TopicConfig};
+use super::{ConsumerGroups, Layers, Properties, TopicConfig, topic};
 use klamm_protocol::id::{BrokerId, DirId, ListenerId, Uuid};
 use std::collections::BTreeSet;
 
@@ -30,6 +30,12 @@ pub enum Durability {
     Fsync,
     /// In the page cache of every in-sync replica.
     PageCache,
+}
+
+impl Durability {
+    fn of(fixed: &Properties) -> Self {
+        if text(fixed, "log.durability") == "page-cache" { Self::PageCache } else { Self::Fsync }
+    }
 }
 
 /// A broker's configuration at startup. Dynamic configs are in the controller's image, and override
@@ -149,21 +155,10 @@ impl BrokerConfig {
         dirs: Vec<LogDir>,
         fixed: Properties,
     ) -> Result<Self, String> {
-        for (name, text) in &fixed {
-            if let Some(key) = key(name) {
-                key.parse(text)?;
-            }
-        }
+        validate_values(&fixed)?;
         let long = |name: &str| number(&fixed, name);
         let int = |name: &str| i32::try_from(long(name)).expect("the table makes it an INT");
-        let short = |name: &str| {
-            i16::try_from(long(name)).map_err(|_| {
-                format!(
-                    "Invalid value {} for configuration {name}: Value must be no more than 32767",
-                    long(name)
-                )
-            })
-        };
+        let short = |name: &str| short_number(&fixed, name);
         let config = Self {
             id,
             cluster: cluster.to_owned(),
@@ -175,11 +170,7 @@ impl BrokerConfig {
                 .map_or_else(|| "PLAINTEXT".to_owned(), |endpoint| endpoint.name.clone()),
             endpoints,
             dirs,
-            durability: if text(&fixed, "log.durability") == "page-cache" {
-                Durability::PageCache
-            } else {
-                Durability::Fsync
-            },
+            durability: Durability::of(&fixed),
             has_separate_metadata_dir: false,
             detected_memory: None,
             hidden: BTreeSet::new(),
@@ -222,21 +213,23 @@ impl BrokerConfig {
             high_watermark_checkpoint_ms: long("replica.high.watermark.checkpoint.interval.ms"),
             fixed,
         };
-        if i64::from(config.replica_fetch_wait_max_ms) > config.replica_lag_max_ms {
-            let words = "replica.fetch.wait.max.ms should always be <= replica.lag.time.max.ms to \
-                         prevent frequent changes in ISR";
-            return Err(words.to_owned());
+        config.validate()?;
+        Ok(config)
+        }
+
+        /// Checks the rules that involve several properties.
+        fn validate(&self) -> Result<(), String> {
+        if i64::from(self.replica_fetch_wait_max_ms) > self.replica_lag_max_ms {
+            let message = "replica.fetch.wait.max.ms should always be <= replica.lag.time.max.ms \
+                           to prevent frequent changes in ISR";
+            return Err(message.to_owned());
         }
         let none = Properties::new();
-        let layers = config.static_layers();
-        super::topic::validate(&none, layers)?;
-        let retention = super::topic::key("retention.ms")
-            .expect("a name of our own table")
-            .effective(&none, layers)
-            .0;
-        super::topic::judge_retention(retention.map(|ms| ms.to_string()).as_deref())?;
-        Ok(config)
-    }
+        topic::validate(&none, self.static_layers())?;
+        let key = topic::key("retention.ms").expect("a name of our own table");
+        let (retention, _) = key.effective(&none, self.static_layers());
+        topic::judge_retention(retention.map(|ms| ms.to_string()).as_deref())
+        }
 
     /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
     pub fn listener_name(&self, listener: ListenerId) -> &str {
@@ -300,6 +293,24 @@ impl BrokerConfig {
     pub fn topic_defaults(&self) -> TopicConfig {
         TopicConfig::new(&Properties::new(), self.static_layers())
     }
+}
+
+/// Validates each known property on its own.
+fn validate_values(fixed: &Properties) -> Result<(), String> {
+    for (name, text) in fixed {
+        if let Some(key) = key(name) {
+            key.parse(text)?;
+        }
+    }
+    Ok(())
+}
+
+/// The value of a property that must fit 16 bits.
+fn short_number(fixed: &Properties, name: &str) -> Result<i16, String> {
+    let value = number(fixed, name);
+    i16::try_from(value).map_err(|_| {
+        format!("Invalid value {value} for configuration {name}: Value must be no more than 32767")
+    })
 }
 
 #[cfg(test)]
