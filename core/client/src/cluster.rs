@@ -110,7 +110,7 @@ impl<P> Cluster<P> {
                 self.metadata.invalidate();
                 self.links.closed(now, conn)
             }
-            Input::Answer { call, response } => self.links.answered(now, call, response),
+            Input::Response { call, response } => self.links.on_response(now, call, response),
             Input::Written { call } => self.links.written(call).into_iter().collect(),
         };
         outcomes.into_iter().flat_map(|outcome| self.route_outcome(now, outcome)).collect()
@@ -118,21 +118,21 @@ impl<P> Cluster<P> {
 
     fn route_outcome(&mut self, now: Instant, outcome: Outcome<CallContext<P>>) -> Vec<Outcome<P>> {
         match outcome {
-            Outcome::Answered { of: CallContext::Parent(of), response } => {
-                vec![Outcome::Answered { of, response }]
+            Outcome::Response { context: CallContext::Parent(context), response } => {
+                vec![Outcome::Response { context, response }]
             }
-            Outcome::Written { of: CallContext::Parent(of) } => vec![Outcome::Written { of }],
-            Outcome::Written { of: CallContext::Metadata } => unreachable!("it is answered"),
-            Outcome::Lost { of: CallContext::Parent(of) } => {
+            Outcome::Written { context: CallContext::Parent(context) } => vec![Outcome::Written { context }],
+            Outcome::Written { context: CallContext::Metadata } => unreachable!("a metadata request has a response"),
+            Outcome::Lost { context: CallContext::Parent(context) } => {
                 self.metadata.invalidate();
-                vec![Outcome::Lost { of }]
+                vec![Outcome::Lost { context }]
             }
-            Outcome::Lost { of: CallContext::Metadata } => {
+            Outcome::Lost { context: CallContext::Metadata } => {
                 self.is_refreshing = false;
                 self.metadata.failed(now, self.common.retry_backoff, &mut self.rng);
                 Vec::new()
             }
-            Outcome::Answered { of: CallContext::Metadata, response } => {
+            Outcome::Response { context: CallContext::Metadata, response } => {
                 self.is_refreshing = false;
                 self.on_metadata_response(now, &response)
             }
@@ -206,10 +206,10 @@ impl<P> Cluster<P> {
         version: i16,
         request: Request,
         extra: Duration,
-        of: P,
+        context: P,
     ) {
         let until = now.after(self.common.request_timeout + extra);
-        self.links.send(peer, version, request, until, CallContext::Parent(of));
+        self.links.send(peer, version, request, until, CallContext::Parent(context));
     }
 
     /// Sends a request that has no response. It must be written within the request timeout.
@@ -219,10 +219,10 @@ impl<P> Cluster<P> {
         peer: Peer,
         version: i16,
         request: Request,
-        of: P,
+        context: P,
     ) {
         let until = now.after(self.common.request_timeout);
-        self.links.send_without_response(peer, version, request, until, CallContext::Parent(of));
+        self.links.send_without_response(peer, version, request, until, CallContext::Parent(context));
     }
 
     /// Whether a peer is in reconnect backoff.

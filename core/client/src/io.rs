@@ -36,12 +36,12 @@ impl Common {
             request_timeout: Duration::from_secs(30),
             connect_timeout: Duration::from_secs(10),
             reconnect_backoff: Backoff {
-                first: Duration::from_millis(50),
-                most: Duration::from_secs(1),
+                initial: Duration::from_millis(50),
+                max: Duration::from_secs(1),
             },
             retry_backoff: Backoff {
-                first: Duration::from_millis(100),
-                most: Duration::from_secs(1),
+                initial: Duration::from_millis(100),
+                max: Duration::from_secs(1),
             },
             metadata_max_age: Duration::from_secs(300),
             auto_create_topics: true,
@@ -49,13 +49,13 @@ impl Common {
     }
 }
 
-/// Exponential backoff from `first` to `most`, with up to 20% of jitter either way (KIP-580).
+/// Exponential backoff from `initial` to `max`, with up to 20% of jitter either way (KIP-580).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     /// The delay after the first failure.
-    pub first: Duration,
+    pub initial: Duration,
     /// The maximum delay, before jitter.
-    pub most: Duration,
+    pub max: Duration,
 }
 
 impl Backoff {
@@ -63,7 +63,7 @@ impl Backoff {
     #[must_use]
     pub fn after(self, failures: u32, rng: &mut klamm_protocol::rng::Rng) -> Duration {
         use rand::RngExt as _;
-        let doubled = self.first.saturating_mul(1 << failures.saturating_sub(1).min(20));
-        doubled.min(self.most).mul_f64(rng.random_range(0.8..1.2))
+        let doubled = self.initial.saturating_mul(1 << failures.saturating_sub(1).min(20));
+        doubled.min(self.max).mul_f64(rng.random_range(0.8..1.2))
     }
 }

@@ -32,7 +32,7 @@ pub(super) enum Peer {
 #[derive(Clone, Debug)]
 pub(super) enum LinkEffect {
     Connect { conn: ConnId, to: Address },
-    Send { conn: ConnId, call: CallId, version: i16, request: Box<Request>, answered: bool },
+    Send { conn: ConnId, call: CallId, version: i16, request: Box<Request>, expects_response: bool },
     Close { conn: ConnId, why: &'static str },
 }
 
@@ -40,8 +40,8 @@ impl LinkEffect {
     pub(super) fn into_effect<E>(self) -> Effect<E> {
         match self {
             Self::Connect { conn, to } => Effect::Connect { conn, to },
-            Self::Send { conn, call, version, request, answered } => {
-                Effect::Send { conn, call, version, request, answered }
+            Self::Send { conn, call, version, request, expects_response } => {
+                Effect::Send { conn, call, version, request, expects_response }
             }
             Self::Close { conn, why } => Effect::Close { conn, why },
         }
@@ -51,17 +51,17 @@ impl LinkEffect {
 /// The outcome of a call.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome<P> {
-    Answered {
-        of: P,
+    Response {
+        context: P,
         response: Box<Response>,
     },
     /// The request has no response, and has been written.
     Written {
-        of: P,
+        context: P,
     },
     /// The connection closed or the request timed out. The broker may or may not have handled it.
     Lost {
-        of: P,
+        context: P,
     },
 }
 
@@ -94,7 +94,7 @@ struct Call<P> {
     conn: ConnId,
     until: Instant,
     /// `None` for this module's own ApiVersions request.
-    of: Option<P>,
+    context: Option<P>,
 }
 
 #[derive(Clone, Debug)]
@@ -235,14 +235,14 @@ impl<P> Links<P> {
         version: i16,
         request: Request,
         until: Instant,
-        of: P,
+        context: P,
     ) {
         let Some(Link::Up { conn, calls, .. }) = self.links.get_mut(&peer) else {
             panic!("{peer:?} is not ready")
         };
         *calls += 1;
         let conn = *conn;
-        self.call(peer, conn, version, request, until, Some(of));
+        self.call(peer, conn, version, request, until, Some(context));
     }
 
     /// Sends a request that has no response. It must be written by `until`.
@@ -255,13 +255,13 @@ impl<P> Links<P> {
         version: i16,
         request: Request,
         until: Instant,
-        of: P,
+        context: P,
     ) {
-        self.send(peer, version, request, until, of);
-        let Some(LinkEffect::Send { answered, .. }) = self.effects.back_mut() else {
+        self.send(peer, version, request, until, context);
+        let Some(LinkEffect::Send { expects_response, .. }) = self.effects.back_mut() else {
             unreachable!("it was just sent")
         };
-        *answered = false;
+        *expects_response = false;
     }
 
     fn call(
@@ -271,27 +271,27 @@ impl<P> Links<P> {
         version: i16,
         request: Request,
         until: Instant,
-        of: Option<P>,
+        context: Option<P>,
     ) {
         let call = CallId(self.next);
         self.next += 1;
-        self.calls.insert(call, Call { peer, conn, until, of });
+        self.calls.insert(call, Call { peer, conn, until, context });
         self.effects.push_back(LinkEffect::Send {
             conn,
             call,
             version,
             request: Box::new(request),
-            answered: true,
+            expects_response: true,
         });
     }
 
     /// Completes a request without a response once it has been written.
     pub(super) fn written(&mut self, call: CallId) -> Option<Outcome<P>> {
-        let Call { peer, of, .. } = self.calls.remove(&call)?;
+        let Call { peer, context, .. } = self.calls.remove(&call)?;
         if let Some(Link::Up { calls, .. }) = self.links.get_mut(&peer) {
             *calls -= 1;
         }
-        Some(Outcome::Written { of: of? })
+        Some(Outcome::Written { context: context? })
     }
 
     pub(super) fn connected(&mut self, now: Instant, conn: ConnId) {
@@ -317,24 +317,24 @@ impl<P> Links<P> {
         let lost: Vec<CallId> =
             self.calls.iter().filter(|(_, call)| call.conn == conn).map(|(id, _)| *id).collect();
         lost.into_iter()
-            .filter_map(|id| self.calls.remove(&id)?.of)
-            .map(|of| Outcome::Lost { of })
+            .filter_map(|id| self.calls.remove(&id)?.context)
+            .map(|context| Outcome::Lost { context })
             .collect()
     }
 
-    pub(super) fn answered(
+    pub(super) fn on_response(
         &mut self,
         now: Instant,
         call: CallId,
         response: Box<Response>,
     ) -> Vec<Outcome<P>> {
-        let Some(Call { peer, conn, of, .. }) = self.calls.remove(&call) else { return Vec::new() };
-        match of {
-            Some(of) => {
+        let Some(Call { peer, conn, context, .. }) = self.calls.remove(&call) else { return Vec::new() };
+        match context {
+            Some(context) => {
                 if let Some(Link::Up { calls, .. }) = self.links.get_mut(&peer) {
                     *calls -= 1;
                 }
-                vec![Outcome::Answered { of, response }]
+                vec![Outcome::Response { context, response }]
             }
             None => match Versions::read(&response) {
                 Some(versions) => {
@@ -395,7 +395,7 @@ impl<P> Links<P> {
     }
 
     pub(super) fn deadline(&self) -> Option<(Instant, &'static str)> {
-        let answers = self.calls.values().map(|call| (call.until, "an answer is late"));
+        let responses = self.calls.values().map(|call| (call.until, "an answer is late"));
         let links = self.links.iter().filter_map(|(peer, link)| match link {
             Link::Connecting { until, .. } => Some((*until, "a connection is late")),
             Link::Down { retry_at, .. } if self.wanted.contains(peer) => {
@@ -403,6 +403,6 @@ impl<P> Links<P> {
             }
             Link::Down { .. } | Link::Negotiating { .. } | Link::Up { .. } => None,
         });
-        answers.chain(links).min()
+        responses.chain(links).min()
     }
 }

@@ -41,7 +41,7 @@ pub enum Input<C> {
         call: CallId,
     },
     /// A response, decoded in the version its request was sent in.
-    Answer {
+    Response {
         /// The request's id.
         call: CallId,
         /// The decoded response.
@@ -72,7 +72,7 @@ pub enum Effect<E> {
         request: Box<Request>,
         /// Whether a response will come. `Produce` with acks=0 has none, and the driver reports
         /// `Written` instead.
-        answered: bool,
+        expects_response: bool,
     },
     /// Close a connection. The machine needs no more inputs for it.
     Close {

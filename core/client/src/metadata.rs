@@ -180,7 +180,7 @@ impl Metadata {
         let incomplete =
             self.wanted.keys().any(|topic| self.topics.get(topic).is_none_or(leaderless));
         if incomplete || self.brokers.is_empty() {
-            probe!("client: metadata is incomplete and asked for again");
+            probe!("client: retries after incomplete metadata");
             self.failed(now, backoff, rng);
         } else {
             self.failures = 0;
@@ -214,7 +214,7 @@ impl Metadata {
 impl TopicInfo {
     fn update(&mut self, received: &MetadataResponseTopic) {
         if self.id != received.topic_id {
-            probe!("client: a topic was made anew, or is first heard of");
+            probe!("client: a topic is new or was recreated");
             *self = Self { id: received.topic_id, ..Self::default() };
         }
         for partition in &received.partitions {
@@ -236,7 +236,7 @@ impl TopicInfo {
             if reported.epoch.0 < 0 || reported.epoch >= known.epoch {
                 *known = reported;
             } else {
-                probe!("client: metadata tells of an older leader than the one known");
+                probe!("client: ignores metadata with a stale leader epoch");
             }
         }
         self.find_available();

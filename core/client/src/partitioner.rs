@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_land_where_kafka_puts_them() {
+    fn keys_map_to_the_same_partitions_as_in_kafka() {
         let vectors: [(&str, [i32; 4]); 9] = [
             ("", [0, 3, 9, 31]),
             ("a", [1, 4, 4, 24]),

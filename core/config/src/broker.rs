@@ -226,9 +226,9 @@ impl BrokerConfig {
         }
         let none = Properties::new();
         topic::validate(&none, self.static_layers())?;
-        let key = topic::key("retention.ms").expect("a name of our own table");
+        let key = topic::key("retention.ms").expect("the key is in the table");
         let (retention, _) = key.effective(&none, self.static_layers());
-        topic::judge_retention(retention.map(|ms| ms.to_string()).as_deref())
+        topic::validate_retention(retention.map(|ms| ms.to_string()).as_deref())
         }
 
     /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
@@ -255,7 +255,7 @@ impl BrokerConfig {
     pub fn endpoint(&self, listener: ListenerId) -> &Endpoint {
         let mut all = self.endpoints.iter().chain(&self.controllers);
         all.nth(usize::from(listener.0))
-            .expect("connections come in by listeners that the configuration names")
+            .expect("the listener is configured")
     }
 
     /// The endpoints that are advertised to clients and brokers.

@@ -19,9 +19,9 @@ pub fn keys() -> &'static [Key] {
 }
 
 fn value(fixed: &Properties, name: &str) -> Value {
-    let key = key(name).expect("a name of our own table");
-    let own = fixed.get(name).map(|text| key.parse(text).expect("judged before"));
-    own.or_else(|| key.default_value()).expect("every key asked for by type has a default")
+    let key = key(name).expect("the key is in the table");
+    let own = fixed.get(name).map(|text| key.parse(text).expect("validated at startup"));
+    own.or_else(|| key.default_value()).expect("every typed key has a default")
 }
 
 pub fn number(fixed: &Properties, name: &str) -> i64 {

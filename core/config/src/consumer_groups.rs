@@ -6,7 +6,7 @@ use super::broker_keys::{number, text};
 
 /// The session timeout and heartbeat interval of a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Pace {
+pub struct Timeouts {
     /// `group.consumer.session.timeout.ms`
     pub session_ms: i32,
     /// `group.consumer.heartbeat.interval.ms`
@@ -38,11 +38,11 @@ impl Migration {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConsumerGroups {
     /// The default for groups without their own settings.
-    pub pace: Pace,
+    pub timeouts: Timeouts,
     /// The minimum that a group may set: `group.consumer.min.…`
-    pub least: Pace,
+    pub min: Timeouts,
     /// The maximum that a group may set: `group.consumer.max.…`
-    pub most: Pace,
+    pub max: Timeouts,
     /// `group.consumer.migration.policy`
     pub migration: Migration,
     /// `group.consumer.max.size`
@@ -74,14 +74,14 @@ impl ConsumerGroups {
         if assignors.is_empty() {
             return Err(format!("{} must not be empty", full("assignors")));
         }
-        let bound = |which: &str| Pace {
+        let bound = |which: &str| Timeouts {
             session_ms: int(fixed, &format!("{which}.session.timeout.ms")),
             heartbeat_ms: int(fixed, &format!("{which}.heartbeat.interval.ms")),
         };
         Ok(Self {
-            pace: Pace { session_ms, heartbeat_ms },
-            least: bound("min"),
-            most: bound("max"),
+            timeouts: Timeouts { session_ms, heartbeat_ms },
+            min: bound("min"),
+            max: bound("max"),
             migration: Migration::named(&text(fixed, &full("migration.policy"))),
             max_size: int(fixed, "max.size"),
             assignors,
@@ -94,24 +94,24 @@ fn full(name: &str) -> String {
 }
 
 fn int(fixed: &Properties, name: &str) -> i32 {
-    i32::try_from(number(fixed, &full(name))).expect("the key is of 32 bits")
+    i32::try_from(number(fixed, &full(name))).expect("the key is an INT")
 }
 
 /// The value of a key whose minimum and maximum are keys too.
 fn bounded(fixed: &Properties, name: &str) -> Result<i32, String> {
-    let (min, max) = (format!("min.{name}"), format!("max.{name}"));
-    let (value, least, most) = (int(fixed, name), int(fixed, &min), int(fixed, &max));
+    let (min_key, max_key) = (format!("min.{name}"), format!("max.{name}"));
+    let (value, min, max) = (int(fixed, name), int(fixed, &min_key), int(fixed, &max_key));
     let must = |name: &str, relation: &str, other: &str| {
         Err(format!("{} must be {relation} {}", full(name), full(other)))
     };
-    if most < least {
-        return must(&max, "greater than or equal to", &min);
+    if max < min {
+        return must(&max_key, "greater than or equal to", &min_key);
     }
-    if value < least {
-        return must(name, "greater than or equal to", &min);
+    if value < min {
+        return must(name, "greater than or equal to", &min_key);
     }
-    if value > most {
-        return must(name, "less than or equal to", &max);
+    if value > max {
+        return must(name, "less than or equal to", &max_key);
     }
     Ok(value)
 }
@@ -130,16 +130,16 @@ mod tests {
     fn the_defaults_are_kafkas() {
         let assignors = vec!["uniform".to_owned(), "range".to_owned()];
         let groups = read(&[]).expect("they fit together");
-        assert_eq!(groups.pace, Pace { session_ms: 45_000, heartbeat_ms: 5_000 });
-        assert_eq!(groups.most, Pace { session_ms: 60_000, heartbeat_ms: 15_000 });
+        assert_eq!(groups.timeouts, Timeouts { session_ms: 45_000, heartbeat_ms: 5_000 });
+        assert_eq!(groups.max, Timeouts { session_ms: 60_000, heartbeat_ms: 15_000 });
         assert_eq!(
-            (groups.least, groups.max_size, groups.assignors),
-            (groups.pace, i32::MAX, assignors)
+            (groups.min, groups.max_size, groups.assignors),
+            (groups.timeouts, i32::MAX, assignors)
         );
     }
 
     #[test]
-    fn what_does_not_fit_together_is_refused() {
+    fn inconsistent_settings_are_rejected() {
         let words = |set: &[(&str, &str)]| read(set).expect_err("it does not fit");
         let too_short = words(&[("session.timeout.ms", "44999")]);
         assert_eq!(
@@ -166,6 +166,6 @@ mod tests {
             ("session.timeout.ms", "6000"),
         ])
         .expect("it fits");
-        assert_eq!((other.assignors, other.pace.session_ms), (vec!["range".to_owned()], 6_000));
+        assert_eq!((other.assignors, other.timeouts.session_ms), (vec!["range".to_owned()], 6_000));
     }
 }

@@ -178,10 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_may_be_set_beside_what_has() {
+    fn ignored_properties_may_be_set_with_used_ones() {
         assert!(
             WITHOUT_EFFECT.iter().all(|name| known::class(name) == Some(Class::Ignored)),
-            "what is acted on is told so"
+            "a used key is classified as used"
         );
         let both = [("num.io.threads", "16"), ("log.retention.ms", "1000")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_kafkas() {
+    fn error_messages_match_kafka() {
         let one = |name: &str, value: &str| {
             validate(&Properties::from([(name.to_owned(), value.to_owned())]))
         };

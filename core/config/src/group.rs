@@ -1,6 +1,6 @@
 //! Per-group configuration. Names, validation and error messages follow Kafka's `GroupConfig`.
 
-use super::consumer_groups::{ConsumerGroups, Pace};
+use super::consumer_groups::{ConsumerGroups, Timeouts};
 use super::{Key, Kind, Properties, Valid, Value};
 
 const SESSION: &str = "consumer.session.timeout.ms";
@@ -157,18 +157,18 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
         if !name.starts_with("consumer.") {
             continue;
         }
-        let (least, most) = if name == SESSION {
-            (groups.least.session_ms, groups.most.session_ms)
+        let (min, max) = if name == SESSION {
+            (groups.min.session_ms, groups.max.session_ms)
         } else {
-            (groups.least.heartbeat_ms, groups.most.heartbeat_ms)
+            (groups.min.heartbeat_ms, groups.max.heartbeat_ms)
         };
-        if !matches!(value, Value::Number(value) if (i64::from(least)..=i64::from(most)).contains(&value))
+        if !matches!(value, Value::Number(value) if (i64::from(min)..=i64::from(max)).contains(&value))
         {
-            return Err(format!("{name} must be in the range {least} to {most} inclusive."));
+            return Err(format!("{name} must be in the range {min} to {max} inclusive."));
         }
     }
-    let pace = pace(own, groups.pace, groups.least, groups.most);
-    if pace.session_ms > pace.heartbeat_ms {
+    let timeouts = timeouts(own, groups.timeouts, groups.min, groups.max);
+    if timeouts.session_ms > timeouts.heartbeat_ms {
         Ok(())
     } else {
         Err(format!("{SESSION} must be greater than {HEARTBEAT}"))
@@ -178,15 +178,15 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
 /// The timeouts of a group with these settings: its own, or else the broker's. They are clamped to
 /// the bounds, which may have changed since they were set.
 #[must_use]
-pub fn pace(own: &Properties, broker: Pace, least: Pace, most: Pace) -> Pace {
+pub fn timeouts(own: &Properties, broker: Timeouts, min: Timeouts, max: Timeouts) -> Timeouts {
     let set = |name: &str| own.get(name).and_then(|text| text.trim().parse::<i32>().ok());
     // Contradictory bounds were rejected at startup.
-    let within = |value: i32, least: i32, most: i32| value.max(least).min(most);
-    Pace {
+    let within = |value: i32, min: i32, max: i32| value.max(min).min(max);
+    Timeouts {
         session_ms: set(SESSION)
-            .map_or(broker.session_ms, |ms| within(ms, least.session_ms, most.session_ms)),
+            .map_or(broker.session_ms, |ms| within(ms, min.session_ms, max.session_ms)),
         heartbeat_ms: set(HEARTBEAT)
-            .map_or(broker.heartbeat_ms, |ms| within(ms, least.heartbeat_ms, most.heartbeat_ms)),
+            .map_or(broker.heartbeat_ms, |ms| within(ms, min.heartbeat_ms, max.heartbeat_ms)),
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_group_may_have_is_bounded_by_its_broker() {
+    fn group_settings_are_bounded_by_the_broker() {
         assert_eq!(judge(&[(SESSION, "50000"), (HEARTBEAT, "15000")]), Ok(()));
         assert_eq!(
             judge(&[(SESSION, "44999")]),
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_is_kept_within_the_bounds_of_now() {
+    fn stored_settings_are_clamped_to_the_current_bounds() {
         let groups = ConsumerGroups::new(&Properties::new()).expect("defaults");
         let own = Properties::from([(SESSION.to_owned(), "90000".to_owned())]);
         assert_eq!(
-            pace(&own, groups.pace, groups.least, groups.most),
-            Pace { session_ms: 60_000, heartbeat_ms: 5_000 }
+            timeouts(&own, groups.timeouts, groups.min, groups.max),
+            Timeouts { session_ms: 60_000, heartbeat_ms: 5_000 }
         );
     }
 }

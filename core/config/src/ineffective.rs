@@ -19,7 +19,7 @@ const SETTINGS: [(&str, &str); 3] = [
 #[must_use]
 pub fn reason(name: &str, value: &str) -> Option<&'static str> {
     SETTINGS.iter().find_map(|(setting, reason)| {
-        let setting = topic::key(setting).expect("a name of our own table");
+        let setting = topic::key(setting).expect("the key is in the table");
         let is_named = setting.key.name == name
             || setting.server.iter().any(|(property, _)| *property == name);
         (is_named && setting.key.parse(value).ok() != setting.key.default_value())

@@ -132,7 +132,7 @@ impl Key {
     /// Its default; `None` where Kafka's is null.
     #[must_use]
     pub fn default_value(&self) -> Option<Value> {
-        self.default.map(|text| self.read(text).expect("a default in our own table can be read"))
+        self.default.map(|text| self.read(text).expect("the table's defaults are valid"))
     }
 
     /// Whether its value must never be shown.
@@ -147,14 +147,14 @@ impl Key {
             Kind::Boolean if trimmed.eq_ignore_ascii_case("true") => Ok(Value::Flag(true)),
             Kind::Boolean if trimmed.eq_ignore_ascii_case("false") => Ok(Value::Flag(false)),
             Kind::Boolean => {
-                Err(self.refusal(trimmed, "Expected value to be either true or false"))
+                Err(self.invalid_value(trimmed, "Expected value to be either true or false"))
             }
             Kind::Int => self.number::<i32>(trimmed, "INT"),
             Kind::Short => self.number::<i16>(trimmed, "SHORT"),
             Kind::Long => self.number::<i64>(trimmed, "LONG"),
             Kind::Double => match java_double(trimmed) {
                 Some(ratio) => Ok(Value::Ratio(ratio)),
-                None => Err(self.refusal(trimmed, "Not a number of type DOUBLE")),
+                None => Err(self.invalid_value(trimmed, "Not a number of type DOUBLE")),
             },
             Kind::String | Kind::Class => Ok(Value::Text(trimmed.to_owned())),
             Kind::Password => Ok(Value::Text(text.to_owned())),
@@ -169,7 +169,7 @@ impl Key {
     ) -> Result<Value, String> {
         text.parse::<T>()
             .map(|n| Value::Number(n.into()))
-            .map_err(|_| self.refusal(text, &format!("Not a number of type {kind}")))
+            .map_err(|_| self.invalid_value(text, &format!("Not a number of type {kind}")))
     }
 
     fn list(&self, text: &str) -> Result<Value, String> {
@@ -186,24 +186,24 @@ impl Key {
     fn check(&self, value: &Value) -> Result<(), String> {
         match (self.valid, value) {
             (Valid::AtLeast(low), Value::Number(n)) if *n < low => {
-                Err(self.refusal(value, &format!("Value must be at least {low}")))
+                Err(self.invalid_value(value, &format!("Value must be at least {low}")))
             }
             (Valid::Between(low, _), Value::Number(n)) if *n < low => {
-                Err(self.refusal(value, &format!("Value must be at least {low}")))
+                Err(self.invalid_value(value, &format!("Value must be at least {low}")))
             }
             (Valid::Between(low, _), Value::Ratio(n)) if *n < low as f64 => {
-                Err(self.refusal(value, &format!("Value must be at least {low}")))
+                Err(self.invalid_value(value, &format!("Value must be at least {low}")))
             }
             (Valid::Between(_, high), Value::Number(n)) if *n > high => {
-                Err(self.refusal(value, &format!("Value must be no more than {high}")))
+                Err(self.invalid_value(value, &format!("Value must be no more than {high}")))
             }
             (Valid::Between(_, high), Value::Ratio(n)) if *n > high as f64 => {
-                Err(self.refusal(value, &format!("Value must be no more than {high}")))
+                Err(self.invalid_value(value, &format!("Value must be no more than {high}")))
             }
             (Valid::BetweenOr(low, high, other), Value::Number(n))
                 if (*n < low || *n > high) && *n != other =>
             {
-                Err(self.refusal(
+                Err(self.invalid_value(
                     value,
                     &format!("Value must be between {low} and {high} or equal to {other}"),
                 ))
@@ -212,7 +212,7 @@ impl Key {
             (Valid::Words(words), Value::List(items)) => {
                 items.iter().try_for_each(|item| self.word(words, item))
             }
-            (Valid::Throttled, Value::List(items)) if !is_throttled(items) => Err(self.refusal(
+            (Valid::Throttled, Value::List(items)) if !is_throttled(items) => Err(self.invalid_value(
                 format!("[{}]", items.join(", ")),
                 &format!(
                     "{} must be the literal '*' or a list of replicas in the following format: \
@@ -228,10 +228,10 @@ impl Key {
         if words.contains(&word) {
             return Ok(());
         }
-        Err(self.refusal(word, &format!("String must be one of: {}", words.join(", "))))
+        Err(self.invalid_value(word, &format!("String must be one of: {}", words.join(", "))))
     }
 
-    fn refusal(&self, value: impl fmt::Display, why: &str) -> String {
+    fn invalid_value(&self, value: impl fmt::Display, why: &str) -> String {
         format!("Invalid value {value} for configuration {}: {why}", self.name)
     }
 }

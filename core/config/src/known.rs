@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn what_guards_is_refused_unless_it_guards_nothing() {
+    fn unsupported_safety_settings_are_refused_unless_disabled() {
         assert!(!is_allowed("principal.builder.class", "com.example.Builder"));
         assert!(is_allowed("principal.builder.class", ""));
         assert!(is_allowed("num.io.threads", "8"));
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_nobody_knows_has_no_class() {
+    fn an_unknown_name_has_no_class() {
         assert_eq!(class("log.retention.ours"), None);
         assert_eq!(class("log.retention.hours"), Some(Class::Used));
         assert_eq!(class("num.io.threads"), Some(Class::Ignored));

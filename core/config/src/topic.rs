@@ -68,7 +68,7 @@ pub fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String>
 /// # Errors
 /// The retention is zero. A single topic may ask for that, but as the default for all topics it was
 /// more likely meant as "unlimited". The message is Kafka's.
-pub fn judge_retention(ms: Option<&str>) -> Result<(), String> {
+pub fn validate_retention(ms: Option<&str>) -> Result<(), String> {
     if ms.is_some_and(|ms| ms.trim().parse() == Ok(0_i64)) {
         return Err(
             "log.retention.ms must be unlimited (-1) or, equal or greater than 1".to_owned()
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn kafkas_defaults_hold_where_nobody_sets_anything() {
+    fn unset_configs_have_kafkas_defaults() {
         let config = with(&[], |layers| TopicConfig::new(&Properties::new(), layers));
         assert_eq!(config.retention_ms, Some(604_800_000));
         assert_eq!(config.retention_bytes, None);
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strongest_layer_and_the_finest_unit_decide() {
+    fn the_highest_layer_and_the_finest_unit_take_precedence() {
         let topic_key = key("retention.ms").expect("a key");
         let retention = |own: &[(&str, &str)], fixed: &[(&str, &str)]| {
             with(fixed, |layers| topic_key.effective(&properties(own), layers))
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn synonyms_begin_at_the_strongest_name_as_kafka_shows_them() {
+    fn synonyms_are_listed_in_kafkas_order() {
         let own = properties(&[("retention.ms", "5")]);
         // Confirmed on Kafka 4.3: hours in the file are no synonym of the milliseconds.
         assert_eq!(
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_settings_are_refused_in_kafkas_words() {
+    fn invalid_settings_get_kafkas_messages() {
         let refuse = |own: &[(&str, &str)]| {
             with(&[], |layers| validate(&properties(own), layers).expect_err("refused"))
         };

@@ -69,8 +69,8 @@ impl TopicKey {
 const RETENTION: &str = "retention.ms";
 
 pub(super) fn value_of(name: &str, own: &Properties, layers: Layers<'_>) -> Value {
-    let key = key(name).expect("a name of our own table");
-    key.effective(own, layers).0.expect("every key asked for by type has a default")
+    let key = key(name).expect("the key is in the table");
+    key.effective(own, layers).0.expect("every typed key has a default")
 }
 
 pub(super) fn number_of(name: &str, own: &Properties, layers: Layers<'_>) -> i64 {

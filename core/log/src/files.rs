@@ -1,6 +1,6 @@
 //! The small files that the broker writes and the store inspects.
 
-use crate::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
+use crate::log::checkpoint::{HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
 use bytes::Bytes;
 use klamm_config::Durability;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub const PENDING_MOVES_FILE: &str = "pending-moves";
 
 /// The small files that a broker keeps in its log directories, besides those of the metadata log,
 /// the scrubber's position, [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
-pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGHS_FILE, STARTS_FILE];
+pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE];
 
 /// The content of [`EPOCH_FILE`].
 #[must_use]

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_from_minus_one_on_has_one_name() {
+    fn error_codes_are_consecutive_and_uniquely_named() {
         let numbers: Vec<i16> = ErrorCode::ALL.iter().map(|e| e.0).collect();
         assert_eq!(numbers, (-1..=133).collect::<Vec<_>>());
         let mut names: Vec<_> = ErrorCode::ALL.iter().map(|e| e.name()).collect();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn known_and_unknown_codes_speak() {
+    fn known_and_unknown_codes_are_displayed() {
         assert_eq!(ErrorCode::NOT_LEADER_OR_FOLLOWER.0, 6);
         assert!(ErrorCode(3).is_retriable());
         assert!(!ErrorCode::INVALID_TOPIC_EXCEPTION.is_retriable());

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uuid_reads_back_what_it_prints() {
+    fn a_uuid_round_trips_through_text() {
         for id in [Uuid::ZERO, Uuid([255; 16]), Uuid(*b"0123456789abcdef")] {
             assert_eq!(Uuid::parse(&id.to_string()), Some(id));
         }

@@ -23,5 +23,5 @@ pub mod wire;
 
 pub use wire::apis::{ApiKey, Request, Response};
 pub use wire::message::{
-    Refused, RequestHeader, decode_request, decode_response, encode_request, encode_response,
+    RequestError, RequestHeader, decode_request, decode_response, encode_request, encode_response,
 };

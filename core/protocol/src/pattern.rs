@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_is_of_the_whole_name() {
+    fn an_expression_must_match_the_whole_name() {
         assert!(is_match("ba.*", "bar") && !is_match("ba.*", "a.bar") && !is_match("ba", "bar"));
         assert!(is_match("a|b", "b") && !is_match("a|b", "ab"));
         assert!(is_match("(?i)ORDERS-[0-9]+", "orders-12"));
@@ -148,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_name_stands_for_itself() {
+    fn a_quoted_name_is_matched_literally() {
         assert!(is_match(r"\Qa.b\E.*", "a.b-c") && !is_match(r"\Qa.b\E.*", "axb-c"));
         assert!(is_match(r"x|\Qa.b", "a.b") && is_match(r"a\.b\Q\E", "a.b"));
         assert_eq!(unquoted(r"\\Qa\\E\d"), r"\\Qa\\E\d", "a backslash, and letters");
     }
 
     #[test]
-    fn what_is_no_expression_is_told() {
+    fn an_invalid_expression_is_reported() {
         for bad in ["(", ")(", "a{2,1}", "[z-a]"] {
             assert!(compile(bad).is_err(), "{bad}");
         }

@@ -15,9 +15,9 @@ macro_rules! probe {
     };
 }
 
-/// Makes a test fail unless the named probe is passed on this thread between here and the end of
-/// the block. `cargo sim coverage` takes such a test for a seed, so it must also assert what the
-/// branch does. Without the feature `sim` there is no such macro: it could only do nothing.
+/// Makes a test fail unless the named probe is hit on this thread before the end of the block.
+/// `cargo sim coverage` counts such a test like a seed, so it must also assert what the branch
+/// does. The macro exists only with the `sim` feature.
 #[cfg(feature = "sim")]
 #[macro_export]
 macro_rules! passes {
@@ -800,17 +800,17 @@ mod on {
         static HITS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
         static MUTANT: Cell<Option<Mutation>> = const { Cell::new(None) };
         static RECENT: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
-        /// Apart from `HITS`, which a run takes away when it ends.
-        static AWAITED: RefCell<Vec<Rc<str>>> = const { RefCell::new(Vec::new()) };
+        /// The probes that a test still expects. Separate from `HITS`, which each run clears.
+        static EXPECTED: RefCell<Vec<Rc<str>>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// So many probes are kept for `drain_recent`.
+    /// The maximum number of probes kept for `drain_recent`.
     const RECENT_MAX: usize = 64;
 
-    /// Counts one pass of the branch `name` on this thread.
+    /// Counts one hit of the probe `name` on this thread.
     pub fn hit(name: &'static str) {
         HITS.with_borrow_mut(|hits| *hits.entry(name).or_default() += 1);
-        AWAITED.with_borrow_mut(|awaited| awaited.retain(|probe| **probe != *name));
+        EXPECTED.with_borrow_mut(|expected| expected.retain(|probe| **probe != *name));
         RECENT.with_borrow_mut(|recent| {
             if recent.len() < RECENT_MAX {
                 recent.push(name);
@@ -818,25 +818,25 @@ mod on {
         });
     }
 
-    /// What [`passes!`](crate::passes) binds: panics when it is dropped, unless its probe was
-    /// passed since it was made.
+    /// The guard of [`passes!`](crate::passes). It panics on drop unless its probe was hit since
+    /// it was created.
     #[derive(Debug)]
-    #[must_use = "it looks for its probe until it is dropped"]
+    #[must_use = "it checks for its probe when it is dropped"]
     pub struct Passes(Rc<str>);
 
     impl Passes {
-        /// Awaits the probe `name` on this thread.
+        /// Expects the probe `name` on this thread.
         pub fn new(name: &str) -> Self {
             let probe = Rc::from(name);
-            AWAITED.with_borrow_mut(|awaited| awaited.push(Rc::clone(&probe)));
+            EXPECTED.with_borrow_mut(|expected| expected.push(Rc::clone(&probe)));
             Self(probe)
         }
     }
 
     impl Drop for Passes {
         fn drop(&mut self) {
-            let passed = AWAITED.with_borrow_mut(|awaited| {
-                awaited.extract_if(.., |probe| Rc::ptr_eq(probe, &self.0)).count() == 0
+            let passed = EXPECTED.with_borrow_mut(|expected| {
+                expected.extract_if(.., |probe| Rc::ptr_eq(probe, &self.0)).count() == 0
             });
             // A second panic would abort, and hide the first.
             assert!(
@@ -847,23 +847,23 @@ mod on {
         }
     }
 
-    /// The probes passed on this thread since the last call, in order: what may strike just then
-    /// looks here.
+    /// Visits the probes hit on this thread since the last call, in order. The simulator uses them
+    /// to trigger faults.
     pub fn drain_recent(each: impl FnMut(&'static str)) {
         RECENT.with_borrow_mut(|recent| recent.drain(..).for_each(each));
     }
 
-    /// The passes counted on this thread since the last call, by probe.
+    /// Takes this thread's hit counts since the last call, by probe.
     pub fn take_hits() -> BTreeMap<&'static str, u64> {
         HITS.with_borrow_mut(std::mem::take)
     }
 
-    /// Takes one guard away on this thread (`None`: all guards stand).
+    /// Activates one mutant on this thread, or none.
     pub fn activate(mutation: Option<Mutation>) {
         MUTANT.set(mutation);
     }
 
-    /// What a new thread calls first to go without the same guard as this one.
+    /// Returns a function that activates this thread's mutant on the thread that calls it.
     pub fn inherit() -> impl Fn() + Copy + Send {
         let mutant = MUTANT.get();
         move || MUTANT.set(mutant)
@@ -878,23 +878,23 @@ mod on {
 #[cfg(feature = "sim")]
 pub use on::{Passes, activate, drain_recent, hit, inherit, is_active, take_hits};
 
-/// Counts nothing without the feature `sim`.
+/// Does nothing without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 pub fn hit(_: &'static str) {}
 
-/// There is nothing to be taken over without the feature `sim`.
+/// Returns a function that does nothing without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 pub fn inherit() -> impl Fn() + Copy + Send {
     || {}
 }
 
-/// Nothing is passed without the feature `sim`.
+/// Does nothing without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 pub fn drain_recent(_: impl FnMut(&'static str)) {}
 
-/// Every guard stands without the feature `sim`.
+/// Always false without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 #[must_use]
@@ -902,13 +902,13 @@ pub fn is_active(_: Mutation) -> bool {
     false
 }
 
-// Not by the macros: `cargo sim coverage` would take these names for probes of the product.
+// These tests avoid the macros, or `cargo sim coverage` would count their names as real probes.
 #[cfg(test)]
 mod tests {
     use super::{Passes, hit, take_hits};
 
     #[test]
-    fn a_test_that_passes_its_probe_succeeds_whoever_takes_the_counts() {
+    fn a_hit_probe_passes_even_if_the_counts_are_taken() {
         let _both = (Passes::new("a branch"), Passes::new("a branch"));
         hit("a branch");
         assert_eq!(take_hits().get("a branch"), Some(&1));

@@ -4,15 +4,15 @@ use crate::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
 use crate::wire::batch::{Batch, BatchHeader, build};
 
-/// Asserts that `check` panics with a message that contains `words`.
+/// Asserts that `check` panics with a message that contains `expected`.
 #[track_caller]
-pub fn panics(words: &str, check: impl FnOnce()) {
-    let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err(words);
+pub fn panics(expected: &str, check: impl FnOnce()) {
+    let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(check)).expect_err(expected);
     let what = panic
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied());
-    assert!(what.is_some_and(|what| what.contains(words)), "{what:?} does not say {words:?}");
+    assert!(what.is_some_and(|what| what.contains(expected)), "{what:?} does not say {expected:?}");
 }
 
 /// A batch of one record of a producer, with that sequence.

@@ -136,7 +136,7 @@ impl Member {
         let joins = !self.is_member();
         let topics = self.topics.clone();
         let consumer_protocol =
-            self.consumer_protocol.as_mut().expect("only such a member speaks so");
+            self.consumer_protocol.as_mut().expect("the member uses the consumer protocol");
         let owned = consumer_protocol.by_id(&self.owned);
         let before = consumer_protocol.reported.take().filter(|_| !joins);
         let is_full = before.is_none();
@@ -195,7 +195,7 @@ impl Member {
         if let Some(consumer_protocol) =
             self.consumer_protocol.as_mut().filter(|_| self.config.instance.is_none())
         {
-            probe!("member: it left without an answer, and comes back under a new id");
+            probe!("member: rejoins with a new id after an unconfirmed leave");
             self.id = consumer_protocol.new_id();
         }
     }
@@ -204,7 +204,7 @@ impl Member {
     pub(super) fn on_consumer_heartbeat_response(
         &mut self,
         now: Instant,
-        pause: Instant,
+        retry_at: Instant,
         membership_id: u32,
         response: Option<&ConsumerGroupHeartbeatResponse>,
     ) -> Verdict {
@@ -221,7 +221,7 @@ impl Member {
             refused => {
                 return self.on_consumer_heartbeat_error(
                     now,
-                    pause,
+                    retry_at,
                     refused.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code),
                 );
             }
@@ -252,38 +252,38 @@ impl Member {
     fn on_consumer_heartbeat_error(
         &mut self,
         now: Instant,
-        pause: Instant,
+        retry_at: Instant,
         error: ErrorCode,
     ) -> Verdict {
         self.failures += 1;
-        self.heartbeat_at = pause;
+        self.heartbeat_at = retry_at;
         let was_member = self.is_member();
         if let Some(consumer_protocol) = &mut self.consumer_protocol {
             consumer_protocol.reported = None;
         }
         if matches!(self.phase, Phase::Joining) {
-            self.phase = Phase::Unjoined { from: pause };
+            self.phase = Phase::Unjoined { from: retry_at };
         }
         match error {
             ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => Verdict::Continue,
             // On a join, this error means that the group is of another type.
             ErrorCode::GROUP_ID_NOT_FOUND if !was_member => {
                 self.end_membership();
-                self.phase = Phase::Out;
+                self.phase = Phase::Unsubscribed;
                 Verdict::Refused(error)
             }
             ErrorCode::FENCED_MEMBER_EPOCH
             | ErrorCode::UNKNOWN_MEMBER_ID
             | ErrorCode::GROUP_ID_NOT_FOUND => {
-                probe!("member: fenced, it gives everything up and joins anew");
+                probe!("member: fenced, loses its partitions and rejoins");
                 self.end_membership();
-                self.rejoin(if was_member { now } else { pause });
+                self.rejoin(if was_member { now } else { retry_at });
                 Verdict::Fenced
             }
             _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
                 self.end_membership();
-                self.phase = Phase::Out;
+                self.phase = Phase::Unsubscribed;
                 Verdict::Refused(error)
             }
         }
@@ -312,7 +312,7 @@ impl Member {
         let mut is_partial = false;
         for (id, indexes) in target {
             let Some(topic) = known(id).or_else(|| name(*id)) else {
-                probe!("member: it is given partitions of a topic whose name it does not know");
+                probe!("member: the assignment has an unknown topic id");
                 is_partial = true;
                 continue;
             };
@@ -381,7 +381,7 @@ impl Consumer {
                     && (member.heartbeat_at <= now
                         || (member.failures() == 0 && member.has_changes(is_settled)))
             }
-            Phase::Out
+            Phase::Unsubscribed
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing

@@ -27,13 +27,13 @@ impl Consumer {
     /// Sends a fetch to each leader or preferred replica that has fetchable partitions and no fetch
     /// in flight.
     pub(super) fn fetch(&mut self, now: Instant) {
-        let enough = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
+        let prefetch_bytes = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
         let mut by_replica: SortedMap<BrokerId, FetchPositions> = SortedMap::new();
         // Refresh the metadata if a partition has no leader or its preferred replica is unknown.
         let mut leaderless = false;
         let mut is_replica_unknown = false;
         for (part, state) in &self.parts {
-            let Some(next) = state.fetch_offset(now, enough.max(1)) else { continue };
+            let Some(next) = state.fetch_offset(now, prefetch_bytes.max(1)) else { continue };
             match self.cluster.metadata().leader(part) {
                 Some((leader, epoch)) => {
                     let epoch = if state.enforces_epoch() { epoch.max(state.epoch) } else { epoch };
@@ -55,14 +55,14 @@ impl Consumer {
         if leaderless || is_replica_unknown {
             self.cluster.invalidate();
         }
-        for (replica, asked) in by_replica {
+        for (replica, requested) in by_replica {
             if !self.fetching.contains(&replica) {
-                self.fetch_from(now, replica, &asked);
+                self.fetch_from(now, replica, &requested);
             }
         }
     }
 
-    fn fetch_from(&mut self, now: Instant, replica: BrokerId, asked: &FetchPositions) {
+    fn fetch_from(&mut self, now: Instant, replica: BrokerId, requested: &FetchPositions) {
         let peer = Peer::Broker(replica);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FETCH) else { return };
         let mut topics: Vec<FetchTopic> = Vec::new();
@@ -71,10 +71,10 @@ impl Consumer {
         let is_after_last = |part: &TopicPartition| {
             self.last_delivered.as_ref().is_none_or(|last_delivered| part > last_delivered)
         };
-        let rotated = asked
+        let rotated = requested
             .iter()
             .filter(|(part, _)| is_after_last(part))
-            .chain(asked.iter().filter(|(part, _)| !is_after_last(part)));
+            .chain(requested.iter().filter(|(part, _)| !is_after_last(part)));
         for (part, (offset, epoch)) in rotated {
             if topics.last().is_none_or(|topic| *topic.topic != *part.topic) {
                 topics.push(FetchTopic { topic: part.topic.to_string(), ..Default::default() });
@@ -98,28 +98,28 @@ impl Consumer {
             ..Default::default()
         };
         self.fetching.insert(replica);
-        let asked = asked.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
+        let requested = requested.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
         self.cluster.send(
             now,
             peer,
             version,
             Request::Fetch(request),
             self.config.fetch_max_wait,
-            CallContext::Fetch { broker: replica, asked },
+            CallContext::Fetch { broker: replica, requested },
         );
     }
 
-    pub(super) fn fetched(
+    pub(super) fn on_fetched(
         &mut self,
         now: Instant,
         broker: BrokerId,
-        asked: &BTreeMap<TopicPartition, Offset>,
+        requested: &BTreeMap<TopicPartition, Offset>,
         response: &Response,
     ) {
         self.fetching.remove(&broker);
         let Response::Fetch(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
-            for part in asked.keys() {
+            for part in requested.keys() {
                 self.clear_preferred_replica(part);
                 self.back_off(now, part);
             }
@@ -131,7 +131,7 @@ impl Consumer {
                     topic: topic.topic.as_str().into(),
                     partition: data.partition_index,
                 };
-                let Some((part, from)) = asked.get_key_value(&part) else { continue };
+                let Some((part, from)) = requested.get_key_value(&part) else { continue };
                 self.on_fetch_partition(now, part, *from, data);
             }
         }
@@ -161,13 +161,13 @@ impl Consumer {
             return self.on_fetch_error(now, part, data);
         }
         if data.preferred_read_replica.0 >= 0 {
-            probe!("consumer: a replica nearby is read from");
+            probe!("consumer: switches to the preferred read replica");
             state.preferred =
                 Some((data.preferred_read_replica, now.after(self.config.common.metadata_max_age)));
         }
         let is_bounded = self.config.isolation == Isolation::ReadCommitted
             && data.last_stable_offset >= Offset::ZERO;
-        state.high = Some(if is_bounded { data.last_stable_offset } else { data.high_watermark });
+        state.high_watermark = Some(if is_bounded { data.last_stable_offset } else { data.high_watermark });
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let aborted = data
             .aborted_transactions
@@ -189,14 +189,14 @@ impl Consumer {
             // does not explain a high watermark that stays behind.
             (true, ..BEHIND_MAX) => self.back_off(now, part),
             (true, _) => self.corrupt(part),
-            (false, _) => state.fetched(from, batches, aborted),
+            (false, _) => state.on_fetched(from, batches, aborted),
         }
     }
 
     fn on_out_of_range(&mut self, now: Instant, part: &TopicPartition) {
         // A follower may lag or be re-replicating. Only the leader knows the range of the log.
         if self.clear_preferred_replica(part) {
-            probe!("consumer: a follower does not hold the position, its leader is asked");
+            probe!("consumer: out of range on a follower, retries on the leader");
             return;
         }
         let Some(state) = self.parts.get_mut(part) else { return };
@@ -225,7 +225,7 @@ impl Consumer {
             ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::FENCED_LEADER_EPOCH
         );
         if has_leader_changed && self.cluster.update_leader(part, leader, None) {
-            probe!("consumer: a broker that leads no more names who does");
+            probe!("consumer: follows the leader hint in a fetch response");
             return;
         }
         self.back_off(now, part);
@@ -236,7 +236,7 @@ impl Consumer {
         let had_preferred =
             self.parts.get_mut(part).is_some_and(|state| state.preferred.take().is_some());
         if had_preferred {
-            probe!("consumer: a replica nearby is left for its leader");
+            probe!("consumer: falls back from the preferred read replica to the leader");
         }
         had_preferred
     }
@@ -250,7 +250,7 @@ impl Consumer {
     }
 
     fn corrupt(&mut self, part: &TopicPartition) {
-        probe!("consumer: records that cannot be read");
+        probe!("consumer: corrupt records");
         let Some(state) = self.parts.get_mut(part) else { return };
         let at = state.delivered.unwrap_or(Offset::UNKNOWN);
         state.seek(Position::Unset);

@@ -39,7 +39,7 @@ pub(super) enum GroupCall {
 #[derive(Clone, Copy, Debug)]
 enum Coordinator {
     Unknown { from: Instant, failures: u32 },
-    Asked { failures: u32 },
+    Requested { failures: u32 },
     Known(BrokerId),
 }
 
@@ -84,12 +84,12 @@ impl Group {
 
     /// Whether partitions are assigned manually. False for a subscriber that the group rejected.
     pub(super) fn is_manual(&self) -> bool {
-        matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
+        matches!(self.member.phase, Phase::Unsubscribed) && self.member.topics.is_empty()
     }
 
     /// Whether the member has left and no commit is pending.
     pub(super) fn has_left(&self) -> bool {
-        matches!(self.member.phase, Phase::Out) && self.commits.is_empty()
+        matches!(self.member.phase, Phase::Unsubscribed) && self.commits.is_empty()
     }
 
     pub(super) fn deadlines(
@@ -101,7 +101,7 @@ impl Group {
             Phase::Unjoined { from } => Some((*from, "join the group again")),
             Phase::Leaving { until, .. } => Some((*until, "leave without an answer")),
             Phase::Stable => self.member.rejoin_at.map(|at| (at, "ask for what was withheld")),
-            Phase::Out
+            Phase::Unsubscribed
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing
@@ -109,7 +109,7 @@ impl Group {
         };
         let coordinator = match self.coordinator {
             Coordinator::Unknown { from, .. } => Some((from, "look for the coordinator again")),
-            Coordinator::Asked { .. } | Coordinator::Known(_) => None,
+            Coordinator::Requested { .. } | Coordinator::Known(_) => None,
         };
         let heartbeat = self.member.is_member().then_some((self.member.heartbeat_at, "heartbeat"));
         let auto = self.member.config.auto_commit.is_some() && !is_leaving(&self.member);
@@ -137,7 +137,7 @@ impl Group {
     fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
         let fetches_offsets =
             parts.values().any(|part| matches!(part.position, Position::Committed { .. }));
-        fetches_offsets || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
+        fetches_offsets || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Unsubscribed)
     }
 }
 
@@ -156,7 +156,7 @@ impl Consumer {
             return self.leave(now);
         }
         group.member.topics.clone_from(&topics);
-        if matches!(group.member.phase, Phase::Out | Phase::Leaving { .. }) {
+        if matches!(group.member.phase, Phase::Unsubscribed | Phase::Leaving { .. }) {
             // Drop manually assigned partitions, even if the previous membership is still ending.
             self.parts.clear();
         }
@@ -167,7 +167,7 @@ impl Consumer {
     /// Switches to manual assignment.
     pub(super) fn forget_subscription(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        if !matches!(group.member.phase, Phase::Out) {
+        if !matches!(group.member.phase, Phase::Unsubscribed) {
             self.leave(now);
         }
     }
@@ -185,10 +185,10 @@ impl Consumer {
         let until = now.after(self.config.common.request_timeout);
         self.auto_commit(now);
         let Some(group) = &mut self.group else { return };
-        if matches!(group.member.phase, Phase::Out) {
+        if matches!(group.member.phase, Phase::Unsubscribed) {
             return;
         }
-        group.member.phase = Phase::Leaving { until, asked: false };
+        group.member.phase = Phase::Leaving { until, requested: false };
         let parts = std::mem::take(&mut group.member.owned);
         self.drop_parts(parts, |parts| Event::Revoked { parts });
     }
@@ -212,12 +212,12 @@ impl Consumer {
             && group.member.is_member()
             && since.after(group.member.config.max_poll_interval) <= now
         {
-            probe!("consumer: the application took too long, the group is left");
+            probe!("consumer: leaves the group after the poll timeout");
             self.leave_on_poll_timeout(now);
         }
         let Some(group) = &mut self.group else { return };
         if group.auto_at <= now
-            && matches!(group.member.phase, Phase::Out | Phase::Stable)
+            && matches!(group.member.phase, Phase::Unsubscribed | Phase::Stable)
             && !self.parts.is_empty()
         {
             self.auto_commit(now);
@@ -232,7 +232,7 @@ impl Consumer {
         if let Coordinator::Known(broker) = group.coordinator
             && self.cluster.is_in_backoff(now, Peer::Coordinator(broker))
         {
-            probe!("consumer: the coordinator cannot be reached, and is looked for again");
+            probe!("consumer: rediscovers an unreachable coordinator");
             self.mark_coordinator_unknown(now);
         }
         let Some(group) = &mut self.group else { return };
@@ -241,14 +241,14 @@ impl Consumer {
             Coordinator::Unknown { from, failures } if from <= now => {
                 self.find_coordinator(now, failures)
             }
-            Coordinator::Unknown { .. } | Coordinator::Asked { .. } => {}
+            Coordinator::Unknown { .. } | Coordinator::Requested { .. } => {}
         }
     }
 
     fn leave_on_poll_timeout(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
         let until = now.after(self.config.common.request_timeout);
-        group.member.phase = Phase::Leaving { until, asked: false };
+        group.member.phase = Phase::Leaving { until, requested: false };
         let parts = std::mem::take(&mut group.member.owned);
         self.drop_parts(parts, |parts| Event::Lost { parts });
     }
@@ -267,10 +267,10 @@ impl Consumer {
             }
             group.commits.pop_front();
         }
-        if let Phase::Leaving { until, asked } = group.member.phase
+        if let Phase::Leaving { until, requested } = group.member.phase
             && until <= now
         {
-            if asked {
+            if requested {
                 group.member.on_leave_unconfirmed();
             }
             group.member.left(now);
@@ -307,7 +307,7 @@ impl Consumer {
         };
         let request =
             FindCoordinatorRequest { key: group.member.config.id.clone(), ..Default::default() };
-        group.coordinator = Coordinator::Asked { failures };
+        group.coordinator = Coordinator::Requested { failures };
         self.cluster.send(
             now,
             peer,
@@ -356,7 +356,7 @@ impl Consumer {
                 self.join(now, peer)
             }
             Phase::Leading { .. } => self.assign_and_sync(now, peer),
-            Phase::Leaving { asked: false, until } => {
+            Phase::Leaving { requested: false, until } => {
                 let until = *until;
                 if group.committing || !group.commits.is_empty() {
                     return;
@@ -368,7 +368,7 @@ impl Consumer {
                     request
                 }) && let Some(group) = &mut self.group
                 {
-                    group.member.phase = Phase::Leaving { until, asked: true };
+                    group.member.phase = Phase::Leaving { until, requested: true };
                 }
             }
             Phase::Stable => {
@@ -384,14 +384,14 @@ impl Consumer {
                 }
                 let waited = group.member.is_rejoin_due(now);
                 if waited {
-                    probe!("member: the leader asks again for what it withheld");
+                    probe!("member: the leader rejoins to assign withheld partitions");
                 }
                 if outdated || waited {
                     group.member.rejoin(now);
                     self.join(now, peer);
                 }
             }
-            Phase::Out
+            Phase::Unsubscribed
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
@@ -494,7 +494,7 @@ impl Consumer {
         response: Option<&Response>,
     ) {
         let Some(group) = &mut self.group else { return };
-        let pause = now.after(
+        let retry_at = now.after(
             self.config.common.retry_backoff.after(group.member.failures() + 1, self.cluster.rng()),
         );
         let lost = ErrorCode::NETWORK_EXCEPTION;
@@ -522,30 +522,30 @@ impl Consumer {
                 return;
             }
             (GroupCall::Join, Some(Response::JoinGroup(response))) => {
-                group.member.on_join_response(now, pause, response)
+                group.member.on_join_response(now, retry_at, response)
             }
             (GroupCall::Sync { generation }, Some(Response::SyncGroup(response))) => {
-                group.member.on_sync_response(pause, generation, response)
+                group.member.on_sync_response(retry_at, generation, response)
             }
-            (GroupCall::Join | GroupCall::Sync { .. }, _) => group.member.on_error(pause, lost),
+            (GroupCall::Join | GroupCall::Sync { .. }, _) => group.member.on_error(retry_at, lost),
             (
                 GroupCall::ConsumerHeartbeat { membership_id },
                 Some(Response::ConsumerGroupHeartbeat(response)),
             ) => group.member.on_consumer_heartbeat_response(
                 now,
-                pause,
+                retry_at,
                 membership_id,
                 Some(response),
             ),
             (GroupCall::ConsumerHeartbeat { membership_id }, _) => {
-                group.member.on_consumer_heartbeat_response(now, pause, membership_id, None)
+                group.member.on_consumer_heartbeat_response(now, retry_at, membership_id, None)
             }
             (GroupCall::Heartbeat { generation }, Some(Response::Heartbeat(response))) => {
-                group.member.on_heartbeat_response(now, pause, generation, response.error_code)
+                group.member.on_heartbeat_response(now, retry_at, generation, response.error_code)
             }
             (GroupCall::Heartbeat { generation }, _) => group.member.on_heartbeat_response(
                 now,
-                pause,
+                retry_at,
                 generation,
                 ErrorCode::COORDINATOR_NOT_AVAILABLE,
             ),
@@ -574,7 +574,7 @@ impl Consumer {
 
     fn on_find_coordinator_response(&mut self, now: Instant, response: Option<&Response>) {
         let Some(group) = &mut self.group else { return };
-        let Coordinator::Asked { failures } = group.coordinator else { return };
+        let Coordinator::Requested { failures } = group.coordinator else { return };
         match response {
             Some(Response::FindCoordinator(found)) if found.error_code == ErrorCode::NONE => {
                 group.coordinator = Coordinator::Known(found.node_id);
@@ -595,7 +595,7 @@ impl Consumer {
                     failures,
                 };
                 group.member.end_membership();
-                group.member.phase = Phase::Out;
+                group.member.phase = Phase::Unsubscribed;
                 self.apply_verdict(now, Verdict::Refused(error));
             }
             Some(_) | None => {

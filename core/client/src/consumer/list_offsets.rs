@@ -22,7 +22,7 @@ impl Consumer {
             SortedMap::new();
         let mut leaderless = false;
         for (part, state) in &self.parts {
-            let Position::Lookup { target, asked: false, from, .. } = state.position else {
+            let Position::Lookup { target, requested: false, from, .. } = state.position else {
                 continue;
             };
             if from > now {
@@ -71,10 +71,10 @@ impl Consumer {
                 timestamp,
             };
             topics.last_mut().expect("one was just pushed").partitions.push(partition);
-            if let Some(Position::Lookup { asked, .. }) =
+            if let Some(Position::Lookup { requested, .. }) =
                 self.parts.get_mut(part).map(|state| &mut state.position)
             {
-                *asked = true;
+                *requested = true;
             }
         }
         let isolation_level = i8::from(self.config.isolation == Isolation::ReadCommitted);
@@ -84,24 +84,24 @@ impl Consumer {
             topics,
             ..Default::default()
         };
-        let asked = wanted.iter().map(|(part, (target, _))| (part.clone(), *target)).collect();
+        let requested = wanted.iter().map(|(part, (target, _))| (part.clone(), *target)).collect();
         self.cluster.send(
             now,
             peer,
             version,
             Request::ListOffsets(request),
             Duration::ZERO,
-            CallContext::Lookup { asked },
+            CallContext::Lookup { requested },
         );
     }
 
     pub(super) fn on_list_offsets_response(
         &mut self,
         now: Instant,
-        asked: &SortedMap<TopicPartition, Target>,
+        requested: &SortedMap<TopicPartition, Target>,
         response: Option<&Response>,
     ) {
-        let mut answers: SortedMap<TopicPartition, &ListOffsetsPartitionResponse> =
+        let mut results: SortedMap<TopicPartition, &ListOffsetsPartitionResponse> =
             SortedMap::new();
         if let Some(Response::ListOffsets(response)) = response {
             for topic in &response.topics {
@@ -109,15 +109,15 @@ impl Consumer {
                     topic: topic.name.as_str().into(),
                     partition: p.partition_index,
                 };
-                answers.extend(topic.partitions.iter().map(|answer| (part(answer), answer)));
+                results.extend(topic.partitions.iter().map(|result| (part(result), result)));
             }
         }
-        for (part, target) in asked {
-            let answer = answers
+        for (part, target) in requested {
+            let result = results
                 .get(part)
-                .filter(|answer| answer.error_code == ErrorCode::NONE)
-                .map(|answer| answer.offset);
-            self.on_listed_offset(now, part, *target, answer);
+                .filter(|result| result.error_code == ErrorCode::NONE)
+                .map(|result| result.offset);
+            self.on_listed_offset(now, part, *target, result);
         }
     }
 
@@ -125,21 +125,21 @@ impl Consumer {
         &mut self,
         now: Instant,
         part: &TopicPartition,
-        asked: Target,
-        answer: Option<Offset>,
+        requested: Target,
+        result: Option<Offset>,
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
         // The application may have issued another seek in the meantime.
         let Position::Lookup { target, failures, .. } = state.position else { return };
-        if target != asked {
+        if target != requested {
             return;
         }
-        match (answer, target) {
+        match (result, target) {
             (Some(offset), _) if offset >= Offset::ZERO => {
                 state.seek(Position::At { next: offset })
             }
             (Some(_), Target::At(_)) => {
-                probe!("consumer: no record is as young as the time sought");
+                probe!("consumer: no record at or after the target timestamp");
                 state.seek(super::position_for(Target::Latest));
             }
             (Some(_) | None, _) => {
@@ -147,7 +147,7 @@ impl Consumer {
                     self.config.common.retry_backoff.after(failures + 1, self.cluster.rng()),
                 );
                 state.position =
-                    Position::Lookup { target, asked: false, from, failures: failures + 1 };
+                    Position::Lookup { target, requested: false, from, failures: failures + 1 };
                 self.cluster.invalidate();
             }
         }

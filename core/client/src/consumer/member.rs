@@ -41,7 +41,7 @@ const CONSUMER: &str = "consumer";
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
     /// Not a member, and not joining.
-    Out,
+    Unsubscribed,
     /// Joins or rejoins at `from` or later.
     Unjoined {
         from: Instant,
@@ -65,7 +65,7 @@ pub(super) enum Phase {
     /// Leaving the group, by `until` at the latest.
     Leaving {
         until: Instant,
-        asked: bool,
+        requested: bool,
     },
 }
 
@@ -124,7 +124,7 @@ impl Member {
         assert!(!config.assignors.is_empty(), "a member needs an assignor");
         Self {
             config,
-            phase: Phase::Out,
+            phase: Phase::Unsubscribed,
             topics: BTreeSet::new(),
             id: consumer_protocol.as_mut().map_or_else(MemberId::new, ConsumerProtocol::new_id),
             generation: -1,
@@ -194,7 +194,7 @@ impl Member {
     pub(super) fn on_join_response(
         &mut self,
         now: Instant,
-        pause: Instant,
+        retry_at: Instant,
         response: &JoinGroupResponse,
     ) -> Verdict {
         if !matches!(self.phase, Phase::Joining) {
@@ -202,15 +202,15 @@ impl Member {
         }
         self.phase = Phase::Unjoined { from: now };
         if response.error_code == ErrorCode::MEMBER_ID_REQUIRED {
-            probe!("member: it is given an id first (KIP-394)");
+            probe!("member: rejoins with the required member id (KIP-394)");
             self.id.clone_from(&response.member_id);
             return Verdict::Continue;
         }
         if response.error_code != ErrorCode::NONE {
-            return self.on_error(pause, response.error_code);
+            return self.on_error(retry_at, response.error_code);
         }
         let Some(assignor) = response.protocol_name.as_deref().and_then(Assignor::named) else {
-            return self.on_error(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return self.on_error(retry_at, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
         self.failures = 0;
         self.id.clone_from(&response.member_id);
@@ -239,7 +239,7 @@ impl Member {
             Phase::Leading { members, .. } => {
                 members.values().flat_map(|member| member.topics.iter().cloned()).collect()
             }
-            Phase::Out
+            Phase::Unsubscribed
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
@@ -292,7 +292,7 @@ impl Member {
 
     pub(super) fn on_sync_response(
         &mut self,
-        pause: Instant,
+        retry_at: Instant,
         generation: i32,
         response: &SyncGroupResponse,
     ) -> Verdict {
@@ -300,10 +300,10 @@ impl Member {
             return Verdict::Continue;
         }
         if response.error_code != ErrorCode::NONE {
-            return self.on_error(pause, response.error_code);
+            return self.on_error(retry_at, response.error_code);
         }
         let Some(parts) = read_assignment(&response.assignment) else {
-            return self.on_error(pause, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return self.on_error(retry_at, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         };
         self.phase = Phase::Assigned { parts };
         Verdict::Continue
@@ -316,7 +316,7 @@ impl Member {
         now: Instant,
     ) -> (BTreeSet<TopicPartition>, BTreeSet<TopicPartition>) {
         let Phase::Assigned { parts } = std::mem::replace(&mut self.phase, Phase::Stable) else {
-            unreachable!("only what was given is applied")
+            unreachable!("an assignment was received")
         };
         let revoked: BTreeSet<TopicPartition> = self.owned.difference(&parts).cloned().collect();
         let added = parts.difference(&self.owned).cloned().collect();
@@ -329,7 +329,7 @@ impl Member {
             self.rejoin(now);
         }
         if self.is_cooperative() && !revoked.is_empty() {
-            probe!("member: what it gave up makes it join again");
+            probe!("member: rejoins after revoking partitions");
             self.rejoin(now);
         }
         (revoked, added)
@@ -338,11 +338,11 @@ impl Member {
     /// Handles a change of subscription.
     pub(super) fn subscribed(&mut self, now: Instant) {
         // The next heartbeat carries the change.
-        if self.consumer_protocol.is_some() && !matches!(self.phase, Phase::Out) {
+        if self.consumer_protocol.is_some() && !matches!(self.phase, Phase::Unsubscribed) {
             return;
         }
         match self.phase {
-            Phase::Out | Phase::Stable | Phase::Unjoined { .. } => {
+            Phase::Unsubscribed | Phase::Stable | Phase::Unjoined { .. } => {
                 self.phase = Phase::Unjoined { from: now }
             }
             Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Assigned { .. } => {
@@ -363,7 +363,7 @@ impl Member {
 
     /// Schedules a rejoin at `from` or later.
     pub(super) fn rejoin(&mut self, from: Instant) {
-        if !matches!(self.phase, Phase::Out | Phase::Leaving { .. }) {
+        if !matches!(self.phase, Phase::Unsubscribed | Phase::Leaving { .. }) {
             self.phase = Phase::Unjoined { from };
         }
     }
@@ -393,7 +393,7 @@ impl Member {
     pub(super) fn on_heartbeat_response(
         &mut self,
         now: Instant,
-        pause: Instant,
+        retry_at: Instant,
         generation: i32,
         error: ErrorCode,
     ) -> Verdict {
@@ -414,16 +414,16 @@ impl Member {
                 | ErrorCode::NOT_COORDINATOR
                 | ErrorCode::COORDINATOR_NOT_AVAILABLE
         ) {
-            self.heartbeat_at = pause;
+            self.heartbeat_at = retry_at;
             return Verdict::FindCoordinator;
         }
-        self.on_error(pause, error)
+        self.on_error(retry_at, error)
     }
 
     /// Handles a failed or lost join, sync or heartbeat request.
-    pub(super) fn on_error(&mut self, pause: Instant, error: ErrorCode) -> Verdict {
+    pub(super) fn on_error(&mut self, retry_at: Instant, error: ErrorCode) -> Verdict {
         self.failures += 1;
-        self.rejoin(pause);
+        self.rejoin(retry_at);
         match error {
             ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => {
                 Verdict::Continue
@@ -436,14 +436,14 @@ impl Member {
             _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
                 self.fence();
-                self.phase = Phase::Out;
+                self.phase = Phase::Unsubscribed;
                 Verdict::Refused(error)
             }
         }
     }
 
     fn fence(&mut self) -> Verdict {
-        probe!("member: thrown out of the group");
+        probe!("member: removed from the group");
         self.generation = -1;
         self.sticky = None;
         Verdict::Fenced
@@ -487,7 +487,7 @@ impl Member {
         self.sticky = None;
         self.owned.clear();
         self.phase =
-            if self.topics.is_empty() { Phase::Out } else { Phase::Unjoined { from: now } };
+            if self.topics.is_empty() { Phase::Unsubscribed } else { Phase::Unjoined { from: now } };
     }
 }
 

@@ -278,8 +278,8 @@ pub enum Event {
 /// The context of a request in flight.
 #[derive(Clone, Debug)]
 enum CallContext {
-    Fetch { broker: BrokerId, asked: BTreeMap<TopicPartition, Offset> },
-    Lookup { asked: SortedMap<TopicPartition, Target> },
+    Fetch { broker: BrokerId, requested: BTreeMap<TopicPartition, Offset> },
+    Lookup { requested: SortedMap<TopicPartition, Target> },
     Group(group::GroupCall),
 }
 
@@ -338,7 +338,7 @@ impl Consumer {
             Input::Tick
             | Input::Connected { .. }
             | Input::Closed { .. }
-            | Input::Answer { .. }
+            | Input::Response { .. }
             | Input::Written { .. } => {
                 for outcome in self.cluster.handle_io(now, input) {
                     self.outcome(now, outcome);
@@ -370,8 +370,8 @@ impl Consumer {
     /// A partition's high watermark as of the last fetch, or its last stable offset with
     /// `read_committed`.
     #[must_use]
-    pub fn high(&self, part: &TopicPartition) -> Option<Offset> {
-        self.parts.get(part)?.high
+    pub fn high_watermark(&self, part: &TopicPartition) -> Option<Offset> {
+        self.parts.get(part)?.high_watermark
     }
 
     /// The partition count of a topic that is being read, as of the last metadata refresh. It may
@@ -458,7 +458,7 @@ impl Consumer {
 
     fn add_part(&mut self, part: TopicPartition) {
         let start = if self.group.is_some() {
-            Position::Committed { asked: false, from: Instant::default() }
+            Position::Committed { requested: false, from: Instant::default() }
         } else {
             self.reset_position()
         };
@@ -492,26 +492,26 @@ impl Consumer {
 
     fn outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
-            Outcome::Answered { of: CallContext::Fetch { broker, asked }, response } => {
-                self.fetched(now, broker, &asked, &response)
+            Outcome::Response { context: CallContext::Fetch { broker, requested }, response } => {
+                self.on_fetched(now, broker, &requested, &response)
             }
-            Outcome::Lost { of: CallContext::Fetch { broker, asked } } => {
+            Outcome::Lost { context: CallContext::Fetch { broker, requested } } => {
                 self.fetching.remove(&broker);
-                for part in asked.keys() {
+                for part in requested.keys() {
                     self.clear_preferred_replica(part);
                 }
             }
-            Outcome::Written { .. } => unreachable!("all that a consumer asks is answered"),
-            Outcome::Answered { of: CallContext::Lookup { asked }, response } => {
-                self.on_list_offsets_response(now, &asked, Some(&response))
+            Outcome::Written { .. } => unreachable!("every consumer request has a response"),
+            Outcome::Response { context: CallContext::Lookup { requested }, response } => {
+                self.on_list_offsets_response(now, &requested, Some(&response))
             }
-            Outcome::Lost { of: CallContext::Lookup { asked } } => {
-                self.on_list_offsets_response(now, &asked, None)
+            Outcome::Lost { context: CallContext::Lookup { requested } } => {
+                self.on_list_offsets_response(now, &requested, None)
             }
-            Outcome::Answered { of: CallContext::Group(call), response } => {
+            Outcome::Response { context: CallContext::Group(call), response } => {
                 self.on_group_response(now, call, Some(&response))
             }
-            Outcome::Lost { of: CallContext::Group(call) } => {
+            Outcome::Lost { context: CallContext::Group(call) } => {
                 self.on_group_response(now, call, None)
             }
         }
@@ -561,7 +561,7 @@ fn position_for(to: Target) -> Position {
     match to {
         Target::Offset(next) => Position::At { next },
         target @ (Target::Earliest | Target::Latest | Target::At(_)) => {
-            Position::Lookup { target, asked: false, from: Instant::default(), failures: 0 }
+            Position::Lookup { target, requested: false, from: Instant::default(), failures: 0 }
         }
     }
 }

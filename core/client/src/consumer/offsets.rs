@@ -246,7 +246,7 @@ impl Consumer {
                 }
             }
             Some(error) if is_deleted => {
-                probe!("consumer: offsets of a topic that is gone are given up");
+                probe!("consumer: a commit for a deleted topic fails");
                 self.commit_failed(error);
             }
             Some(error) if error.is_retriable() => {
@@ -267,7 +267,7 @@ impl Consumer {
     }
 
     pub(super) fn fetch_committed(&mut self, now: Instant, peer: Peer) {
-        let is_due = |state: &Part| matches!(state.position, Position::Committed { asked: false, from } if from <= now);
+        let is_due = |state: &Part| matches!(state.position, Position::Committed { requested: false, from } if from <= now);
         let parts: BTreeSet<TopicPartition> = self
             .parts
             .iter()
@@ -311,7 +311,7 @@ impl Consumer {
         }
         for part in &parts {
             self.parts.get_mut(part).expect("it is assigned").position =
-                Position::Committed { asked: true, from: now };
+                Position::Committed { requested: true, from: now };
         }
     }
 
@@ -323,7 +323,7 @@ impl Consumer {
     ) {
         let group_error =
             response.map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.error_code);
-        let mut answers: SortedMap<TopicPartition, (ErrorCode, Committable)> = SortedMap::new();
+        let mut results: SortedMap<TopicPartition, (ErrorCode, Committable)> = SortedMap::new();
         for topic in response.into_iter().flat_map(|response| &response.topics) {
             let part = |number: PartitionIndex| TopicPartition {
                 topic: topic.name.as_str().into(),
@@ -333,7 +333,7 @@ impl Consumer {
                 offset: p.committed_offset,
                 epoch: p.committed_leader_epoch,
             };
-            answers.extend(
+            results.extend(
                 topic
                     .partitions
                     .iter()
@@ -341,8 +341,8 @@ impl Consumer {
             );
         }
         for part in parts {
-            let answer = answers.get(&part).copied().filter(|_| group_error == ErrorCode::NONE);
-            self.on_committed_offset(now, &part, answer);
+            let result = results.get(&part).copied().filter(|_| group_error == ErrorCode::NONE);
+            self.on_committed_offset(now, &part, result);
         }
         if matches!(
             group_error,
@@ -358,13 +358,13 @@ impl Consumer {
         &mut self,
         now: Instant,
         part: &TopicPartition,
-        answer: Option<(ErrorCode, Committable)>,
+        result: Option<(ErrorCode, Committable)>,
     ) {
         let Some(state) = self.parts.get_mut(part) else { return };
-        if !matches!(state.position, Position::Committed { asked: true, .. }) {
+        if !matches!(state.position, Position::Committed { requested: true, .. }) {
             return;
         }
-        match answer {
+        match result {
             Some((ErrorCode::NONE, Committable { offset, epoch })) if offset >= Offset::ZERO => {
                 state.seek(Position::At { next: offset });
                 state.epoch = state.epoch.max(epoch);
@@ -374,7 +374,7 @@ impl Consumer {
             Some(_) | None => {
                 mutant!(LookupTakenForNone, return self.reset(part));
                 let from = now.after(self.config.common.retry_backoff.after(1, self.cluster.rng()));
-                state.position = Position::Committed { asked: false, from };
+                state.position = Position::Committed { requested: false, from };
             }
         }
     }

@@ -18,9 +18,9 @@ const EPOCH_FAILURES_MAX: u32 = 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
     /// The committed offset must be fetched from the coordinator.
-    Committed { asked: bool, from: Instant },
+    Committed { requested: bool, from: Instant },
     /// The offset must be looked up at the leader.
-    Lookup { target: Target, asked: bool, from: Instant, failures: u32 },
+    Lookup { target: Target, requested: bool, from: Instant, failures: u32 },
     /// The offset after the last fetched batch.
     At { next: Offset },
     /// There is no position until the application seeks.
@@ -46,7 +46,7 @@ pub(super) struct Part {
     /// The preferred read replica, and when it expires (KIP-392).
     pub(super) preferred: Option<(BrokerId, Instant)>,
     /// The high watermark or last stable offset of the last fetch.
-    pub(super) high: Option<Offset>,
+    pub(super) high_watermark: Option<Offset>,
     buffer: VecDeque<Batch>,
     /// Bytes in `buffer`.
     bytes: usize,
@@ -72,7 +72,7 @@ impl Part {
             committed: None,
             epoch: LeaderEpoch(-1),
             preferred: None,
-            high: None,
+            high_watermark: None,
             buffer: VecDeque::new(),
             bytes: 0,
             reading: None,
@@ -104,14 +104,14 @@ impl Part {
         self.failures < EPOCH_FAILURES_MAX
     }
 
-    /// The offset to fetch from, if fewer than `enough` bytes are buffered.
-    pub(super) fn fetch_offset(&self, now: Instant, enough: usize) -> Option<Offset> {
+    /// The offset to fetch from, if fewer than `prefetch_bytes` bytes are buffered.
+    pub(super) fn fetch_offset(&self, now: Instant, prefetch_bytes: usize) -> Option<Offset> {
         let Position::At { next } = self.position else { return None };
-        (!self.paused && self.backoff_until <= now && self.bytes < enough).then_some(next)
+        (!self.paused && self.backoff_until <= now && self.bytes < prefetch_bytes).then_some(next)
     }
 
     /// Buffers the batches fetched at `from`. Ignored if the position has changed since.
-    pub(super) fn fetched(
+    pub(super) fn on_fetched(
         &mut self,
         from: Offset,
         batches: Vec<Batch>,
@@ -222,7 +222,7 @@ impl Part {
             self.aborting.remove(&header.producer_id);
         }
         if header.is_control() || aborting {
-            probe!("consumer: a batch is not shown");
+            probe!("consumer: skips a control or aborted batch");
             self.delivered = self.delivered.max(Some(header.next_offset()));
             return Ok(true);
         }
@@ -275,13 +275,13 @@ mod tests {
         for (isolation, shown) in
             [(Isolation::ReadCommitted, &[1, 5][..]), (Isolation::ReadUncommitted, &[0, 1, 2, 5])]
         {
-            passes!("consumer: a batch is not shown");
+            passes!("consumer: skips a control or aborted batch");
             let mut part = Part::new(Position::At { next: Offset(0) });
             let batches = (0..)
                 .zip(log)
                 .map(|(base, (producer, attributes))| batch(base, producer, attributes))
                 .collect();
-            part.fetched(Offset(0), batches, vec![(Offset(0), ProducerId(1))]);
+            part.on_fetched(Offset(0), batches, vec![(Offset(0), ProducerId(1))]);
             let records = part.read(100, 1 << 20, isolation).expect("they are whole");
             assert_eq!(
                 records.iter().map(|record| record.offset.0).collect::<Vec<_>>(),

@@ -142,7 +142,7 @@ fn records_are_read_from_every_partition_in_order() {
     world.cluster.write("t", 0, 2, &["c"]);
     drain(&mut world, 0);
     assert_eq!(values(&world, "t", 0), ["a", "b", "c"]);
-    assert_eq!(world.machines[0].high(&part("t", 0)), Some(Offset(3)));
+    assert_eq!(world.machines[0].high_watermark(&part("t", 0)), Some(Offset(3)));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn records_are_delivered_only_on_poll_and_up_to_the_limit() {
 
 #[test]
 fn resets_and_seeks_set_the_position() {
-    passes!("consumer: no record is as young as the time sought");
+    passes!("consumer: no record at or after the target timestamp");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     for (time, value) in [(10, "a"), (20, "b"), (30, "c")] {
         cluster.write("t", 0, time, &[value]);
@@ -198,8 +198,8 @@ fn out_of_range_is_reset_or_reported() {
         world.app(Command::Seek { part: part("t", 0), to: Target::Offset(Offset(9)) });
         drain(&mut world, 0);
         assert_eq!(values(&world, "t", 0).len(), expected);
-        let told = world.events.contains(&(0, Event::NoPosition { part: part("t", 0) }));
-        assert_eq!(told, reset == Reset::None);
+        let reported = world.events.contains(&(0, Event::NoPosition { part: part("t", 0) }));
+        assert_eq!(reported, reset == Reset::None);
     }
 }
 
@@ -238,13 +238,13 @@ fn a_new_leader_is_found() {
 
 #[test]
 fn corrupt_records_are_reported() {
-    passes!("consumer: records that cannot be read");
+    passes!("consumer: corrupt records");
     let mut cluster = Fake::new(1, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     let batch = cluster.log("t", 0).batches[0].clone();
     let bad = klamm_protocol::wire::batch::build(
         *batch.header(),
-        b"these are no records, whatever the checksum says",
+        b"invalid records with a valid checksum",
     );
     cluster.log("t", 0).batches.push(bad.stamp(Offset(1), klamm_protocol::id::LeaderEpoch(0)));
     let mut world = world(vec![config()], cluster);
@@ -255,7 +255,7 @@ fn corrupt_records_are_reported() {
         "{:?}",
         world.events
     );
-    assert_eq!(values(&world, "t", 0), ["a"], "what stands before it is good");
+    assert_eq!(values(&world, "t", 0), ["a"], "the preceding records are valid");
     world.cluster.write("t", 0, 1, &["b"]);
     world.app(Command::Seek { part: part("t", 0), to: Target::Offset(Offset(2)) });
     drain(&mut world, 0);
@@ -307,7 +307,7 @@ fn a_single_member_gets_all_partitions_and_resumes_at_its_commits() {
     assert_eq!(values(&one, "t", 0), ["a", "b"]);
     one.app(Command::Close);
     assert!(one.run_until(5000, |w| w.events.contains(&(0, Event::Closed))));
-    assert_eq!(one.cluster.group.offsets[&part("t", 0)], Offset(2), "committed on the way out");
+    assert_eq!(one.cluster.group.offsets[&part("t", 0)], Offset(2), "committed on close");
     assert_eq!(one.cluster.group.size(), 0, "it has left");
     one.cluster.write("t", 0, 1, &["c"]);
     one.app_of(1, subscribe(&["t"]));
@@ -359,7 +359,7 @@ fn manual_commits_report_their_outcome() {
     assert_eq!(
         world.cluster.group.offsets[&part("t", 0)],
         Offset(1),
-        "in the order in which they were asked for"
+        "in request order"
     );
     world.cluster.group.forget();
     world.app(Command::Commit { token: Token(3), offsets: None });
@@ -370,13 +370,13 @@ fn manual_commits_report_their_outcome() {
     assert_eq!(
         owned(&world, 0).len(),
         1,
-        "it found out at once that it was thrown out, and joined again"
+        "it detected its removal at once and rejoined"
     );
 }
 
 #[test]
 fn offsets_of_a_deleted_topic_do_not_block_later_commits() {
-    passes!("consumer: offsets of a topic that is gone are given up");
+    passes!("consumer: a commit for a deleted topic fails");
     let mut config = in_group(&[Assignor::Range]);
     config.group.as_mut().unwrap().auto_commit = None;
     let mut world = world(vec![config], Fake::new(1, &[("t", 1)]));
@@ -391,7 +391,7 @@ fn offsets_of_a_deleted_topic_do_not_block_later_commits() {
         token: Token(2),
         offsets: Some([(part("t", 0), Offset(2))].into()),
     });
-    let told = |world: &World<Consumer>| -> Vec<Event> {
+    let reported = |world: &World<Consumer>| -> Vec<Event> {
         world
             .events
             .iter()
@@ -401,12 +401,12 @@ fn offsets_of_a_deleted_topic_do_not_block_later_commits() {
             .collect()
     };
     poll_all_for(&mut world, 500);
-    assert_eq!(told(&world), [], "the coordinator may not know the topic yet");
+    assert_eq!(reported(&world), [], "the coordinator may not know the topic yet");
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "the other one is taken");
     poll_all_for(&mut world, 10_000);
     let given_up =
         Event::Committed { token: Token(1), outcome: Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
-    assert_eq!(told(&world), [given_up, Event::Committed { token: Token(2), outcome: Ok(()) }]);
+    assert_eq!(reported(&world), [given_up, Event::Committed { token: Token(2), outcome: Ok(()) }]);
     assert_eq!(world.cluster.group.offsets, [(part("t", 0), Offset(2))].into());
 }
 
@@ -456,7 +456,7 @@ fn cooperative_members_keep_partitions_that_do_not_move() {
             }
         })
         .sum();
-    assert_eq!(lost, 2, "only what the other got was given up");
+    assert_eq!(lost, 2, "only the moved partitions were revoked");
 }
 
 #[test]
@@ -539,7 +539,7 @@ fn a_member_that_exceeds_the_poll_interval_leaves() {
     assert_eq!(world.cluster.group.size(), 0);
     poll_all_for(&mut world, 5000);
     assert_eq!(owned(&world, 0).len(), 1, "the next poll brings it back");
-    assert_eq!(values(&world, "t", 0), ["a", "a"], "what it was not done with was not committed");
+    assert_eq!(values(&world, "t", 0), ["a", "a"], "unprocessed records were not committed");
 }
 
 #[test]
@@ -565,7 +565,7 @@ fn partitions_stay_while_the_application_is_busy_with_their_records() {
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (1, 1));
     assert!(
         read(&world, 1).is_empty(),
-        "what the first one was done with was committed before it was given up"
+        "processed records were committed before revocation"
     );
 }
 
@@ -599,7 +599,7 @@ fn pending_commits_end_with_the_membership() {
     )));
     assert!(
         world.cluster.group.offsets.is_empty(),
-        "an empty group takes what comes without a member"
+        "an empty group accepts commits without a member id"
     );
 }
 
@@ -616,17 +616,17 @@ fn closing_ends_all_pending_commits() {
     world.run(patience + 1);
     world.faults = Faults::default();
     world.run(3 * patience);
-    let told = |event: &Event| world.events.contains(&(0, event.clone()));
+    let reported = |event: &Event| world.events.contains(&(0, event.clone()));
     for token in 1..=3 {
         assert!(
-            told(&Event::Committed {
+            reported(&Event::Committed {
                 token: Token(token),
                 outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID)
             }),
             "{token}"
         );
     }
-    assert!(told(&Event::Closed));
+    assert!(reported(&Event::Closed));
 }
 
 #[test]
@@ -643,7 +643,7 @@ fn leaving_and_manual_assignment() {
     world.app(assign(&[("t", 0)]));
     world.cluster.write("t", 0, 1, &["b"]);
     poll_all_for(&mut world, 1000);
-    assert_eq!(values(&world, "t", 0), ["a", "b"], "by hand it goes on where the group left off");
+    assert_eq!(values(&world, "t", 0), ["a", "b"], "manual assignment resumes at the committed offsets");
     poll_all_for(&mut world, 6000);
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(2), "and commits for it");
 }
@@ -760,7 +760,7 @@ fn without_a_rack_it_reads_from_the_leader() {
 
 #[test]
 fn out_of_range_on_a_follower_falls_back_to_the_leader() {
-    passes!("consumer: a follower does not hold the position, its leader is asked");
+    passes!("consumer: out of range on a follower, retries on the leader");
     let mut cluster = Fake::new(2, &[("t", 1)]);
     cluster.write("t", 0, 1, &["a"]);
     cluster.write("t", 0, 1, &["b"]);
@@ -778,7 +778,7 @@ fn out_of_range_on_a_follower_falls_back_to_the_leader() {
     assert_eq!(
         values(&world, "t", 0),
         ["a", "b", "c"],
-        "nothing is read twice, nothing is passed over"
+        "no record is duplicated or skipped"
     );
 }
 
@@ -881,7 +881,7 @@ mod leader {
         assert_eq!(
             given,
             [("a".to_owned(), 0), ("b".to_owned(), 2)].into(),
-            "two are withheld until b has given them up"
+            "two are withheld until b has revoked them"
         );
         assert!(!member.is_rejoin_due(at(44)), "b may still be there, busy with their records");
         assert!(member.is_rejoin_due(at(45)));
@@ -1024,7 +1024,7 @@ mod consumer_protocol {
         assert_eq!(
             values(&world, "t", 0),
             ["a", "a"],
-            "what it was not done with was not committed"
+            "unprocessed records were not committed"
         );
     }
 

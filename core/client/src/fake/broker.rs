@@ -37,7 +37,7 @@ use klamm_protocol::{ApiKey, Request, Response};
 pub(crate) enum Served {
     Nothing,
     /// Responds after this many milliseconds.
-    Answer(Response, u64),
+    Response(Response, u64),
 }
 
 /// A batch's first sequence, record count and base offset.
@@ -224,7 +224,7 @@ impl Fake {
                     .flat_map(|t| &t.partitions)
                     .all(|p| p.error_code == ErrorCode::NONE && p.records.is_none());
                 let wait = if empty { u64::try_from(request.max_wait_ms).unwrap() } else { 0 };
-                return Served::Answer(Response::Fetch(response), wait);
+                return Served::Response(Response::Fetch(response), wait);
             }
             Request::ListOffsets(request) => self.list_offsets(broker, request),
             Request::FindCoordinator(_) => return self.group.serve(now, broker, ticket, request),
@@ -233,7 +233,7 @@ impl Fake {
                 None => return self.group.serve(now, broker, ticket, other),
             },
         };
-        Served::Answer(response, 0)
+        Served::Response(response, 0)
     }
 
     fn versions(&self) -> Response {

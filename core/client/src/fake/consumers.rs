@@ -78,7 +78,7 @@ impl Consumers {
 
     pub(super) fn tick(&mut self, now: u64, logs: &SortedMap<TopicPartition, Log>) {
         self.coordinator.tick(at(now), &Catalog::of(logs));
-        assert_eq!(self.carry_out(), None, "nobody waits");
+        assert_eq!(self.perform(), None, "nobody waits");
     }
 
     pub(super) fn serve(
@@ -100,7 +100,7 @@ impl Consumers {
             Request::OffsetFetch(body) => self.coordinator.fetch(now, &caller, body, &topics),
             other => panic!("{} is not expected here", other.api().name()),
         }
-        self.carry_out().expect("an answer")
+        self.perform().expect("an answer")
     }
 
     /// Notifies the coordinator that topics have changed.
@@ -108,7 +108,7 @@ impl Consumers {
         self.coordinator.topics_changed();
     }
 
-    fn carry_out(&mut self) -> Option<Response> {
+    fn perform(&mut self) -> Option<Response> {
         let mut answer = None;
         while let Some(decision) = self.coordinator.poll_decision() {
             match decision {

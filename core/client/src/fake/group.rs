@@ -171,7 +171,7 @@ impl Group {
             Request::OffsetFetch(request) => self.fetch(coordinator_error, request),
             other => panic!("{} is not expected here", other.api().name()),
         };
-        Served::Answer(response, 0)
+        Served::Response(response, 0)
     }
 
     fn join(
@@ -256,7 +256,7 @@ impl Group {
             .cloned();
         let protocol = protocol.expect("the tests' members have a protocol in common");
         let metadata = |member: &Member| {
-            member.protocols.iter().find(|(p, _)| *p == protocol).expect("all speak it").1.clone()
+            member.protocols.iter().find(|(p, _)| *p == protocol).expect("all members support it").1.clone()
         };
         let all: Vec<JoinGroupResponseMember> = self
             .members

@@ -64,7 +64,7 @@ pub(crate) struct Ticket {
 enum Arrival {
     Connected(Wire),
     Closed(Wire),
-    Answer {
+    Response {
         wire: Wire,
         call: CallId,
         response: Response,
@@ -91,7 +91,7 @@ pub(crate) struct World<M: Machine> {
     /// The API name and version of each request that the brokers received.
     pub(crate) seen: Vec<(&'static str, i16)>,
     /// The addresses of all connection attempts.
-    pub(crate) dialled: Vec<Address>,
+    pub(crate) connect_attempts: Vec<Address>,
     rng: Rng,
     /// Each open connection's broker, and the arrival time of its last request, since TCP preserves
     /// order.
@@ -109,7 +109,7 @@ impl<M: Machine> World<M> {
             at: MS,
             events: Vec::new(),
             seen: Vec::new(),
-            dialled: Vec::new(),
+            connect_attempts: Vec::new(),
             rng: stream(seed, "world"),
             conns: SortedMap::new(),
             arrivals: SortedMap::new(),
@@ -136,7 +136,7 @@ impl<M: Machine> World<M> {
         let now = self.now();
         self.machines[machine].handle(now, input);
         while let Some(effect) = self.machines[machine].poll() {
-            self.carry_out(machine, effect);
+            self.perform(machine, effect);
         }
     }
 
@@ -201,7 +201,7 @@ impl<M: Machine> World<M> {
         self.arrivals.insert((at, self.next), arrival);
     }
 
-    fn carry_out(&mut self, machine: usize, effect: Effect<M::Event>) {
+    fn perform(&mut self, machine: usize, effect: Effect<M::Event>) {
         match effect {
             Effect::Event(event) => self.events.push((machine, event)),
             Effect::Close { conn, .. } => {
@@ -209,7 +209,7 @@ impl<M: Machine> World<M> {
             }
             Effect::Connect { conn, to } => {
                 let broker = i32::from(to.port) - 9000;
-                self.dialled.push(to);
+                self.connect_attempts.push(to);
                 let up = self.cluster.is_up(broker);
                 let wire = (machine, conn);
                 if up {
@@ -220,7 +220,7 @@ impl<M: Machine> World<M> {
                     if up { Arrival::Connected(wire) } else { Arrival::Closed(wire) },
                 );
             }
-            Effect::Send { conn, call, version, request, answered } => {
+            Effect::Send { conn, call, version, request, expects_response } => {
                 let correlation = CorrelationId(i32::try_from(call.0).expect("few calls"));
                 let header =
                     RequestHeader { api: request.api(), version, correlation, client_id: None };
@@ -238,7 +238,7 @@ impl<M: Machine> World<M> {
                 let at = *last;
                 let ticket = Ticket { wire: (machine, conn), call, header };
                 self.schedule(at, Arrival::Request { ticket, frame });
-                if !answered {
+                if !expects_response {
                     self.schedule(self.at, Arrival::Written { wire: (machine, conn), call });
                 }
             }
@@ -258,13 +258,13 @@ impl<M: Machine> World<M> {
                 self.conns.remove(&wire);
                 self.input(wire.0, Input::Closed { conn: wire.1 });
             }
-            Arrival::Answer { wire, call, response } if self.conns.contains_key(&wire) => {
-                self.input(wire.0, Input::Answer { call, response: Box::new(response) });
+            Arrival::Response { wire, call, response } if self.conns.contains_key(&wire) => {
+                self.input(wire.0, Input::Response { call, response: Box::new(response) });
             }
             Arrival::Written { wire, call } if self.conns.contains_key(&wire) => {
                 self.input(wire.0, Input::Written { call })
             }
-            Arrival::Connected(_) | Arrival::Answer { .. } | Arrival::Written { .. } => {}
+            Arrival::Connected(_) | Arrival::Response { .. } | Arrival::Written { .. } => {}
             Arrival::Request { ticket, frame } => self.request(ticket, frame),
         }
     }
@@ -279,7 +279,7 @@ impl<M: Machine> World<M> {
         let served = self.cluster.serve(self.at, broker, &ticket, request);
         if self.chance(self.faults.lost_response) {
             self.arrive(Arrival::Closed(ticket.wire));
-        } else if let Served::Answer(response, after) = served {
+        } else if let Served::Response(response, after) = served {
             self.answer(&ticket, &response, after);
         }
         self.answer_parked();
@@ -302,7 +302,7 @@ impl<M: Machine> World<M> {
             decode_response(header.api, header.version, frame).expect("its own response");
         self.schedule(
             self.at + after * MS + MS,
-            Arrival::Answer { wire: ticket.wire, call: ticket.call, response },
+            Arrival::Response { wire: ticket.wire, call: ticket.call, response },
         );
     }
 }

@@ -137,7 +137,7 @@ impl Cluster {
 
     /// Records the complete list of topics with their partition counts (`None` if currently
     /// unknown). All other topics and their commits are removed.
-    pub fn saw_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
+    pub fn record_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
         self.topics.retain(|topic, _| topics.contains_key(topic));
         for (topic, partitions) in
             topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?)))
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     /// Records a partition's end offset.
-    pub fn saw_end(&mut self, now: Timestamp, part: &TopicPartition, end: Offset) {
+    pub fn record_end(&mut self, now: Timestamp, part: &TopicPartition, end: Offset) {
         let Some(topic_state) = self.topics.get_mut(&part.topic) else { return };
         if end < Offset::ZERO || !is_within(part.partition, topic_state.partitions) {
             return;
@@ -174,7 +174,7 @@ impl Cluster {
 
     /// Records that only transaction markers and aborted records lie between a partition's newest
     /// end and `log_end`. They are not lag.
-    pub fn saw_log_end(&mut self, part: &TopicPartition, log_end: Offset) {
+    pub fn record_log_end(&mut self, part: &TopicPartition, log_end: Offset) {
         if let Some(ends) = self
             .topics
             .get_mut(&part.topic)
@@ -185,7 +185,7 @@ impl Cluster {
     }
 
     /// Records a partition's log start offset. Ignored until the partition's end is known.
-    pub fn saw_start(&mut self, part: &TopicPartition, start: Offset) {
+    pub fn record_start(&mut self, part: &TopicPartition, start: Offset) {
         if let Some(ends) = self
             .topics
             .get_mut(&part.topic)
@@ -228,7 +228,7 @@ impl Cluster {
 
     /// Records a commit. Ignored if it has expired, or if the partition's end offset is not known
     /// yet.
-    pub fn saw_commit(
+    pub fn record_commit(
         &mut self,
         now: Timestamp,
         group: &str,
@@ -263,7 +263,7 @@ impl Cluster {
 
     /// Records the current owners of a group's partitions. Partitions of unknown topics are
     /// ignored.
-    pub fn saw_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
+    pub fn record_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
         for consumed in group.parts.values_mut().flat_map(SortedMap::values_mut) {
             consumed.owner = None;
@@ -296,7 +296,7 @@ impl Cluster {
 
     /// Records the complete list of groups. A group is removed only after several consecutive
     /// misses, because no broker lists it while its coordinator moves.
-    pub(super) fn saw_groups<T>(&mut self, groups: &BTreeMap<String, T>) {
+    pub(super) fn record_groups<T>(&mut self, groups: &BTreeMap<String, T>) {
         for (name, group) in &mut self.groups {
             group.missed = if groups.contains_key(name) { 0 } else { group.missed + 1 };
         }
@@ -332,7 +332,7 @@ impl Cluster {
 
     /// Adds each group's current lag to its history. The history of a removed group is kept for a
     /// day.
-    pub fn remember(&mut self, now: Timestamp) {
+    pub fn record_lag(&mut self, now: Timestamp) {
         let lags: Vec<_> = self
             .groups
             .iter()
@@ -379,7 +379,7 @@ impl Cluster {
 
     /// All groups, with or without commits.
     pub fn all_groups(&self) -> impl Iterator<Item = &str> {
-        self.groups().chain(self.silent_groups())
+        self.groups().chain(self.uncommitted_groups())
     }
 
     /// The groups that have committed.
@@ -391,7 +391,7 @@ impl Cluster {
     }
 
     /// The groups that exist and have never committed.
-    pub fn silent_groups(&self) -> impl Iterator<Item = &str> {
+    pub fn uncommitted_groups(&self) -> impl Iterator<Item = &str> {
         let has_members = |group: &Group| {
             group
                 .parts
@@ -399,11 +399,11 @@ impl Cluster {
                 .flat_map(SortedMap::values)
                 .any(|consumed| consumed.owner.is_some())
         };
-        let is_silent = move |(name, group): &(&String, &Group)| {
+        let is_uncommitted = move |(name, group): &(&String, &Group)| {
             group.last_commit.is_none()
                 && (has_members(group) || !self.forgotten.contains_key(name.as_str()))
         };
-        self.groups.iter().filter(is_silent).map(|(name, _)| name.as_str())
+        self.groups.iter().filter(is_uncommitted).map(|(name, _)| name.as_str())
     }
 
     /// The groups that consume a topic.

@@ -76,14 +76,14 @@ impl Curve {
                 / i128::from(after.end.since(before.end))
         };
         let written =
-            before.at.0 + i64::try_from(share(after.at.0 - before.at.0)).expect("a part of it");
+            before.at.0 + i64::try_from(share(after.at.0 - before.at.0)).expect("a fraction of an i64");
         Some(TimeLag::About(since(now, Timestamp(written))))
     }
 
-    /// The points, thinned to at most `most`.
-    pub(super) fn points(&self, most: usize) -> Vec<(Timestamp, Offset)> {
+    /// The points, thinned to at most `max_points`.
+    pub(super) fn points(&self, max_points: usize) -> Vec<(Timestamp, Offset)> {
         let mut thinned = self.clone();
-        while thinned.points.len() > most.max(2) {
+        while thinned.points.len() > max_points.max(2) {
             thinned.remove_one_point();
         }
         thinned.points.iter().map(|point| (point.at, point.end)).collect()
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_in_time_is_how_long_ago_the_committed_offset_was_the_end() {
+    fn time_lag_is_the_age_of_the_committed_offset() {
         let curve = curve(&[(0, 0), (10, 100), (20, 300)]);
         assert_eq!(lag(&curve, 300, 25), about(0), "nothing is left to read");
         assert_eq!(lag(&curve, 100, 25), about(15));
@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn the_time_in_which_nothing_was_written_does_not_count() {
+    fn idle_time_does_not_count_as_lag() {
         // The record at 100 was written between 1000 s and 1010 s.
         let curve = curve(&[(0, 0), (10, 100), (500, 100), (1000, 100), (1010, 101)]);
         assert_eq!(lag(&curve, 100, 1012), about(12));
     }
 
     #[test]
-    fn even_growth_takes_two_points() {
+    fn linear_growth_needs_two_points() {
         let mut curve = Curve::default();
         (0..10_000).for_each(|n| curve.add(Timestamp(n * 10_000), Offset(n * 7)));
         assert_eq!(curve.points.len(), 2);
@@ -178,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn points_are_bounded_and_in_order_and_less_committed_is_never_less_lag(
+        fn points_are_bounded_and_sorted_and_lag_is_monotonic(
             steps in vec((0_i64..20, 0_i64..1000), 1..600),
             low in 0_i64..100_000,
             more in 0_i64..100_000,
@@ -197,7 +197,7 @@ mod tests {
         }
 
         #[test]
-        fn an_end_that_was_seen_is_dated_exactly_while_all_points_are_kept(steps in vec((1_i64..20, 1_i64..1000), 2..100), which in 0_usize..99) {
+        fn observed_ends_have_exact_times_until_points_are_dropped(steps in vec((1_i64..20, 1_i64..1000), 2..100), which in 0_usize..99) {
             let mut ends = vec![(0, 0)];
             for (seconds, records) in steps {
                 let (at, end) = ends[ends.len() - 1];

@@ -13,7 +13,7 @@ pub(super) fn evaluate(
     now: Timestamp,
     allowed_lag: u64,
 ) -> Status {
-    let newest = commits.last().expect("who never committed is not judged");
+    let newest = commits.last().expect("only partitions with commits are evaluated");
     let current_lag = ends.last().map_or(0, |end| lag(*end, newest.offset));
     if current_lag <= allowed_lag {
         return Status::Ok;
@@ -100,12 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn stopped_once_the_last_commit_is_longer_ago_than_the_window_is_wide() {
+    fn stopped_when_the_last_commit_is_older_than_the_window_span() {
         let window = [(10, Some(5)), (20, Some(0)), (30, Some(0))];
         assert_eq!(
             evaluated(&window, &[40], 500, 0),
             Status::Ok,
-            "as long ago as the window is wide"
+            "exactly the window span ago"
         );
         assert_eq!(
             evaluated(&window, &[40], 501, 0),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn one_commit_is_a_window_without_width() {
+    fn a_single_commit_has_a_zero_span() {
         assert_eq!(evaluated(&[(10, Some(5))], &[15], 101, 0), Status::Stop);
         assert_eq!(
             evaluated(&[(10, Some(5))], &[15], 100, 0),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn rewound_until_a_commit_reaches_where_it_was() {
+    fn rewound_until_the_previous_offset_is_reached() {
         let lag = Some(50);
         assert_eq!(evaluated(&[(30, lag), (10, lag), (20, lag)], &[99], 350, 0), Status::Rewind);
         assert_eq!(evaluated(&[(30, lag), (10, lag), (30, Some(40))], &[99], 350, 0), Status::Ok);
@@ -232,7 +232,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn time_alone_turns_any_verdict_into_stop_and_nothing_else(series in series(), ends in vec(0_i64..30, 1..5), late in 0_i64..3000) {
+        fn passing_time_changes_a_status_only_to_stop(series in series(), ends in vec(0_i64..30, 1..5), late in 0_i64..3000) {
             let (early, later) = (evaluated(&series, &ends, 100 * series.len() as i64, 0), evaluated(&series, &ends, 1000 + late, 0));
             prop_assert!(later == early || later == Status::Stop, "{early:?} became {later:?}");
         }

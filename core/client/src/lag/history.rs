@@ -22,7 +22,7 @@ impl History {
         if !self.0.contains_key(group) {
             self.0.insert(group.to_owned(), Vec::new());
         }
-        let points = self.0.get_mut(group).expect("put there if it was not");
+        let points = self.0.get_mut(group).expect("inserted above");
         // If the clock went back, the later timestamps were wrong.
         points.retain(|(at, _)| *at < now);
         points.push((now, lag));
@@ -47,7 +47,7 @@ impl History {
     }
 
     /// Restores a history that was saved before a restart.
-    pub(super) fn recall(&mut self, group: String, mut points: Vec<Point>) {
+    pub(super) fn restore(&mut self, group: String, mut points: Vec<Point>) {
         points.shared_sort();
         points.dedup_by_key(|(at, _)| *at);
         let excess = points.len().saturating_sub(POINTS_MAX);
@@ -87,7 +87,7 @@ mod tests {
             .windows(2)
             .map(|pair| (newest - pair[0].0.0, pair[1].0.0 - pair[0].0.0))
             .find(|(age, gap)| *gap > 10_000 + age / 5);
-        assert_eq!(coarse, None, "no gap is wide for its age");
+        assert_eq!(coarse, None, "gaps are small relative to their age");
     }
 
     #[test]
@@ -104,7 +104,7 @@ mod tests {
         let mut history = History::default();
         history.add(Timestamp(10), "there", 1);
         history.add(Timestamp(10), "gone", 1);
-        history.recall("young".to_owned(), vec![(Timestamp(30), 1), (Timestamp(20), 2)]);
+        history.restore("young".to_owned(), vec![(Timestamp(30), 1), (Timestamp(20), 2)]);
         history.forget(Timestamp(20), |group| group == "there");
         assert_eq!(
             history.groups().map(|(group, _)| group.as_str()).collect::<Vec<_>>(),

@@ -10,7 +10,7 @@ mod curve;
 mod evaluate;
 mod history;
 pub mod notify;
-mod past;
+mod saved_history;
 mod polled;
 #[cfg(test)]
 mod recorded;
@@ -22,8 +22,8 @@ mod window;
 pub use cluster::{Cluster, Owner, Settings};
 pub use curve::TimeLag;
 pub use history::Point;
-pub use past::Past;
-pub use polled::{GroupLook, Look};
+pub use saved_history::SavedHistory;
+pub use polled::{GroupObservation, Observation};
 pub use report::{GroupReport, PartitionReport};
 pub use window::{Commit, NewCommit};
 

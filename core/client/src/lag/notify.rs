@@ -36,7 +36,7 @@ impl Default for Rules {
 
 /// A notification that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct Notification {
     /// The incident's unique id. 0 for a group that is OK and has no incident, which only a
     /// threshold of OK reports.
     pub id: u64,
@@ -52,7 +52,7 @@ struct Incident {
     id: u64,
     start: Timestamp,
     /// The number of notifications so far, excluding undelivered ones.
-    notices: u64,
+    notifications: u64,
 }
 
 /// One receiver's notification state for one group.
@@ -90,10 +90,10 @@ impl Notifier {
     }
 
     /// Records a group's status. Returns the notification that is due, if any.
-    pub fn judged(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notice> {
+    pub fn on_status(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notification> {
         let state = self.groups.entry(group.to_owned()).or_default();
         if status > Status::Ok && state.incident.is_none() {
-            state.incident = Some(Incident { id: self.next, start: now, notices: 0 });
+            state.incident = Some(Incident { id: self.next, start: now, notifications: 0 });
             state.reported_ok = None;
             self.next = self.next.wrapping_add(1);
         }
@@ -107,47 +107,47 @@ impl Notifier {
                     return None;
                 }
                 state.reported_ok = Some(now);
-                return Some(Notice { id: 0, start: now, is_close: false });
+                return Some(Notification { id: 0, start: now, is_close: false });
             };
             // Send a close notification only if the incident was notified.
-            let is_due = self.rules.send_close && ended.notices > 0;
+            let is_due = self.rules.send_close && ended.notifications > 0;
             if is_due {
                 state.notified_at = None;
             }
-            return is_due.then_some(Notice { id: ended.id, start: ended.start, is_close: true });
+            return is_due.then_some(Notification { id: ended.id, start: ended.start, is_close: true });
         }
         let incident = state.incident.as_mut()?;
-        let is_repeated = self.rules.send_once && incident.notices > 0;
+        let is_repeated = self.rules.send_once && incident.notifications > 0;
         if status < self.rules.threshold
             || is_repeated
             || self.rules.is_too_soon(state.notified_at, now)
         {
             return None;
         }
-        incident.notices += 1;
+        incident.notifications += 1;
         state.notified_at = Some(now);
-        Some(Notice { id: incident.id, start: incident.start, is_close: false })
+        Some(Notification { id: incident.id, start: incident.start, is_close: false })
     }
 
     /// Records that a notification was not delivered, so it is due again at the group's next
     /// evaluation. An incident stays open until its close is delivered.
-    pub fn untold(&mut self, group: &str, notice: &Notice) {
+    pub fn on_undelivered(&mut self, group: &str, notification: &Notification) {
         let Some(state) = self.groups.get_mut(group) else { return };
         state.notified_at = None;
         state.reported_ok = None;
-        if notice.is_close {
+        if notification.is_close {
             state.incident.get_or_insert(Incident {
-                id: notice.id,
-                start: notice.start,
-                notices: 1,
+                id: notification.id,
+                start: notification.start,
+                notifications: 1,
             });
         } else if let Some(incident) = &mut state.incident {
-            incident.notices = incident.notices.saturating_sub(1);
+            incident.notifications = incident.notifications.saturating_sub(1);
         }
     }
 
     /// Removes the groups that no longer exist.
-    pub fn keep(&mut self, exists: impl Fn(&str) -> bool) {
+    pub fn retain(&mut self, exists: impl Fn(&str) -> bool) {
         self.groups.retain(|group, _| exists(group));
     }
 }
@@ -160,12 +160,12 @@ mod tests {
     /// none, `x` a close.
     fn notifications(rules: Rules, statuses: &[Status]) -> String {
         let mut notifier = Notifier::new(rules, 1);
-        let word = |notice: Option<Notice>| {
-            notice.map_or('.', |notice| if notice.is_close { 'x' } else { '!' })
+        let word = |notification: Option<Notification>| {
+            notification.map_or('.', |notification| if notification.is_close { 'x' } else { '!' })
         };
         (0_i64..)
             .zip(statuses)
-            .map(|(n, status)| word(notifier.judged(Timestamp(n * 30_000), "g", *status)))
+            .map(|(n, status)| word(notifier.on_status(Timestamp(n * 30_000), "g", *status)))
             .collect()
     }
 
@@ -219,24 +219,24 @@ mod tests {
     #[test]
     fn an_undelivered_close_is_retried() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
-        notifier.judged(Timestamp(1), "g", Status::Err);
-        let close = notifier.judged(Timestamp(2), "g", Status::Ok).expect("the incident is over");
-        notifier.untold("g", &close);
-        assert_eq!(notifier.judged(Timestamp(3), "g", Status::Ok), Some(close));
-        assert_eq!(notifier.judged(Timestamp(4), "g", Status::Ok), None);
+        notifier.on_status(Timestamp(1), "g", Status::Err);
+        let close = notifier.on_status(Timestamp(2), "g", Status::Ok).expect("the incident is over");
+        notifier.on_undelivered("g", &close);
+        assert_eq!(notifier.on_status(Timestamp(3), "g", Status::Ok), Some(close));
+        assert_eq!(notifier.on_status(Timestamp(4), "g", Status::Ok), None);
     }
 
     #[test]
     fn an_undelivered_reminder_does_not_cancel_the_close() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
-        notifier.judged(Timestamp(0), "g", Status::Err);
+        notifier.on_status(Timestamp(0), "g", Status::Err);
         let reminder =
-            notifier.judged(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
-        notifier.untold("g", &reminder);
+            notifier.on_status(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
+        notifier.on_undelivered("g", &reminder);
         assert!(
             notifier
-                .judged(Timestamp(61_000), "g", Status::Ok)
-                .is_some_and(|notice| notice.is_close)
+                .on_status(Timestamp(61_000), "g", Status::Ok)
+                .is_some_and(|notification| notification.is_close)
         );
     }
 
@@ -251,19 +251,19 @@ mod tests {
     fn incidents_have_distinct_ids_and_a_start_time() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         let at = |second: i64| Timestamp(second * 1000);
-        let notice = |id, start, is_close| Some(Notice { id, start: at(start), is_close });
-        assert_eq!(notifier.judged(at(1), "a", Status::Err), notice(7, 1, false));
-        assert_eq!(notifier.judged(at(2), "b", Status::Err), notice(8, 2, false));
-        assert_eq!(notifier.judged(at(70), "a", Status::Err), notice(7, 1, false));
-        assert_eq!(notifier.judged(at(71), "a", Status::Ok), notice(7, 1, true));
-        assert_eq!(notifier.judged(at(80), "b", Status::Err), notice(8, 2, false));
-        notifier.untold("b", &Notice { id: 8, start: at(2), is_close: false });
+        let notification = |id, start, is_close| Some(Notification { id, start: at(start), is_close });
+        assert_eq!(notifier.on_status(at(1), "a", Status::Err), notification(7, 1, false));
+        assert_eq!(notifier.on_status(at(2), "b", Status::Err), notification(8, 2, false));
+        assert_eq!(notifier.on_status(at(70), "a", Status::Err), notification(7, 1, false));
+        assert_eq!(notifier.on_status(at(71), "a", Status::Ok), notification(7, 1, true));
+        assert_eq!(notifier.on_status(at(80), "b", Status::Err), notification(8, 2, false));
+        notifier.on_undelivered("b", &Notification { id: 8, start: at(2), is_close: false });
         assert_eq!(
-            notifier.judged(at(81), "b", Status::Err),
-            notice(8, 2, false),
+            notifier.on_status(at(81), "b", Status::Err),
+            notification(8, 2, false),
             "it did not arrive"
         );
-        notifier.keep(|group| group == "a");
-        assert_eq!(notifier.judged(at(82), "b", Status::Ok), None, "it was gone meanwhile");
+        notifier.retain(|group| group == "a");
+        assert_eq!(notifier.on_status(at(82), "b", Status::Ok), None, "it was gone meanwhile");
     }
 }

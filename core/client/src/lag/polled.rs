@@ -21,20 +21,20 @@ const UNREAD_MAX: u32 = 2;
 /// The result of one poll of a cluster. Data that could not be fetched is absent, and keeps its
 /// previous value.
 #[derive(Clone, Debug, Default)]
-pub struct Look {
+pub struct Observation {
     /// All topics, with their partition counts if known.
     pub topics: Option<BTreeMap<Topic, Option<usize>>>,
     /// The end offset of each partition.
     pub ends: BTreeMap<TopicPartition, Offset>,
     /// The groups, by id.
-    pub groups: BTreeMap<String, GroupLook>,
+    pub groups: BTreeMap<String, GroupObservation>,
     /// Whether `groups` is complete.
     pub has_all_groups: bool,
 }
 
 /// The result of polling one group.
 #[derive(Clone, Debug, Default)]
-pub struct GroupLook {
+pub struct GroupObservation {
     /// The owner of each partition.
     pub owners: Option<BTreeMap<TopicPartition, Owner>>,
     /// All of the group's committed offsets.
@@ -43,24 +43,24 @@ pub struct GroupLook {
 
 impl Cluster {
     /// Applies the result of a poll.
-    pub fn saw(&mut self, now: Timestamp, look: &Look) {
-        if let Some(topics) = &look.topics {
-            self.saw_topics(topics);
+    pub fn observe(&mut self, now: Timestamp, observation: &Observation) {
+        if let Some(topics) = &observation.topics {
+            self.record_topics(topics);
         }
-        for (part, end) in &look.ends {
-            self.saw_end(now, part, *end);
+        for (part, end) in &observation.ends {
+            self.record_end(now, part, *end);
         }
-        for (name, group) in &look.groups {
+        for (name, group) in &observation.groups {
             // Owners come first, because they determine what an unchanged offset means.
             if let Some(owners) = &group.owners {
-                self.saw_owners(name, owners);
+                self.record_owners(name, owners);
             }
             if let Some(offsets) = &group.offsets {
-                self.saw_offsets(now, name, offsets);
+                self.record_offsets(now, name, offsets);
             }
         }
-        if look.has_all_groups {
-            self.saw_groups(&look.groups);
+        if observation.has_all_groups {
+            self.record_groups(&observation.groups);
         }
         self.expire(now);
     }
@@ -99,7 +99,7 @@ impl Cluster {
             }
             window.remove_newest_if(offset, at);
         }
-        self.saw_commit(now, group, part, NewCommit { offset, order, at });
+        self.record_commit(now, group, part, NewCommit { offset, order, at });
         if let Some(forgotten) = self.forgotten.get_mut(group) {
             forgotten.remove(part);
         }
@@ -112,7 +112,7 @@ impl Cluster {
     /// Records all committed offsets of a group, as polled from its coordinator at `now`. Missing
     /// offsets were deleted or have expired, and are removed. Offsets that are unchanged since the
     /// monitor removed the group are ignored.
-    pub fn saw_offsets(
+    pub fn record_offsets(
         &mut self,
         now: Timestamp,
         group: &str,
@@ -127,7 +127,7 @@ impl Cluster {
         forgotten.retain(|part, offset| offsets.get(part) == Some(offset));
         for (part, offset) in offsets.iter().filter(|(part, _)| !forgotten.contains_key(*part)) {
             if self.group_mut(group).is_none_or(|group| group.has_committed(part, *offset)) {
-                self.saw_commit(now, group, part, NewCommit { offset: *offset, order, at: now });
+                self.record_commit(now, group, part, NewCommit { offset: *offset, order, at: now });
             }
         }
         if !forgotten.is_empty() {

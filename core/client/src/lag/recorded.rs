@@ -30,10 +30,10 @@ fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
         ..Settings::default()
     };
     let (mut cluster, part) = (Cluster::new(settings), TopicPartition::new("t", 0));
-    cluster.saw_topics(&[("t".into(), Some(1))].into());
+    cluster.record_topics(&[("t".into(), Some(1))].into());
     for event in events.split(' ') {
         if let Some(end) = event.strip_prefix('e') {
-            cluster.saw_end(now, &part, Offset(number(end)));
+            cluster.record_end(now, &part, Offset(number(end)));
             continue;
         }
         let (order, rest) = event[1..].split_once(':').expect("order:offset");
@@ -43,7 +43,7 @@ fn replay(settings: &str, events: &str) -> (Cluster, Timestamp) {
             order: number(order),
             at: Timestamp(number(at)),
         };
-        cluster.saw_commit(now, "g", &part, commit);
+        cluster.record_commit(now, "g", &part, commit);
     }
     (cluster, now)
 }

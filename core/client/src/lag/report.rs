@@ -113,7 +113,7 @@ impl Cluster {
 
     /// Evaluates a group that has never committed, from the partitions that its members own.
     #[must_use]
-    pub fn silent_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
+    pub fn uncommitted_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.group(name)
             .filter(|group| group.last_commit.is_none())
             .map(|group| self.evaluate_group(name, group, now))
@@ -124,7 +124,7 @@ impl Cluster {
     #[must_use]
     pub fn established_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
         self.report(name, now)
-            .or_else(|| self.silent_report(name, now).filter(|report| report.status == Status::Err))
+            .or_else(|| self.uncommitted_report(name, now).filter(|report| report.status == Status::Err))
     }
 
     /// How many records of a partition were deleted, by retention or DeleteRecords, before the

@@ -32,7 +32,7 @@ pub mod transactional;
 
 use partitioning::TopicPartitioner;
 pub use queue::Token;
-use queue::{BatchNo, Linger, Pending, Queue, Shape};
+use queue::{BatchNo, Linger, Pending, Queue, BatchOptions};
 
 /// The limit of requests in flight to one broker (`max.in.flight.requests.per.connection`). It also
 /// limits a partition's batches from the oldest incomplete one to the newest sent one, to as many
@@ -215,9 +215,9 @@ pub enum Why {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     NotNeeded,
-    Wanted { from: Instant, failures: u32 },
-    Asked { failures: u32 },
-    Held { id: ProducerId, epoch: ProducerEpoch },
+    Needed { from: Instant, failures: u32 },
+    Requested { failures: u32 },
+    Assigned { id: ProducerId, epoch: ProducerEpoch },
 }
 
 /// The context of a request in flight.
@@ -283,7 +283,7 @@ impl Producer {
         );
         let cluster = Cluster::new(config.common.clone(), stream(seed, "producer"));
         let identity = if config.idempotent {
-            Identity::Wanted { from: Instant::default(), failures: 0 }
+            Identity::Needed { from: Instant::default(), failures: 0 }
         } else {
             Identity::NotNeeded
         };
@@ -324,7 +324,7 @@ impl Producer {
             Input::Tick
             | Input::Connected { .. }
             | Input::Closed { .. }
-            | Input::Answer { .. }
+            | Input::Response { .. }
             | Input::Written { .. } => {
                 for outcome in self.cluster.handle_io(now.at, input) {
                     self.on_outcome(now.at, outcome);
@@ -336,9 +336,9 @@ impl Producer {
 
     fn on_outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
-            Outcome::Answered { of, response } => self.answered(now, of, &response),
-            Outcome::Written { of } => self.on_written(of),
-            Outcome::Lost { of } => self.lost(now, of),
+            Outcome::Response { context, response } => self.on_response(now, context, &response),
+            Outcome::Written { context } => self.on_written(context),
+            Outcome::Lost { context } => self.lost(now, context),
         }
     }
 
@@ -368,8 +368,8 @@ impl Producer {
         self.buffered
     }
 
-    fn shape(&self) -> Shape {
-        Shape {
+    fn batch_options(&self) -> BatchOptions {
+        BatchOptions {
             codec: self.config.compression,
             level: self.config.compression_level,
             batch_size: self.config.batch_size,
@@ -440,12 +440,12 @@ impl Producer {
             .filter_map(TopicPartitioner::deadline)
             .map(|at| (at, "a record is given up"));
         let identity = match self.identity {
-            Identity::Wanted { from, .. } if from > now => {
+            Identity::Needed { from, .. } if from > now => {
                 Some((from, "ask for a producer id again"))
             }
-            Identity::Wanted { .. }
-            | Identity::Asked { .. }
-            | Identity::Held { .. }
+            Identity::Needed { .. }
+            | Identity::Requested { .. }
+            | Identity::Assigned { .. }
             | Identity::NotNeeded => None,
         };
         queues.chain(waiting).chain(identity).chain(self.cluster.deadline(now)).min()

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::queue::{BatchNo, Queue, Shape};
+use super::queue::{BatchNo, Queue, BatchOptions};
 use super::{NewRecord, Partitioner, Producer, Token, Why};
 use crate::partitioner::{BuiltIn, Partitions, RoundRobin, UniformSticky, by_crc32, by_key};
 use klamm_protocol::id::PartitionIndex;
@@ -184,8 +184,8 @@ impl Producer {
         topic: &Topic,
         record: Waiting,
     ) -> Result<bool, Box<Waiting>> {
-        let shape = self.shape();
-        let Some(partition) = self.choose(topic, &record, shape) else {
+        let batch_options = self.batch_options();
+        let Some(partition) = self.choose(topic, &record, batch_options) else {
             self.cluster.invalidate();
             return Err(Box::new(record));
         };
@@ -193,18 +193,18 @@ impl Producer {
         let part = TopicPartition { topic: Topic::clone(topic), partition };
         let queue = self.queues.entry(part).or_insert_with(Queue::new);
         queue.close_if_stale(now, record.deadline);
-        let opens = !queue.has_room(shape, &record.payload);
+        let opens = !queue.has_room(batch_options, &record.payload);
         let grown = queue.append(
             now,
             record.deadline,
-            shape,
+            batch_options,
             no,
             (record.token, record.timestamp, &record.payload),
         );
         self.buffered += grown;
         let ready = queue.len() > 1;
         if record.partition.is_none() && record.payload.key.is_none() {
-            self.note_append(topic, partition, grown, shape);
+            self.note_append(topic, partition, grown, batch_options);
         }
         if opens {
             self.observe(now, topic);
@@ -217,7 +217,7 @@ impl Producer {
     }
 
     /// The record's partition, if the topic is known and the partition exists.
-    fn choose(&mut self, topic: &Topic, record: &Waiting, shape: Shape) -> Option<PartitionIndex> {
+    fn choose(&mut self, topic: &Topic, record: &Waiting, batch_options: BatchOptions) -> Option<PartitionIndex> {
         let topic_partitioner = self.topics.entry(Topic::clone(topic)).or_insert_with(|| {
             TopicPartitioner::new(self.config.partitioner, self.config.batch_size)
         });
@@ -237,7 +237,7 @@ impl Producer {
         let switches = self
             .queues
             .get(&part)
-            .is_some_and(|queue| !queue.is_empty() && !queue.has_room(shape, &record.payload));
+            .is_some_and(|queue| !queue.is_empty() && !queue.has_room(batch_options, &record.payload));
         Some(if switches { rule.new_batch(chosen, partitions, rng) } else { chosen })
     }
 
@@ -247,7 +247,7 @@ impl Producer {
         topic: &Topic,
         partition: PartitionIndex,
         bytes: usize,
-        shape: Shape,
+        batch_options: BatchOptions,
     ) {
         let Some(TopicPartitioner { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic)
         else {
@@ -261,7 +261,7 @@ impl Producer {
         };
         let part = TopicPartition { topic: Topic::clone(topic), partition };
         let at_a_boundary =
-            self.queues.get(&part).is_none_or(|queue| queue.is_at_a_boundary(shape));
+            self.queues.get(&part).is_none_or(|queue| queue.is_at_a_boundary(batch_options));
         rule.appended(u32::try_from(bytes).unwrap_or(u32::MAX), at_a_boundary, partitions, rng);
     }
 

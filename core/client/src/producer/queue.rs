@@ -72,7 +72,7 @@ pub(super) struct Pending {
 
 /// The compression and size limit of batches.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape {
+pub(super) struct BatchOptions {
     pub(super) codec: Compression,
     pub(super) level: Option<i32>,
     /// `batch.size`
@@ -115,11 +115,11 @@ impl Queue {
     }
 
     /// Whether a record fits in the open batch.
-    pub(super) fn has_room(&self, shape: Shape, payload: &Payload) -> bool {
+    pub(super) fn has_room(&self, batch_options: BatchOptions, payload: &Payload) -> bool {
         let Some(Pending { body: Body::Open(builder), .. }) = self.batches.back() else {
             return false;
         };
-        builder.bytes_with(payload) <= shape.batch_size
+        builder.bytes_with(payload) <= batch_options.batch_size
     }
 
     /// Closes the open batch if it has less than half as much time left as a record that expires at
@@ -129,7 +129,7 @@ impl Queue {
             return;
         };
         if batch.deadline.since(now) < deadline.since(now) / 2 {
-            probe!("producer: a batch has too little time left to be joined");
+            probe!("producer: closes a batch near its delivery timeout");
             batch.close();
         }
     }
@@ -140,14 +140,14 @@ impl Queue {
         &mut self,
         now: Instant,
         deadline: Instant,
-        shape: Shape,
+        batch_options: BatchOptions,
         no: BatchNo,
         record: (Token, Timestamp, &Payload),
     ) -> usize {
         let (token, timestamp, payload) = record;
-        if !self.has_room(shape, payload) {
+        if !self.has_room(batch_options, payload) {
             self.close_last();
-            let body = Body::Open(BatchBuilder::new(shape.codec, shape.level));
+            let body = Body::Open(BatchBuilder::new(batch_options.codec, batch_options.level));
             let state = State::Unsent;
             let batch = Pending {
                 no,
@@ -191,9 +191,9 @@ impl Queue {
 
     /// Whether the newest batch is full or closed, so that a sticky partitioner can switch without
     /// leaving a small batch.
-    pub(super) fn is_at_a_boundary(&self, shape: Shape) -> bool {
+    pub(super) fn is_at_a_boundary(&self, batch_options: BatchOptions) -> bool {
         match self.batches.back() {
-            Some(Pending { body: Body::Open(builder), .. }) => builder.bytes() >= shape.batch_size,
+            Some(Pending { body: Body::Open(builder), .. }) => builder.bytes() >= batch_options.batch_size,
             Some(Pending { body: Body::Closed(_), .. }) | None => true,
         }
     }
@@ -218,7 +218,7 @@ impl Queue {
         let span = self.batches[at].ordinal_in_epoch.unwrap_or(self.count) - oldest;
         if span >= super::IN_FLIGHT_MAX {
             probe!(
-                "producer: a batch waits, since brokers would forget an older one that is in doubt"
+                "producer: a batch waits for the deduplication window"
             );
         }
         required!(SpanUnbounded, span < super::IN_FLIGHT_MAX)
@@ -287,7 +287,7 @@ impl Queue {
         let behind = self.batches[0].ordinal_in_epoch.map_or(0, |oldest| self.count - oldest);
         assert!(
             behind <= BATCHES_REMEMBERED,
-            "a broker may forget a batch that is not settled: {behind} were sent from it on"
+            "the oldest incomplete batch left the deduplication window: {behind} batches sent"
         );
         let batch = &mut self.batches[at];
         batch.state = State::InFlight(conn);
@@ -299,7 +299,7 @@ impl Queue {
         if self.id_and_epoch != id_and_epoch {
             assert!(
                 !self.batches.iter().any(|batch| batch.ordinal_in_epoch.is_some()),
-                "two identities under way for one partition"
+                "batches of one partition have different producer epochs"
             );
             self.id_and_epoch = id_and_epoch;
             self.restart();
@@ -411,8 +411,8 @@ impl Queue {
         &mut self,
         id_and_epoch: (ProducerId, ProducerEpoch),
     ) -> VecDeque<Pending> {
-        assert!(self.needs_sequence_reset(), "mended while something is in flight");
-        probe!("producer: sequences start anew under another epoch");
+        assert!(self.needs_sequence_reset(), "sequences are reset while a batch is in flight");
+        probe!("producer: sequences restart in a new epoch");
         self.has_gap = false;
         self.id_and_epoch = Some(id_and_epoch);
         self.restart();

@@ -31,13 +31,13 @@ impl Producer {
     fn id_and_epoch(&self) -> Result<IdAndEpoch, ()> {
         match self.identity {
             Identity::NotNeeded => Ok(None),
-            Identity::Held { id, epoch } => Ok(Some((id, epoch))),
-            Identity::Wanted { .. } | Identity::Asked { .. } => Err(()),
+            Identity::Assigned { id, epoch } => Ok(Some((id, epoch))),
+            Identity::Needed { .. } | Identity::Requested { .. } => Err(()),
         }
     }
 
     pub(super) fn request_producer_id(&mut self, now: Instant) {
-        let Identity::Wanted { from, failures } = self.identity else { return };
+        let Identity::Needed { from, failures } = self.identity else { return };
         if from > now || (self.topics.is_empty() && self.queues.is_empty()) {
             return;
         }
@@ -58,11 +58,11 @@ impl Producer {
             Duration::ZERO,
             CallContext::InitProducerId,
         );
-        self.identity = Identity::Asked { failures };
+        self.identity = Identity::Requested { failures };
     }
 
     fn on_producer_id_response(&mut self, now: Instant, response: Option<&InitProducerIdResponse>) {
-        let Identity::Asked { failures } = self.identity else { return };
+        let Identity::Requested { failures } = self.identity else { return };
         if response
             .is_some_and(|response| response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
         {
@@ -74,18 +74,18 @@ impl Producer {
         }
         self.identity = match response {
             Some(given) if given.error_code == ErrorCode::NONE => {
-                Identity::Held { id: given.producer_id, epoch: given.producer_epoch }
+                Identity::Assigned { id: given.producer_id, epoch: given.producer_epoch }
             }
             Some(_) | None => {
                 let wait = self.config.common.retry_backoff.after(failures + 1, self.cluster.rng());
-                Identity::Wanted { from: now.after(wait), failures: failures + 1 }
+                Identity::Needed { from: now.after(wait), failures: failures + 1 }
             }
         };
     }
 
     /// Gives partitions with a sequence gap a new epoch, with one bump for all of them (KIP-360).
     pub(super) fn reset_sequences(&mut self, now: Instant) {
-        let Identity::Held { id, epoch } = self.identity else { return };
+        let Identity::Assigned { id, epoch } = self.identity else { return };
         let has_gap = |current: IdAndEpoch| {
             self.queues
                 .values()
@@ -93,13 +93,13 @@ impl Producer {
         };
         if has_gap(Some((id, epoch))) {
             let Some(next) = epoch.0.checked_add(1).filter(|next| *next < i16::MAX) else {
-                probe!("producer: epochs are used up, another id is asked for");
-                self.identity = Identity::Wanted { from: now, failures: 0 };
+                probe!("producer: requests a new id after epoch exhaustion");
+                self.identity = Identity::Needed { from: now, failures: 0 };
                 return self.request_producer_id(now);
             };
-            self.identity = Identity::Held { id, epoch: ProducerEpoch(next) };
+            self.identity = Identity::Assigned { id, epoch: ProducerEpoch(next) };
         }
-        let Identity::Held { id, epoch } = self.identity else { return };
+        let Identity::Assigned { id, epoch } = self.identity else { return };
         let mut in_doubt = Vec::new();
         for (part, queue) in
             self.queues.iter_mut().filter(|(_, queue)| queue.needs_sequence_reset())
@@ -109,7 +109,7 @@ impl Producer {
             );
         }
         for (part, batch) in in_doubt {
-            probe!("producer: a batch in doubt is given up behind a gap");
+            probe!("producer: an indeterminate batch fails after a sequence gap");
             self.settle(
                 part,
                 batch,
@@ -241,18 +241,18 @@ impl Producer {
             chosen.iter().map(|(part, no, _)| (part.clone(), *no)).collect();
         let request = Request::Produce(self.request(chosen));
         let peer = Peer::Broker(leader);
-        let of = CallContext::Produce { broker: leader, batches };
+        let context = CallContext::Produce { broker: leader, batches };
         *self.in_flight.entry(leader).or_default() += 1;
         if self.config.acks == Acks::None {
-            self.cluster.send_without_response(now, peer, version, request, of);
+            self.cluster.send_without_response(now, peer, version, request, context);
         } else {
-            self.cluster.send(now, peer, version, request, Duration::ZERO, of);
+            self.cluster.send(now, peer, version, request, Duration::ZERO, context);
         }
     }
 
     /// Completes an acks=0 request once it has been written to the socket.
-    pub(super) fn on_written(&mut self, of: CallContext) {
-        let CallContext::Produce { broker, batches } = of else { return };
+    pub(super) fn on_written(&mut self, context: CallContext) {
+        let CallContext::Produce { broker, batches } = context else { return };
         self.decrement_in_flight(broker);
         for (part, no) in batches {
             self.written(&part, no, Written { base: None, append_time: None });
@@ -288,20 +288,20 @@ impl Producer {
         }
     }
 
-    pub(super) fn answered(&mut self, now: Instant, of: CallContext, response: &Response) {
-        match (of, response) {
+    pub(super) fn on_response(&mut self, now: Instant, context: CallContext, response: &Response) {
+        match (context, response) {
             (CallContext::InitProducerId, Response::InitProducerId(response)) => {
                 self.on_producer_id_response(now, Some(response))
             }
             (CallContext::Produce { broker, batches }, Response::Produce(response)) => {
                 self.on_produce_response(now, broker, batches, response)
             }
-            (of, _) => self.lost(now, of),
+            (context, _) => self.lost(now, context),
         }
     }
 
-    pub(super) fn lost(&mut self, now: Instant, of: CallContext) {
-        match of {
+    pub(super) fn lost(&mut self, now: Instant, context: CallContext) {
+        match context {
             CallContext::InitProducerId => self.on_producer_id_response(now, None),
             CallContext::Transaction(_) => {}
             CallContext::Produce { broker, batches } => {
@@ -332,23 +332,23 @@ impl Producer {
         response: &ProduceResponse,
     ) {
         self.decrement_in_flight(broker);
-        let mut answers: SortedMap<(&str, i32), &PartitionProduceResponse> = SortedMap::new();
+        let mut results: SortedMap<(&str, i32), &PartitionProduceResponse> = SortedMap::new();
         for topic in &response.responses {
-            answers.extend(
+            results.extend(
                 topic
                     .partition_responses
                     .iter()
-                    .map(|answer| ((topic.name.as_str(), answer.index.0), answer)),
+                    .map(|result| ((topic.name.as_str(), result.index.0), result)),
             );
         }
         for (part, no) in batches {
-            match answers.get(&(&*part.topic, part.partition.0)) {
-                Some(answer) if self.apply_leader_hint(&part, answer, response) => {
-                    probe!("producer: a broker that leads no more names who does");
+            match results.get(&(&*part.topic, part.partition.0)) {
+                Some(result) if self.apply_leader_hint(&part, result, response) => {
+                    probe!("producer: follows the leader hint in a produce response");
                     self.cluster.invalidate();
-                    self.retry_at(now, &part, no, is_indeterminate(answer.error_code));
+                    self.retry_at(now, &part, no, is_indeterminate(result.error_code));
                 }
-                Some(answer) => self.on_batch_response(now, &part, no, answer),
+                Some(result) => self.on_batch_response(now, &part, no, result),
                 None => self.retry(now, &part, no, true),
             }
         }
@@ -358,10 +358,10 @@ impl Producer {
     fn apply_leader_hint(
         &mut self,
         part: &TopicPartition,
-        answer: &PartitionProduceResponse,
+        result: &PartitionProduceResponse,
         response: &ProduceResponse,
     ) -> bool {
-        let PartitionProduceResponse { error_code, current_leader, .. } = answer;
+        let PartitionProduceResponse { error_code, current_leader, .. } = result;
         if *error_code != ErrorCode::NOT_LEADER_OR_FOLLOWER {
             return false;
         }
@@ -383,17 +383,17 @@ impl Producer {
         now: Instant,
         part: &TopicPartition,
         no: BatchNo,
-        answer: &PartitionProduceResponse,
+        result: &PartitionProduceResponse,
     ) {
-        let error = answer.error_code;
+        let error = result.error_code;
         if error == ErrorCode::NONE {
             let append_time =
-                Some(answer.log_append_time_ms).filter(|time| *time != Timestamp::NONE);
-            let base = Some(answer.base_offset).filter(|offset| *offset >= Offset::ZERO);
+                Some(result.log_append_time_ms).filter(|time| *time != Timestamp::NONE);
+            let base = Some(result.base_offset).filter(|offset| *offset >= Offset::ZERO);
             return self.written(part, no, Written { base, append_time });
         }
         if error == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
-            probe!("producer: written before, by a request whose answer was lost");
+            probe!("producer: a retry is reported as a duplicate sequence");
             return self.written(part, no, Written { base: None, append_time: None });
         }
         let sequence = matches!(
@@ -405,7 +405,7 @@ impl Producer {
             if queue.is_first(no) {
                 // No earlier batch can fill the gap, and later ones are rejected for the same
                 // reason.
-                probe!("producer: a gap in the sequences that nothing can close");
+                probe!("producer: a permanent sequence gap");
                 queue.mark_sequence_gap();
                 // Resetting the sequences removes the cause, so a backoff would only use up the
                 // delivery timeout. If even the first sequence is rejected, the cause is different.

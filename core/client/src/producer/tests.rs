@@ -153,7 +153,7 @@ fn a_lost_response_causes_no_duplicate() {
 /// A broker can recognize a duplicate after it has discarded the batch's offset.
 #[test]
 fn a_duplicate_sequence_counts_as_written_at_an_unknown_offset() {
-    passes!("producer: written before, by a request whose answer was lost");
+    passes!("producer: a retry is reported as a duplicate sequence");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
@@ -176,7 +176,7 @@ fn an_address_change_reconnects_even_if_the_old_connection_works() {
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
-    world.dialled.clear();
+    world.connect_attempts.clear();
     world.cluster.host = "elsewhere";
     // Trigger a metadata refresh.
     world.cluster.refuse.push_back(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -184,7 +184,7 @@ fn an_address_change_reconnects_even_if_the_old_connection_works() {
         world.app(record(token, "t", None, value));
         world.run(1000);
     }
-    assert_eq!(world.dialled, [Address { host: "elsewhere".into(), port: 9001 }]);
+    assert_eq!(world.connect_attempts, [Address { host: "elsewhere".into(), port: 9001 }]);
     assert_eq!(world.cluster.values("t", 0), ["warm", "a", "b"]);
 }
 
@@ -233,7 +233,7 @@ fn a_leader_hint_with_a_different_address_triggers_a_metadata_refresh() {
             (BrokerId(2), klamm_protocol::id::LeaderEpoch(7)),
             Some(moved)
         ),
-        "an open connection is not given up for it"
+        "an open connection is not closed for it"
     );
     assert!(!cluster.update_leader(
         &part,
@@ -285,7 +285,7 @@ fn a_gap_in_the_sequences_is_closed_by_an_epoch_bump() {
 /// Seed 337609: a stale leader lacked the earlier batches, and the current leader had all of them.
 #[test]
 fn an_indeterminate_batch_is_not_retried_in_another_epoch() {
-    passes!("producer: a batch in doubt is given up behind a gap");
+    passes!("producer: an indeterminate batch fails after a sequence gap");
     let mut world = world(config(1), Fake::new(1, &[("t", 1)]));
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
@@ -339,12 +339,12 @@ fn a_record_does_not_fail_for_the_gap_of_an_earlier_rejection() {
 
 #[test]
 fn a_gap_in_the_last_epoch_is_closed_by_another_id() {
-    passes!("producer: epochs are used up, another id is asked for");
+    passes!("producer: requests a new id after epoch exhaustion");
     let mut config = config(1);
     (config.linger, config.batch_size) = (Duration::ZERO, 100);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
     world.machines[0].identity =
-        Identity::Held { id: ProducerId(7), epoch: ProducerEpoch(i16::MAX - 1) };
+        Identity::Assigned { id: ProducerId(7), epoch: ProducerEpoch(i16::MAX - 1) };
     world.app(record(0, "t", None, "warm"));
     flush(&mut world, 1000);
     world.cluster.refuse.push_back(ErrorCode::MESSAGE_TOO_LARGE);
@@ -374,7 +374,7 @@ fn a_batch_after_a_gap_is_retried_immediately_unless_first_in_its_epoch() {
     world.cluster.refuse.extend([ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER; 3]);
     world.app(record(2, "t", None, "b"));
     world.run(50);
-    assert_eq!(world.cluster.refuse.len(), 1, "who is refused at sequence zero backs off");
+    assert_eq!(world.cluster.refuse.len(), 1, "a rejection at sequence zero causes a backoff");
     flush(&mut world, 5000);
     assert_eq!(world.cluster.values("t", 0), ["warm", "a", "b"]);
 }
@@ -437,7 +437,7 @@ fn a_record_fails_at_the_delivery_timeout() {
 }
 
 #[test]
-fn a_record_that_was_sent_and_never_answered_may_be_written() {
+fn a_record_without_a_response_may_be_written() {
     let mut config = config(1);
     config.delivery_timeout = Duration::from_secs(3);
     let mut world = world(config, Fake::new(1, &[("t", 1)]));
@@ -665,7 +665,7 @@ proptest! {
             prop_assert_eq!(unique.len(), values.len());
         }
         for i in 0..60 {
-            let (part, offset) = outcomes[&i].clone().expect("nothing is refused for good here");
+            let (part, offset) = outcomes[&i].clone().expect("no batch fails permanently here");
             let values = world.cluster.values("t", part.partition.0);
             prop_assert_eq!(&values[usize::try_from(offset.unwrap().0).unwrap()], &i.to_string());
         }

@@ -196,7 +196,7 @@ impl TransactionalProducer {
             Input::Tick
             | Input::Connected { .. }
             | Input::Closed { .. }
-            | Input::Answer { .. }
+            | Input::Response { .. }
             | Input::Written { .. } => {
                 if self.fatal.is_none() {
                     for outcome in self.producer.cluster.handle_io(now.at, input) {
@@ -215,8 +215,8 @@ impl TransactionalProducer {
         }
         Some(match self.producer.poll_effect()? {
             Effect::Connect { conn, to } => Effect::Connect { conn, to },
-            Effect::Send { conn, call, version, request, answered } => {
-                Effect::Send { conn, call, version, request, answered }
+            Effect::Send { conn, call, version, request, expects_response } => {
+                Effect::Send { conn, call, version, request, expects_response }
             }
             Effect::Close { conn, why } => Effect::Close { conn, why },
             Effect::Event(event) => Effect::Event(Event::Records(event)),
@@ -266,13 +266,13 @@ impl TransactionalProducer {
     fn on_outcome(&mut self, now: Instant, outcome: Outcome<CallContext>) {
         match outcome {
             _ if self.fatal.is_some() => {}
-            Outcome::Answered { of: CallContext::Transaction(call), response } => {
+            Outcome::Response { context: CallContext::Transaction(call), response } => {
                 self.on_response(now, call, Some(&response))
             }
-            Outcome::Lost { of: CallContext::Transaction(call) } => {
+            Outcome::Lost { context: CallContext::Transaction(call) } => {
                 self.on_response(now, call, None)
             }
-            Outcome::Answered { .. } | Outcome::Written { .. } | Outcome::Lost { .. } => {
+            Outcome::Response { .. } | Outcome::Written { .. } | Outcome::Lost { .. } => {
                 self.producer.on_outcome(now, outcome)
             }
         }
@@ -385,7 +385,7 @@ impl TransactionalProducer {
     fn adopt(&mut self, (id, epoch): (ProducerId, ProducerEpoch)) {
         self.producer.queues.retain(|_, queue| !queue.is_empty());
         self.current = Some((id, epoch));
-        self.producer.identity = Identity::Held { id, epoch };
+        self.producer.identity = Identity::Assigned { id, epoch };
     }
 
     fn fail(&mut self, code: ErrorCode, is_reported: bool) {
@@ -404,4 +404,4 @@ impl TransactionalProducer {
 }
 
 /// The wrapped producer neither sends nor asks for an id in this state.
-const UNINITIALIZED: Identity = Identity::Asked { failures: 0 };
+const UNINITIALIZED: Identity = Identity::Requested { failures: 0 };

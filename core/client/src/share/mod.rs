@@ -223,7 +223,7 @@ impl ShareConsumer {
             Input::Tick
             | Input::Connected { .. }
             | Input::Closed { .. }
-            | Input::Answer { .. }
+            | Input::Response { .. }
             | Input::Written { .. } => {
                 let outcomes = self.cluster.handle_io(now, input);
                 self.on_outcomes(now, outcomes);
@@ -249,8 +249,8 @@ impl ShareConsumer {
     fn on_outcomes(&mut self, now: Instant, outcomes: Vec<Outcome<Purpose>>) {
         for outcome in outcomes {
             let (purpose, response) = match outcome {
-                Outcome::Answered { of, response } => (of, Some(*response)),
-                Outcome::Lost { of } | Outcome::Written { of } => (of, None),
+                Outcome::Response { context, response } => (context, Some(*response)),
+                Outcome::Lost { context } | Outcome::Written { context } => (context, None),
             };
             match purpose {
                 Purpose::Membership => self.on_membership_response(now, response),

@@ -44,7 +44,7 @@ pub struct AbortedTxn {
     /// The offset of its marker.
     pub last: Offset,
     /// Every transaction that began below this offset had ended with that marker.
-    pub stable: Offset,
+    pub last_stable_offset: Offset,
 }
 
 /// A transaction index that holds the entries whose markers are in `base..end`.
@@ -89,8 +89,8 @@ impl Aborted {
             if entry.first < until {
                 found.push(*entry);
             }
-            if entry.stable >= until || (found.len() >= FETCHED_MAX && entry.stable > from) {
-                return (found, until.min(entry.stable));
+            if entry.last_stable_offset >= until || (found.len() >= FETCHED_MAX && entry.last_stable_offset > from) {
+                return (found, until.min(entry.last_stable_offset));
             }
         }
         (found, until)
@@ -276,7 +276,7 @@ impl Aborted {
 
 fn put_entry(out: &mut BytesMut, entry: &AbortedTxn) {
     out.put_i16(0);
-    [entry.producer.0, entry.first.0, entry.last.0, entry.stable.0]
+    [entry.producer.0, entry.first.0, entry.last.0, entry.last_stable_offset.0]
         .into_iter()
         .for_each(|number| out.put_i64(number));
 }
@@ -287,7 +287,7 @@ fn get_entry(bytes: &mut &[u8]) -> AbortedTxn {
         producer: ProducerId(bytes.get_i64()),
         first: Offset(bytes.get_i64()),
         last: Offset(bytes.get_i64()),
-        stable: Offset(bytes.get_i64()),
+        last_stable_offset: Offset(bytes.get_i64()),
     }
 }
 
@@ -301,7 +301,7 @@ mod tests {
             producer: ProducerId(at),
             first: Offset(2 * at),
             last: Offset(2 * at + 1),
-            stable: Offset(2 * at + 2),
+            last_stable_offset: Offset(2 * at + 2),
         };
         Aborted { entries: (0..count).map(entry).collect(), ..Aborted::default() }
     }
@@ -323,12 +323,12 @@ mod tests {
     #[test]
     fn a_read_gets_the_transactions_that_overlap_it_even_if_they_end_later() {
         let mut all = aborted(3);
-        all.entries.iter_mut().skip(1).for_each(|entry| entry.stable = Offset(2));
+        all.entries.iter_mut().skip(1).for_each(|entry| entry.last_stable_offset = Offset(2));
         all.push(AbortedTxn {
             producer: ProducerId(9),
             first: Offset(2),
             last: Offset(20),
-            stable: Offset(21),
+            last_stable_offset: Offset(21),
         });
         let (found, until) = all.within(Offset(2), Offset(4));
         assert_eq!(

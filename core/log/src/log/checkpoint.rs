@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The high watermark of each log.
-pub const HIGHS_FILE: &str = "replication-offset-checkpoint";
+pub const HIGH_WATERMARKS_FILE: &str = "replication-offset-checkpoint";
 /// The start offset of each log, unless it is the base offset of the first segment.
-pub const STARTS_FILE: &str = "log-start-offset-checkpoint";
+pub const START_OFFSETS_FILE: &str = "log-start-offset-checkpoint";
 
 /// The last epoch and end offset of a metadata log that was dropped as corrupt. The file exists
 /// until the log is re-replicated that far.
@@ -42,7 +42,7 @@ pub fn encode(offsets: &BTreeMap<String, Offset>) -> String {
     for (folder, offset) in offsets {
         let (topic, partition) =
             folder.rsplit_once('-').expect("a log's folder is topic-partition");
-        writeln!(text, "{topic} {partition} {offset}").expect("a string takes everything");
+        writeln!(text, "{topic} {partition} {offset}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checkpoints_read_back_and_refuse_nonsense() {
+    fn checkpoints_round_trip_and_reject_malformed_text() {
         let offsets =
             BTreeMap::from([("a-b-0".to_owned(), Offset(7)), ("t-12".to_owned(), Offset(1 << 40))]);
         assert_eq!(decode(&encode(&offsets)), Some(offsets));

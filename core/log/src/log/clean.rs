@@ -32,14 +32,14 @@ use offset_map::OffsetMap;
 use std::collections::BTreeSet;
 
 /// Markers that one compaction may remove. Each takes memory until then.
-const SPENT_MARKERS_MAX: usize = 1 << 20;
+const EMPTY_MARKERS_MAX: usize = 1 << 20;
 /// Records whose keys are looked up together. Each lookup misses the CPU's caches, and the misses
 /// overlap only if little else is done between them.
 const LOOKUP_RECORDS: usize = 256;
 
 /// The inputs to compaction besides the records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Terms {
+pub struct CleanOptions {
     /// The current wall clock time.
     pub wall: Timestamp,
     /// How long the tombstones that this compaction finds are retained.
@@ -58,7 +58,7 @@ pub struct Terms {
 /// What a compaction has read: the newest offset of each key in the dirty section, and the producer
 /// state at its end.
 #[derive(Clone, Debug)]
-pub struct Newest {
+pub struct CleanerState {
     offsets: OffsetMap,
     salt: u64,
     /// This is not the state at the log's end: later batches may be lost or truncated, and the
@@ -70,32 +70,32 @@ pub struct Newest {
     /// The end of the part that was compacted before, which has no aborted records.
     clean_end: Offset,
     /// The markers in that part of whose transactions no batch is left, in order.
-    spent_markers: Vec<Offset>,
+    empty_markers: Vec<Offset>,
     /// Each producer's last marker, which holds its epochs.
     last_markers: SortedMap<ProducerId, Offset>,
     /// Only batches below this offset get a delete horizon.
     peers_cleaned: Offset,
 }
 
-impl Newest {
-    /// An empty state, with `room` bytes of memory for keys.
+impl CleanerState {
+    /// An empty state, with `bytes_left` bytes of memory for keys.
     #[must_use]
-    pub fn new(room: u64) -> Self {
-        Self::with_salt(room, 0)
+    pub fn new(bytes_left: u64) -> Self {
+        Self::with_salt(bytes_left, 0)
     }
 
     /// As [`new`](Self::new). Keys are compared by their digests, and `salt` must be unpredictable
     /// for the clients that choose them.
     #[must_use]
-    pub fn with_salt(room: u64, salt: u64) -> Self {
+    pub fn with_salt(bytes_left: u64, salt: u64) -> Self {
         Self {
-            offsets: OffsetMap::new(room),
+            offsets: OffsetMap::new(bytes_left),
             salt,
             producers: Producers::default(),
             end: Offset::ZERO,
             outcomes: Outcomes::default(),
             clean_end: Offset::ZERO,
-            spent_markers: Vec::new(),
+            empty_markers: Vec::new(),
             last_markers: SortedMap::new(),
             peers_cleaned: Offset(i64::MAX),
         }
@@ -139,18 +139,18 @@ impl Newest {
     }
 
     /// Reads the next batch, which was compacted before, so only its producer matters.
-    pub fn pass(&mut self, header: &BatchHeader) {
+    pub fn skip_header(&mut self, header: &BatchHeader) {
         self.producers.replay(header);
         self.end = header.next_offset();
     }
 
-    /// As [`pass`](Self::pass), for a log that may have transactions.
-    pub fn pass_batch(&mut self, batch: &Batch) {
+    /// As [`skip_header`](Self::skip_header), for a log that may have transactions.
+    pub fn skip_batch(&mut self, batch: &Batch) {
         let header = batch.header();
         let first_offset = self.producers.transactions().first_offset(header.producer_id);
-        let is_spent = required!(MarkerRemovedEarly, first_offset.is_none());
-        if header.is_control() && is_spent && self.spent_markers.len() < SPENT_MARKERS_MAX {
-            self.spent_markers.push(header.base_offset);
+        let is_empty = required!(MarkerRemovedEarly, first_offset.is_none());
+        if header.is_control() && is_empty && self.empty_markers.len() < EMPTY_MARKERS_MAX {
+            self.empty_markers.push(header.base_offset);
         }
         self.advance(batch);
         self.clean_end = self.end;
@@ -166,15 +166,15 @@ impl Newest {
     }
 
     /// Reads the next batch and its keys.
-    pub fn take_in(&mut self, batch: &Batch) {
-        self.take_in_within(batch, &mut Work::unlimited()).expect("the budget is unlimited");
+    pub fn add_batch(&mut self, batch: &Batch) {
+        self.add_batch_within(batch, &mut Work::unlimited()).expect("the budget is unlimited");
     }
 
-    /// As [`take_in`](Self::take_in), under a CPU budget.
+    /// As [`add_batch`](Self::add_batch), under a CPU budget.
     ///
     /// # Errors
     /// The budget ran out. The batch was not added.
-    pub fn take_in_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
+    pub fn add_batch_within(&mut self, batch: &Batch, work: &mut Work) -> Result<(), OverBudget> {
         let header = batch.header();
         // A batch that cannot be decoded to its end supersedes no record, so it is checked first.
         if !header.is_control()
@@ -193,23 +193,23 @@ impl Newest {
     }
 
     /// Whether a producer's state depends on this batch.
-    fn needs(&self, header: &BatchHeader, terms: &Terms) -> bool {
+    fn needs(&self, header: &BatchHeader, options: &CleanOptions) -> bool {
         mutant!(CleanForgetsProducers, return false);
         let producer = self
             .producers
             .get(header.producer_id)
-            .filter(|_| terms.producers.contains(&header.producer_id));
+            .filter(|_| options.producers.contains(&header.producer_id));
         producer.is_some_and(|producer| {
             producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
         })
     }
 
     /// Whether a marker no longer says anything about a batch or a producer.
-    fn is_obsolete(&self, marker: &BatchHeader, terms: &Terms) -> bool {
+    fn is_obsolete(&self, marker: &BatchHeader, options: &CleanOptions) -> bool {
         let is_last = self.last_markers.get(&marker.producer_id) == Some(&marker.base_offset);
         marker.is_transactional()
-            && self.spent_markers.binary_search(&marker.base_offset).is_ok()
-            && !(is_last && terms.producers.contains(&marker.producer_id))
+            && self.empty_markers.binary_search(&marker.base_offset).is_ok()
+            && !(is_last && options.producers.contains(&marker.producer_id))
     }
 
     fn has_newer(&self, key: Digest, offset: Offset) -> bool {
@@ -219,7 +219,7 @@ impl Newest {
 
 /// What compaction leaves of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum Retained {
     /// All of it.
     Whole,
     /// Nothing.
@@ -230,76 +230,76 @@ pub enum Left {
 
 /// What is left of a batch in a log that holds `newest`.
 #[must_use]
-pub fn left_of(batch: &Batch, newest: &Newest, terms: &Terms) -> Left {
-    left_of_within(batch, newest, terms, &mut Work::unlimited()).expect("the budget is unlimited")
+pub fn filter_batch(batch: &Batch, newest: &CleanerState, options: &CleanOptions) -> Retained {
+    filter_batch_within(batch, newest, options, &mut Work::unlimited()).expect("the budget is unlimited")
 }
 
-/// As [`left_of`], under a CPU budget.
+/// As [`filter_batch`], under a CPU budget.
 ///
 /// # Errors
 /// The budget ran out.
-pub fn left_of_within(
+pub fn filter_batch_within(
     batch: &Batch,
-    newest: &Newest,
-    terms: &Terms,
+    newest: &CleanerState,
+    options: &CleanOptions,
     work: &mut Work,
-) -> Result<Left, OverBudget> {
+) -> Result<Retained, OverBudget> {
     let header = batch.header();
     // Beyond the keys that were read, no older record has been removed, so no tombstone may be
     // removed either.
     let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end)
     else {
-        return Ok(Left::Whole);
+        return Ok(Retained::Whole);
     };
-    if header.is_control() && !newest.is_obsolete(header, terms) {
-        return Ok(Left::Whole);
+    if header.is_control() && !newest.is_obsolete(header, options) {
+        return Ok(Retained::Whole);
     }
     let horizon = header.delete_horizon();
-    let is_past_horizon = horizon.is_some_and(|horizon| terms.wall >= horizon);
-    let is_over = required!(TombstoneEarly, is_past_horizon && !terms.keeps_tombstones);
+    let is_past_horizon = horizon.is_some_and(|horizon| options.wall >= horizon);
+    let is_retention_over = required!(TombstoneEarly, is_past_horizon && !options.keeps_tombstones);
     let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
     let read = read_records(batch, newest.salt, work, |records| {
         let first = kept.len();
         kept.extend(records.iter().map(|record| {
             header.is_control() || !newest.has_newer(record.key, record.head.offset(header))
         }));
-        for (Record { head, body, .. }, stays) in records.iter().zip(&mut kept[first..]) {
+        for (Record { head, body, .. }, is_kept) in records.iter().zip(&mut kept[first..]) {
             let is_tombstone = !body.has_value || header.is_control();
-            let is_expired = is_tombstone && is_over;
+            let is_expired = is_tombstone && is_retention_over;
             // Compacted topics reject records without a key, but this topic was not always
             // compacted.
-            *stays &= body.has_key && !is_aborted && !is_expired;
-            if *stays {
+            *is_kept &= body.has_key && !is_aborted && !is_expired;
+            if *is_kept {
                 latest = latest.max(Some(head.timestamp(header)));
                 has_tombstone |= is_tombstone;
             }
         }
     });
     if finished(read)?.is_err() {
-        return Ok(Left::Whole);
+        return Ok(Retained::Whole);
     }
-    let is_remembered = newest.needs(header, terms);
+    let has_producer_state = newest.needs(header, options);
     let needs_horizon =
         has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
-    let fresh =
-        needs_horizon.then(|| Timestamp(terms.wall.0.saturating_add(terms.delete_retention_ms)));
+    let new_horizon =
+        needs_horizon.then(|| Timestamp(options.wall.0.saturating_add(options.delete_retention_ms)));
     // This keeps a committed batch after each gap. Every in-sync replica has that batch's epoch,
     // and so is never asked to truncate within the gap.
     let is_last = header.next_offset() == newest.end;
-    if !kept.contains(&true) && !is_remembered && !is_last {
+    if !kept.contains(&true) && !has_producer_state && !is_last {
         if header.is_control() {
             probe!("compaction removes a transaction marker");
         }
-        return Ok(Left::Nothing);
+        return Ok(Retained::Nothing);
     }
     if header.is_control() && !kept.contains(&true) {
-        return Ok(Left::Whole);
+        return Ok(Retained::Whole);
     }
-    if !kept.contains(&false) && fresh.is_none() {
-        return Ok(Left::Whole);
+    if !kept.contains(&false) && new_horizon.is_none() {
+        return Ok(Retained::Whole);
     }
-    let reduced = finished(retain(batch, &kept, latest.filter(|_| !is_remembered), fresh, work))?;
-    Ok(Left::Some(reduced.expect("the batch was just decoded")))
+    let reduced = finished(retain(batch, &kept, latest.filter(|_| !has_producer_state), new_horizon, work))?;
+    Ok(Retained::Some(reduced.expect("the batch was just decoded")))
 }
 
 struct Record {
@@ -339,7 +339,7 @@ fn read_records(
 
 /// The part of a log that may be compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dirt {
+pub struct DirtySection {
     /// The first offset that was never compacted.
     pub from: Offset,
     /// Exclusive: the base offset of the first segment that may not be cleaned.
@@ -352,7 +352,7 @@ pub struct Dirt {
     pub is_overdue: bool,
 }
 
-impl Dirt {
+impl DirtySection {
     /// Examines a log that starts at `start`, was cleaned up to `cleaned`, and is committed below
     /// `limit`. `None` if nothing may be cleaned.
     #[must_use]
@@ -365,7 +365,7 @@ impl Dirt {
         wall: Timestamp,
     ) -> Option<Self> {
         let from = cleaned.max(start);
-        let mut dirt =
+        let mut section =
             Self { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
         // The last batch is kept, because the active segment after it may be empty. Otherwise a
         // follower that fetches everything could end below its leader.
@@ -373,7 +373,7 @@ impl Dirt {
         for pair in segments.all()[..=last].windows(2) {
             let (segment, end) = (&pair[0], pair[1].base);
             if end <= from {
-                dirt.clean_bytes += segment.bytes;
+                section.clean_bytes += segment.bytes;
                 continue;
             }
             let age = |time: Timestamp| {
@@ -384,25 +384,25 @@ impl Dirt {
             if end > limit || (segment.bytes > 0 && is_young) {
                 break;
             }
-            dirt.is_overdue |= age(segment.first_timestamp) > config.max_compaction_lag_ms;
-            dirt.dirty_bytes += segment.bytes;
-            dirt.until = end;
+            section.is_overdue |= age(segment.first_timestamp) > config.max_compaction_lag_ms;
+            section.dirty_bytes += segment.bytes;
+            section.until = end;
         }
-        (dirt.dirty_bytes > 0).then_some(dirt)
+        (section.dirty_bytes > 0).then_some(section)
     }
 
     /// The dirty ratio, in parts per million.
     #[must_use]
-    pub fn ppm(&self) -> u32 {
-        let ppm = u128::from(self.dirty_bytes) * 1_000_000
+    pub fn dirty_ppm(&self) -> u32 {
+        let dirty_ppm = u128::from(self.dirty_bytes) * 1_000_000
             / u128::from(self.dirty_bytes + self.clean_bytes).max(1);
-        u32::try_from(ppm).expect("a share")
+        u32::try_from(dirty_ppm).expect("at most a million")
     }
 
     /// Whether it is time to clean it.
     #[must_use]
     pub fn is_due(&self, config: &TopicConfig) -> bool {
-        self.is_overdue || self.ppm() > config.min_cleanable_dirty_ppm
+        self.is_overdue || self.dirty_ppm() > config.min_cleanable_dirty_ppm
     }
 }
 

@@ -39,7 +39,7 @@ impl Log {
         assert_eq!(self.end, source.end, "the copy of {} is incomplete", self.name);
         self.raise_start(source.start, ops);
         self.copy_epochs(source, self.end, ops);
-        self.learn_producers(&source.producers);
+        self.adopt_producers(&source.producers);
         self.segments.copy_write_times(&source.segments);
     }
 

@@ -35,14 +35,14 @@ impl Epochs {
         &self.0
     }
 
-    /// The largest known epoch at or below `asked`, and its end offset (`OffsetForLeaderEpoch`). An
+    /// The largest known epoch at or below `requested`, and its end offset (`OffsetForLeaderEpoch`). An
     /// epoch older than all known ones ends where the first known one starts: a follower's later
     /// records of that epoch were never committed, or have been deleted here (Kafka's
     /// `LeaderEpochFileCache.endOffsetFor`).
     #[must_use]
-    pub fn end_of(&self, asked: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
-        let next = self.0.partition_point(|(epoch, _)| *epoch <= asked);
-        let known = next.checked_sub(1).map_or(asked, |at| self.0[at].0);
+    pub fn end_of(&self, requested: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
+        let next = self.0.partition_point(|(epoch, _)| *epoch <= requested);
+        let known = next.checked_sub(1).map_or(requested, |at| self.0[at].0);
         (known, self.0.get(next).map_or(log_end, |(_, start)| *start))
     }
 
@@ -56,7 +56,7 @@ impl Epochs {
     /// Whether a batch that was read back from this log has the epoch in which it was written. No
     /// checksum covers the epoch, because leaders overwrite it.
     #[must_use]
-    pub fn explain(&self, header: &BatchHeader) -> bool {
+    pub fn matches_batch(&self, header: &BatchHeader) -> bool {
         let expected = self.at(header.base_offset);
         required!(RottenEpochTaken, expected.is_none_or(|epoch| epoch == header.leader_epoch))
     }
@@ -65,7 +65,7 @@ impl Epochs {
     /// batch's epoch must be neither below that of its predecessor nor above `current`
     /// (KAFKA-18723).
     #[must_use]
-    pub fn followed_by(&self, batches: &[Batch], current: LeaderEpoch) -> usize {
+    pub fn valid_prefix_len(&self, batches: &[Batch], current: LeaderEpoch) -> usize {
         let mut last = self.latest().unwrap_or(LeaderEpoch(-1));
         for (count, batch) in batches.iter().enumerate() {
             let epoch = batch.header().leader_epoch;
@@ -78,21 +78,21 @@ impl Epochs {
     }
 
     /// Removes the epochs that start at or after `end`.
-    pub fn cut_end(&mut self, end: Offset) {
+    pub fn truncate_from_end(&mut self, end: Offset) {
         self.0.retain(|(_, start)| *start < end);
     }
 
     /// Removes the epochs that have no record in `start..end`. An empty log keeps its newest epoch,
     /// as it does when its records are deleted. Otherwise it would not learn that an unclean leader
     /// never had them.
-    pub fn cut_to(&mut self, start: Offset, end: Offset) {
+    pub fn truncate_to(&mut self, start: Offset, end: Offset) {
         let is_emptied = start == end && start > Offset::ZERO;
-        self.cut_end(if is_emptied { end.plus(1) } else { end });
+        self.truncate_from_end(if is_emptied { end.plus(1) } else { end });
     }
 
     /// Moves the start to `start`. The epoch that contains `start` now starts there, and older ones
     /// are removed.
-    pub fn cut_start(&mut self, start: Offset) {
+    pub fn truncate_from_start(&mut self, start: Offset) {
         let keep = self.0.partition_point(|(_, at)| *at <= start).saturating_sub(1);
         self.0.drain(..keep);
         if let Some(first) = self.0.first_mut() {
@@ -105,7 +105,7 @@ impl Epochs {
     pub fn encode(&self) -> String {
         let mut text = format!("0\n{}\n", self.0.len());
         for (epoch, start) in &self.0 {
-            writeln!(text, "{epoch} {start}").expect("a string takes everything");
+            writeln!(text, "{epoch} {start}").expect("writing to a String cannot fail");
         }
         text
     }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_that_wrote_nothing_is_forgotten_by_the_next() {
+    fn an_empty_epoch_is_replaced_by_the_next() {
         let mut epochs = three();
         epochs.assign(LeaderEpoch(5), Offset(20));
         assert_eq!(epochs.entries().last(), Some(&(LeaderEpoch(5), Offset(20))));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_epoch_is_answered_by_the_largest_below() {
+    fn an_unknown_epoch_resolves_to_the_largest_below_it() {
         let (epochs, end) = (three(), Offset(30));
         assert_eq!(epochs.end_of(LeaderEpoch(0), end), (LeaderEpoch(0), Offset(0)));
         assert_eq!(Epochs::default().end_of(LeaderEpoch(3), end), (LeaderEpoch(3), end));
@@ -165,19 +165,19 @@ mod tests {
     }
 
     #[test]
-    fn cuts_keep_what_still_holds_records() {
+    fn truncation_keeps_epochs_that_have_records() {
         let mut epochs = three();
-        epochs.cut_end(Offset(20));
+        epochs.truncate_from_end(Offset(20));
         assert_eq!(epochs.latest(), Some(LeaderEpoch(3)));
-        epochs.cut_start(Offset(12));
+        epochs.truncate_from_start(Offset(12));
         assert_eq!(epochs.entries(), [(LeaderEpoch(3), Offset(12))]);
     }
 
     #[test]
-    fn an_empty_log_remembers_of_which_epoch_it_was() {
+    fn an_empty_log_keeps_its_last_epoch() {
         let of = |start: i64, end: i64| {
             let mut epochs = three();
-            epochs.cut_to(Offset(start), Offset(end));
+            epochs.truncate_to(Offset(start), Offset(end));
             epochs.latest()
         };
         assert_eq!(
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checkpoint_reads_back_and_refuses_nonsense() {
+    fn the_checkpoint_round_trips_and_rejects_malformed_text() {
         assert_eq!(Epochs::decode(&three().encode()), Some(three()));
         for text in ["", "1\n0\n", "0\n2\n1 0\n", "0\n2\n2 0\n1 5\n", "0\n1\n1 x\n"] {
             assert_eq!(Epochs::decode(text), None, "{text:?}");

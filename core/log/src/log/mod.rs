@@ -2,8 +2,8 @@
 //! notified of their results.
 //!
 //! ```text
-//!        start ≤ high ≤ durable        durable = synced under fsync, written under page-cache
-//!                high ≤ written ≤ end  end: accepted, given to the store
+//!   start ≤ high watermark ≤ durable        durable: synced under fsync, else written
+//!           high watermark ≤ written ≤ end  end: accepted, and given to the store
 //! ```
 
 pub mod aborted;
@@ -25,7 +25,7 @@ pub mod transactions;
 pub use recovered::{FoundDir, FoundLog, Recovered};
 
 use bytes::Bytes;
-use clean::{Dirt, Terms};
+use clean::{DirtySection, CleanOptions};
 use epochs::Epochs;
 use klamm_config::{Durability, TopicConfig};
 use klamm_protocol::collections::SortedMap;
@@ -86,7 +86,7 @@ impl Log {
     #[must_use]
     pub fn new(id: LogId, name: String, durability: Durability, found: Recovered) -> Self {
         let mut epochs = found.epochs.clone();
-        epochs.cut_start(found.start);
+        epochs.truncate_from_start(found.start);
         let unsnapshotted = found.segments.last().filter(|_| found.snapshot != Some(found.end));
         Self {
             bytes_since_snapshot: unsnapshotted.map_or(0, |active| active.bytes),
@@ -194,8 +194,8 @@ impl Log {
     }
 
     /// Takes `wall` as the write time of the segments for which that is unknown.
-    pub fn date_segments(&mut self, wall: Timestamp) {
-        self.segments.date_unknown(wall);
+    pub fn fill_write_times(&mut self, wall: Timestamp) {
+        self.segments.fill_write_times(wall);
     }
 
     /// Its leader epochs.
@@ -221,29 +221,29 @@ impl Log {
     /// The last stable offset, given the high watermark: every transaction that began below it has
     /// a committed marker.
     #[must_use]
-    pub fn stable(&self, high: Offset) -> Offset {
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         let ending = self
             .unreplicated
-            .get(self.unreplicated.partition_point(|(marker, _)| *marker < high))
+            .get(self.unreplicated.partition_point(|(marker, _)| *marker < high_watermark))
             .map(|(_, oldest)| *oldest);
         let oldest =
             ending.or_else(|| self.producers.transactions().oldest().map(|(first, _)| first));
-        oldest.map_or(high, |first| first.max(self.start).min(high))
+        oldest.map_or(high_watermark, |first| first.max(self.start).min(high_watermark))
     }
 
     /// Compaction stays below this offset, so that it never acts on a marker that may still be
     /// truncated.
-    pub fn compactable(&self, high: Offset) -> Offset {
-        if high < self.recovered_end && !self.producers.transactions().is_empty() {
-            self.start.min(high)
+    pub fn compactable(&self, high_watermark: Offset) -> Offset {
+        if high_watermark < self.recovered_end && !self.producers.transactions().is_empty() {
+            self.start.min(high_watermark)
         } else {
-            self.stable(high)
+            self.last_stable_offset(high_watermark)
         }
     }
 
     /// The high watermark has advanced.
-    pub fn on_committed(&mut self, high: Offset) {
-        while self.unreplicated.pop_front_if(|(marker, _)| *marker < high).is_some() {}
+    pub fn on_committed(&mut self, high_watermark: Offset) {
+        while self.unreplicated.pop_front_if(|(marker, _)| *marker < high_watermark).is_some() {}
     }
 
     /// Completes the transaction indexes that sealed segments lack.
@@ -259,7 +259,7 @@ impl Log {
     }
 
     /// The store could not save the transaction index of the segment at `base`.
-    pub fn index_refused(&mut self, base: Offset) {
+    pub fn on_index_save_failed(&mut self, base: Offset) {
         self.producers.aborted_mut().unseal(base);
     }
 
@@ -335,14 +335,14 @@ impl Log {
         // epoch may have ended anywhere in it.
         let gap = self.end;
         if header.base_offset > gap {
-            probe!("a follower takes in a batch behind a gap");
+            probe!("a follower appends a batch after an offset gap");
             self.has_gaps = true;
         }
         let is_far = |base: Offset| header.last_offset().since(base) > i64::from(i32::MAX);
         if is_far(self.end) {
             // KAFKA-4451: after a large compaction gap, the relative offset would not fit in the
             // previous segment's files.
-            probe!("a segment begins behind a gap of billions");
+            probe!("a segment is rolled after an offset gap beyond 32 bits");
             self.end = header.base_offset;
         }
         let active = self.segments.active();
@@ -394,7 +394,7 @@ impl Log {
         self.snapshots.insert(self.end, false);
         let (name, bytes) = self.snapshot();
         (self.bytes_since_snapshot, self.snapshot_bytes) = (0, bytes.len() as u64);
-        ops.saves.push(SmallFile { name, bytes, holds: Holds::Producers(self.end) });
+        ops.saves.push(SmallFile { name, bytes, kind: FileKind::Producers(self.end) });
     }
 
     /// Takes a producer snapshot within the active segment every `interval` bytes, from which
@@ -403,7 +403,7 @@ impl Log {
     pub fn snapshot_if_due(
         &mut self,
         interval: u64,
-        high: Offset,
+        high_watermark: Offset,
         ops: &mut Ops,
     ) -> Vec<String> {
         let is_due = self.bytes_since_snapshot
@@ -413,7 +413,7 @@ impl Log {
             return Vec::new();
         }
         probe!("a producer snapshot is taken within a segment");
-        let committed = self.committed_snapshot(high).unwrap_or_default();
+        let committed = self.committed_snapshot(high_watermark).unwrap_or_default();
         let is_at_base = |at: &Offset| {
             self.segments.all().binary_search_by_key(at, |segment| segment.base).is_ok()
         };
@@ -428,16 +428,16 @@ impl Log {
 
     /// The last saved snapshot that is committed and within the durable part of the log. A later
     /// one may still be truncated.
-    fn committed_snapshot(&self, high: Offset) -> Option<Offset> {
+    fn committed_snapshot(&self, high_watermark: Offset) -> Option<Offset> {
         self.snapshots
-            .range(..=high.min(self.durable()))
+            .range(..=high_watermark.min(self.durable()))
             .rev()
             .find(|(_, is_saved)| **is_saved)
             .map(|(at, _)| *at)
     }
 
     /// Records whether the store has saved the epochs.
-    pub fn epochs_saved(&mut self, is_saved: bool) {
+    pub fn on_epochs_saved(&mut self, is_saved: bool) {
         if !is_saved {
             probe!("the epochs of a log could not be saved");
         }
@@ -469,7 +469,7 @@ impl Log {
     /// The producer snapshot, or the leader epochs if those are not saved yet.
     #[must_use]
     #[cfg(test)]
-    pub(crate) fn last_words(&self) -> (String, Bytes) {
+    pub(crate) fn first_shutdown_file(&self) -> (String, Bytes) {
         if self.epochs_unsaved || self.epochs_deferred {
             let SmallFile { name, bytes, .. } = self.epoch_checkpoint();
             return (name, bytes);
@@ -478,7 +478,7 @@ impl Log {
     }
 
     /// Records whether the store has saved the producer snapshot at `at`.
-    pub fn producers_saved(&mut self, at: Offset, is_saved: bool) {
+    pub fn on_snapshot_saved(&mut self, at: Offset, is_saved: bool) {
         if is_saved {
             self.snapshots.insert(at, true);
         } else {
@@ -494,7 +494,7 @@ impl Log {
 
     /// Adopts the producers of another copy of this log with the same end offset. The aborted
     /// transactions stay, since they describe this copy's records.
-    pub(crate) fn learn_producers(&mut self, producers: &Producers) {
+    pub(crate) fn adopt_producers(&mut self, producers: &Producers) {
         let aborted = std::mem::take(self.producers.aborted_mut());
         self.producers = producers.clone();
         *self.producers.aborted_mut() = aborted;
@@ -530,7 +530,7 @@ impl Log {
     }
 
     /// The store has written up to `end`.
-    pub fn wrote(&mut self, end: Offset) {
+    pub fn on_written(&mut self, end: Offset) {
         assert!(
             self.written <= end && end <= self.end,
             "written up to {end}, between {} and {}",
@@ -541,7 +541,7 @@ impl Log {
     }
 
     /// The store has synced up to `end`.
-    pub fn synced_to(&mut self, end: Offset) {
+    pub fn on_synced(&mut self, end: Offset) {
         assert!(end <= self.end, "synced up to {end}, past the end {}", self.end);
         self.syncing = false;
         self.synced = self.synced.max(end);
@@ -557,15 +557,15 @@ impl Log {
         self.start = to;
         // If the store recovers the log again, it must start there.
         ops.writes.push(StoreOp::Discard { log: self.id, start: to, below: Offset::ZERO });
-        self.epochs.cut_start(to);
+        self.epochs.truncate_from_start(to);
     }
 
     /// Discards the segments below the start offset whose producer state is in a durable snapshot.
     /// After a crash, nothing else would give a producer's next sequence. If there is no such
     /// snapshot, one is taken now and the segments are discarded later. A snapshot that is not
     /// committed, or is above the local durable offset, may be truncated away and does not count.
-    pub fn discard_segments(&mut self, high: Offset, ops: &mut Ops) {
-        if let Some(at) = self.committed_snapshot(high) {
+    pub fn discard_segments(&mut self, high_watermark: Offset, ops: &mut Ops) {
+        if let Some(at) = self.committed_snapshot(high_watermark) {
             self.discard_segments_below(at, ops);
         }
         mutant!(DiscardUnremembered, return self.discard_segments_below(self.end, ops));
@@ -575,7 +575,7 @@ impl Log {
             return;
         };
         if self.snapshots.range(base..).next().is_none() {
-            probe!("a producer snapshot is taken so that segments can go");
+            probe!("a producer snapshot is taken so that segments can be deleted");
             self.save_producers(ops);
         }
     }
@@ -587,7 +587,7 @@ impl Log {
             self.snapshots = self.snapshots.split_off(&below);
             mutant!(SegmentsStay, let below = Offset::ZERO);
             ops.writes.push(StoreOp::Discard { log: self.id, start: self.start, below });
-            self.file_epochs.cut_start(self.segments.all()[0].base);
+            self.file_epochs.truncate_from_start(self.segments.all()[0].base);
             // The store deletes their indexes with the segments.
             self.producers.aborted_mut().forget_below(self.segments.all()[0].base);
         }
@@ -606,14 +606,14 @@ impl Log {
 
     /// The inputs that a compaction of this log needs.
     #[must_use]
-    pub fn terms(
+    pub fn clean_options(
         &self,
         config: &TopicConfig,
         wall: Timestamp,
         key_bytes: u64,
         keeps_tombstones: bool,
-    ) -> Terms {
-        Terms {
+    ) -> CleanOptions {
+        CleanOptions {
             wall,
             keeps_tombstones,
             delete_retention_ms: config.delete_retention_ms,
@@ -625,24 +625,24 @@ impl Log {
 
     /// The part that may be compacted, if the log is committed below `limit`.
     #[must_use]
-    pub fn dirt(&self, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<Dirt> {
-        Dirt::of(&self.segments, self.start, self.cleaned, limit, config, wall)
+    pub fn dirty_section(&self, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<DirtySection> {
+        DirtySection::of(&self.segments, self.start, self.cleaned, limit, config, wall)
     }
 
     /// Applies a complete or partial compaction by the store. The producer snapshots of merged
     /// segments are removed if they are below the newest durable one, and so are their transaction
     /// indexes if they have no aborted records left. Returns the names of those files.
-    pub fn take_over_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
+    pub fn on_cleaned(&mut self, cleaned: &Cleaned) -> Vec<String> {
         self.has_gaps |= cleaned.has_gaps;
         self.cleaned = cleaned.dirty;
-        let joined = self.segments.replace(&cleaned.segments, cleaned.until);
+        let merged = self.segments.replace(&cleaned.segments, cleaned.until);
         let newest = self
             .snapshots
             .iter()
             .rev()
             .find(|(_, is_saved)| **is_saved)
             .map_or(Offset::ZERO, |(at, _)| *at);
-        let gone: Vec<Offset> = joined
+        let removed: Vec<Offset> = merged
             .into_iter()
             .filter(|base| *base < newest && self.snapshots.remove(base).is_some())
             .collect();
@@ -653,21 +653,21 @@ impl Log {
             self.segments.all().binary_search_by_key(base, |segment| segment.base).is_err()
         });
         let indexes = forgotten.into_iter().map(|base| aborted::index_path(&self.name, base));
-        gone.into_iter().map(|at| snapshot_path(&self.name, at)).chain(indexes).collect()
+        removed.into_iter().map(|at| snapshot_path(&self.name, at)).chain(indexes).collect()
     }
 
     fn epoch_checkpoint(&self) -> SmallFile {
         SmallFile {
             name: format!("{}/leader-epoch-checkpoint", self.name),
             bytes: self.file_epochs.encode().into(),
-            holds: Holds::Epochs,
+            kind: FileKind::Epochs,
         }
     }
 
     /// Checks the invariants that must hold after every step.
-    pub fn check(&self, high: Offset) {
-        assert!(self.start <= high, "start {} passed high {high} of {}", self.start, self.name);
-        assert!(high <= self.end, "high {high} passed the end {} of {}", self.end, self.name);
+    pub fn check(&self, high_watermark: Offset) {
+        assert!(self.start <= high_watermark, "start {} passed high {high_watermark} of {}", self.start, self.name);
+        assert!(high_watermark <= self.end, "high {high_watermark} passed the end {} of {}", self.end, self.name);
         assert!(
             self.written <= self.end,
             "written {} passed end {} of {}",
@@ -703,12 +703,12 @@ pub struct SmallFile {
     /// Its content.
     pub bytes: Bytes,
     /// The kind of content.
-    pub holds: Holds,
+    pub kind: FileKind,
 }
 
 /// What a small file of a log's folder holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holds {
+pub enum FileKind {
     /// The leader epochs of all segments.
     Epochs,
     /// The producers as of an offset.
@@ -737,8 +737,8 @@ mod tests {
         let mut ops = Ops::default();
         log.append_as_leader(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
         log.roll_segment(&mut ops);
-        log.wrote(Offset(1));
-        log.synced_to(Offset(1));
+        log.on_written(Offset(1));
+        log.on_synced(Offset(1));
         log.raise_start(Offset(1), &mut ops);
         log
     }
@@ -800,8 +800,8 @@ mod tests {
 
     /// KAFKA-4451: files store offsets relative to the segment's base offset, in 32 bits.
     #[test]
-    fn behind_a_gap_of_billions_a_segment_begins() {
-        passes!("a segment begins behind a gap of billions");
+    fn a_gap_beyond_32_bits_rolls_a_segment() {
+        passes!("a segment is rolled after an offset gap beyond 32 bits");
         let none = Properties::new();
         let config =
             TopicConfig::new(&none, Layers::of_static(&none));
@@ -842,7 +842,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_without_a_time_do_not_keep_what_is_behind_them() {
+    fn segments_without_timestamps_do_not_block_retention() {
         let none = Properties::new();
         let own =
             [("retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -862,25 +862,25 @@ mod tests {
             segment(20, 9, 5_000),
             segment(30, 9, 9_000),
         ]);
-        segments.date_unknown(Timestamp(5_000));
+        segments.fill_write_times(Timestamp(5_000));
         let from = |wall| segments.retained_from(Offset(0), Offset(99), &config, Timestamp(wall)).0;
         assert_eq!([from(6_000), from(6_001)], [0, 30]);
     }
 
-    fn discard(log: &mut Log, high: i64) -> Ops {
+    fn discard(log: &mut Log, high_watermark: i64) -> Ops {
         let mut ops = Ops::default();
-        log.discard_segments(Offset(high), &mut ops);
+        log.discard_segments(Offset(high_watermark), &mut ops);
         ops
     }
 
     const GOES: StoreOp = StoreOp::Discard { log: LogId(1), start: Offset(1), below: Offset(1) };
 
     #[test]
-    fn segments_go_when_a_snapshot_holds_their_producers() {
+    fn segments_are_deleted_once_a_snapshot_has_their_producers() {
         let mut log = rolled();
-        assert_eq!(discard(&mut log, 1), Ops::default(), "the snapshot of the roll is on its way");
-        log.producers_saved(Offset(1), true);
-        assert_eq!(discard(&mut log, 0), Ops::default(), "it may be cut off yet");
+        assert_eq!(discard(&mut log, 1), Ops::default(), "the snapshot of the roll is being saved");
+        log.on_snapshot_saved(Offset(1), true);
+        assert_eq!(discard(&mut log, 0), Ops::default(), "it may still be truncated");
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
         assert_eq!(log.segments().all().len(), 1);
     }
@@ -893,7 +893,7 @@ mod tests {
         let interval = 2 * u64::from(numbered(0).header().bytes);
         // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are
         // removed.
-        let append = |log: &mut Log, high: i64| {
+        let append = |log: &mut Log, high_watermark: i64| {
             let mut ops = Ops::default();
             log.append_as_leader(
                 &numbered(log.end().0 as i32),
@@ -902,8 +902,8 @@ mod tests {
                 Timestamp(1000),
                 &mut ops,
             );
-            log.synced_to(log.end());
-            let removed = log.snapshot_if_due(interval, Offset(high), &mut ops);
+            log.on_synced(log.end());
+            let removed = log.snapshot_if_due(interval, Offset(high_watermark), &mut ops);
             (!ops.saves.is_empty(), removed)
         };
         assert_eq!(
@@ -911,17 +911,17 @@ mod tests {
             [(false, vec![]), (false, vec![])],
             "the roll's is not saved yet"
         );
-        log.producers_saved(Offset(1), true);
+        log.on_snapshot_saved(Offset(1), true);
         assert_eq!(append(&mut log, 0), (true, vec![]));
         let first = log.end();
-        for (high, removed) in [
+        for (high_watermark, removed) in [
             (first, vec![]),
             (first.plus(1), vec![]),
             (first.plus(2), vec![snapshot_path("t-0", first)]),
         ] {
-            log.producers_saved(log.end(), true);
+            log.on_snapshot_saved(log.end(), true);
             assert_eq!(
-                [append(&mut log, high.0), append(&mut log, high.0)],
+                [append(&mut log, high_watermark.0), append(&mut log, high_watermark.0)],
                 [(false, vec![]), (true, removed)]
             );
         }
@@ -944,14 +944,14 @@ mod tests {
             ..Recovered::empty()
         };
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
-        assert_eq!(discard(&mut log, 0), Ops::default(), "it may be cut off yet");
+        assert_eq!(discard(&mut log, 0), Ops::default(), "it may still be truncated");
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
     }
 
     /// Seed 42 with three nodes: the log start offset was not durable when the node crashed, and
     /// the checkpoint assigned the first records to the next epoch.
     #[test]
-    fn the_file_of_epochs_tells_of_all_segments_that_are_there() {
+    fn the_epoch_checkpoint_covers_all_existing_segments() {
         let mut epochs = Epochs::default();
         [(11, 0), (12, 2)]
             .iter()
@@ -975,33 +975,33 @@ mod tests {
         let mut ops = Ops::default();
         log.roll_segment(&mut ops);
         assert!(ops.saves.is_empty(), "{ops:?}");
-        assert_eq!(log.last_words().0, "t-0/leader-epoch-checkpoint");
+        assert_eq!(log.first_shutdown_file().0, "t-0/leader-epoch-checkpoint");
         log.retry_saving_epochs(&mut ops);
-        assert!(matches!(&ops.saves[..], [SmallFile { holds: Holds::Epochs, .. }]), "{ops:?}");
-        log.epochs_saved(true);
-        assert_eq!(log.last_words().0, "t-0/00000000000000000003.snapshot");
+        assert!(matches!(&ops.saves[..], [SmallFile { kind: FileKind::Epochs, .. }]), "{ops:?}");
+        log.on_epochs_saved(true);
+        assert_eq!(log.first_shutdown_file().0, "t-0/00000000000000000003.snapshot");
     }
 
     /// Seed 2159: the disk was full.
     #[test]
     fn a_snapshot_that_could_not_be_saved_is_taken_again() {
         passes!("a producer snapshot could not be saved");
-        passes!("a producer snapshot is taken so that segments can go");
+        passes!("a producer snapshot is taken so that segments can be deleted");
         let mut log = rolled();
-        log.producers_saved(Offset(1), false);
+        log.on_snapshot_saved(Offset(1), false);
         let again = discard(&mut log, 1);
         assert!(again.writes.is_empty(), "{again:?}");
-        let [SmallFile { name, holds: Holds::Producers(Offset(1)), .. }] = &again.saves[..] else {
+        let [SmallFile { name, kind: FileKind::Producers(Offset(1)), .. }] = &again.saves[..] else {
             panic!("{again:?}")
         };
         assert_eq!(name, "t-0/00000000000000000001.snapshot");
         assert_eq!(discard(&mut log, 1), Ops::default(), "once at a time");
-        log.producers_saved(Offset(1), true);
+        log.on_snapshot_saved(Offset(1), true);
         assert_eq!(discard(&mut log, 1).writes, [GOES]);
     }
 
     #[test]
-    fn the_marks_of_a_log_are_in_order() {
+    fn check_detects_offsets_out_of_order() {
         rolled().check(Offset(1));
         panics("start 1 passed high 0", || rolled().check(Offset(0)));
         panics("high 2 passed the end 1", || rolled().check(Offset(2)));

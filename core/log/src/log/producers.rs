@@ -33,7 +33,7 @@ const ENTRY_BYTES: usize = 8 + 2 + 4 + 8 + 4 + 8 + 4 + 8;
 
 /// A batch that was appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Remembered {
+pub struct BatchMetadata {
     /// Its last sequence.
     pub last_sequence: Sequence,
     /// Its last offset.
@@ -45,7 +45,7 @@ pub struct Remembered {
 }
 
 /// What a snapshot has for a producer without batches, as in Kafka.
-const NO_BATCH: Remembered = Remembered {
+const NO_BATCH: BatchMetadata = BatchMetadata {
     last_sequence: Sequence(-1),
     last_offset: Offset::UNKNOWN,
     offset_delta: 0,
@@ -59,11 +59,11 @@ pub struct Producer {
     pub epoch: ProducerEpoch,
     /// Its newest batches, oldest first; at most `BATCHES_REMEMBERED`. Empty if only a transaction
     /// marker has this epoch.
-    pub batches: VecDeque<Remembered>,
+    pub batches: VecDeque<BatchMetadata>,
 }
 
 impl Producer {
-    fn remember(&mut self, batch: Remembered) {
+    fn push(&mut self, batch: BatchMetadata) {
         if self.batches.len() == BATCHES_REMEMBERED {
             self.batches.pop_front();
         }
@@ -131,7 +131,7 @@ impl Producers {
         if header.is_transactional() {
             self.transactions.on_batch(header);
         }
-        self.in_epoch(header).remember(Remembered {
+        self.in_epoch(header).push(BatchMetadata {
             last_sequence: header.last_sequence(),
             last_offset: header.last_offset(),
             offset_delta: header.last_offset_delta,
@@ -146,7 +146,7 @@ impl Producers {
     /// `INVALID_PRODUCER_EPOCH` for a fenced incarnation. `OUT_OF_ORDER_SEQUENCE_NUMBER` if a batch
     /// is missing before this one, or this one is older than the retained batches.
     /// `INVALID_TXN_STATE` for a batch outside of the producer's open transaction.
-    pub fn judge(&self, header: &BatchHeader) -> Result<Verdict, ErrorCode> {
+    pub fn check_batch(&self, header: &BatchHeader) -> Result<Verdict, ErrorCode> {
         if !header.is_idempotent() {
             return Ok(Verdict::Accept);
         }
@@ -168,14 +168,14 @@ impl Producers {
             let fresh = header.base_sequence == Sequence(0);
             return if fresh { accept } else { Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) };
         }
-        let known = producer.batches.iter().rev().find(|batch| {
+        let duplicate = producer.batches.iter().rev().find(|batch| {
             batch.last_sequence == header.last_sequence()
                 && batch.offset_delta == header.last_offset_delta
         });
         let newest = producer.batches.back().expect("checked above");
-        mutant!(WindowOne, let known = known.filter(|batch| *batch == newest));
-        if let Some(batch) = known {
-            probe!("a duplicate is answered with its own offset");
+        mutant!(WindowOne, let duplicate = duplicate.filter(|batch| *batch == newest));
+        if let Some(batch) = duplicate {
+            probe!("a duplicate batch is acknowledged with its original offset");
             mutant!(DupWrongOffset, let batch = newest);
             let last = batch.last_offset;
             return Ok(Verdict::Duplicate {
@@ -326,7 +326,7 @@ impl Producers {
             let marker = producer
                 .batches
                 .is_empty()
-                .then(|| Remembered { timestamp: self.transactions.since(*id), ..NO_BATCH });
+                .then(|| BatchMetadata { timestamp: self.transactions.since(*id), ..NO_BATCH });
             for batch in producer.batches.iter().chain(&marker) {
                 body.put_i64(id.0);
                 body.put_i16(producer.epoch.0);
@@ -365,7 +365,7 @@ impl Producers {
         for _ in 0..count {
             let id = ProducerId(file.get_i64());
             let epoch = ProducerEpoch(file.get_i16());
-            let batch = Remembered {
+            let batch = BatchMetadata {
                 last_sequence: Sequence(file.get_i32()),
                 last_offset: Offset(file.get_i64()),
                 offset_delta: file.get_i32(),
@@ -384,7 +384,7 @@ impl Producers {
                 return Err(BadSnapshot);
             }
             if batch.last_offset != NO_BATCH.last_offset {
-                producer.remember(batch);
+                producer.push(batch);
             }
         }
         Ok(producers)
@@ -421,11 +421,11 @@ mod tests {
     #[test]
     fn a_duplicate_from_before_the_open_transaction_is_recognized() {
         assert!(matches!(
-            in_transaction().judge(&header(0, 10, false)),
+            in_transaction().check_batch(&header(0, 10, false)),
             Ok(Verdict::Duplicate { base: Offset(0), .. })
         ));
         assert_eq!(
-            in_transaction().judge(&header(3, 10, false)),
+            in_transaction().check_batch(&header(3, 10, false)),
             Err(ErrorCode::INVALID_TXN_STATE)
         );
     }
@@ -435,10 +435,10 @@ mod tests {
         let mut copy = in_transaction().for_restart_at(Offset(2));
         assert_eq!(copy.transactions().oldest(), None);
         assert!(matches!(
-            copy.judge(&header(1, 30, true)),
+            copy.check_batch(&header(1, 30, true)),
             Ok(Verdict::Duplicate { base: Offset(1), .. })
         ));
-        assert_eq!(copy.judge(&header(2, 20, true)), Ok(Verdict::Accept));
+        assert_eq!(copy.check_batch(&header(2, 20, true)), Ok(Verdict::Accept));
         copy.replay(&header(2, 20, true));
         assert_eq!(copy.transactions().oldest(), Some((Offset(2), ProducerId(1))));
     }

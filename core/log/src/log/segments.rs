@@ -103,15 +103,15 @@ impl Segment {
     /// together do not roll together. It is derived from the segment's identity, so a reopened log
     /// rolls at the same point. Kafka draws a new value instead.
     fn jitter(&self, config: &TopicConfig) -> i64 {
-        let most = config.segment_jitter_ms.min(config.segment_ms);
-        if most <= 0 {
+        let jitter_max = config.segment_jitter_ms.min(config.segment_ms);
+        if jitter_max <= 0 {
             return 0;
         }
-        let told_apart = crc32c::crc32c_append(
+        let hash = crc32c::crc32c_append(
             crc32c::crc32c(&self.base.0.to_be_bytes()),
             &self.first_timestamp.0.to_be_bytes(),
         );
-        i64::from(told_apart) % most
+        i64::from(hash) % jitter_max
     }
 }
 
@@ -121,7 +121,7 @@ pub struct Segments {
     all: Vec<Segment>,
     /// Segments that end at or below this offset are discarded, even if they are still listed
     /// elsewhere.
-    gone: Offset,
+    discarded: Offset,
     /// When this replica last appended to each segment, by base offset. Entries of segments that
     /// compaction has joined to others stay.
     write_times: SortedMap<Offset, Timestamp>,
@@ -136,7 +136,7 @@ impl Segments {
         assert!(!segments.is_empty(), "a log has at least its active segment");
         Self {
             all: segments,
-            gone: Offset::ZERO,
+            discarded: Offset::ZERO,
             write_times: SortedMap::new(),
             active_since: None,
         }
@@ -190,7 +190,7 @@ impl Segments {
 
     /// Takes `wall` as the write time of the segments for which that is unknown, or in the future
     /// because a clock was ahead.
-    pub(crate) fn date_unknown(&mut self, wall: Timestamp) {
+    pub(crate) fn fill_write_times(&mut self, wall: Timestamp) {
         self.write_times.values_mut().for_each(|time| *time = wall.min(*time));
         self.active_since = self.active_since.map(|since| since.min(wall));
         for at in 0..self.all.len() {
@@ -211,12 +211,12 @@ impl Segments {
         self.write_times.range(self.all[at].base..end).map(|(_, time)| *time).max()
     }
 
-    fn is_aged(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
+    fn is_expired(&self, at: usize, config: &TopicConfig, wall: Timestamp) -> bool {
         let Some(written) = self.write_time(at) else { return false };
         let newest = self.all[at].max_timestamp;
-        let goes_by_append =
+        let uses_append_time =
             newest == Timestamp::NONE || (config.is_local_tier && newest > written);
-        has_expired(config, if goes_by_append { written } else { newest }, written, wall)
+        has_expired(config, if uses_append_time { written } else { newest }, written, wall)
     }
 
     /// Whether the active segment began without a timestamp more than `segment.ms` ago.
@@ -256,7 +256,7 @@ impl Segments {
     /// The largest timestamp and an offset that has it, the oldest if there are several. Segments
     /// that end at or below `start` are ignored.
     #[must_use]
-    pub fn youngest(&self, start: Offset) -> Option<(Timestamp, Offset)> {
+    pub fn max_timestamp(&self, start: Offset) -> Option<(Timestamp, Offset)> {
         let below = self.all.windows(2).take_while(|pair| pair[1].base <= start).count();
         let best = self.all[below..]
             .iter()
@@ -284,10 +284,10 @@ impl Segments {
         let mut from = start;
         for (at, segment) in self.all.iter().enumerate() {
             let Some(next) = self.all.get(at + 1).map(|s| s.base) else { break };
-            let aged = (segment.bytes == 0 && config.retention_ms.is_some())
-                || self.is_aged(at, config, wall);
+            let expired = (segment.bytes == 0 && config.retention_ms.is_some())
+                || self.is_expired(at, config, wall);
             let too_big = excess >= i128::from(segment.bytes);
-            if next > limit || !(aged || too_big || next <= start) {
+            if next > limit || !(expired || too_big || next <= start) {
                 break;
             }
             excess = excess.saturating_sub(i128::from(segment.bytes));
@@ -299,17 +299,17 @@ impl Segments {
     /// Whether all records of the active segment are past retention. It is then rolled, so that it
     /// can be deleted.
     #[must_use]
-    pub fn active_aged(&self, config: &TopicConfig, wall: Timestamp) -> bool {
-        self.active().bytes > 0 && self.is_aged(self.all.len() - 1, config, wall)
+    pub fn is_active_expired(&self, config: &TopicConfig, wall: Timestamp) -> bool {
+        self.active().bytes > 0 && self.is_expired(self.all.len() - 1, config, wall)
     }
 
     /// Forgets the segments that end at or below `below`. Returns whether any did.
     pub fn discard(&mut self, below: Offset) -> bool {
-        self.gone = self.gone.max(below);
-        let gone = self.all.windows(2).take_while(|pair| pair[1].base <= below).count();
-        self.all.drain(..gone);
+        self.discarded = self.discarded.max(below);
+        let discarded = self.all.windows(2).take_while(|pair| pair[1].base <= below).count();
+        self.all.drain(..discarded);
         self.write_times = self.write_times.split_off(&self.all[0].base);
-        gone > 0
+        discarded > 0
     }
 
     /// Replaces the segments below `until` with the output of a compaction. Returns the base
@@ -327,9 +327,9 @@ impl Segments {
         for (segment, time) in cleaned.iter().filter(|segment| segment.base < until).zip(times) {
             time.into_iter().for_each(|time| self.note_written(segment.base, time));
         }
-        self.discard(self.gone);
-        let is_there =
+        self.discard(self.discarded);
+        let exists =
             |base: Offset| self.all.binary_search_by_key(&base, |segment| segment.base).is_ok();
-        old.into_iter().map(|segment| segment.base).filter(|base| !is_there(*base)).collect()
+        old.into_iter().map(|segment| segment.base).filter(|base| !exists(*base)).collect()
     }
 }

@@ -43,9 +43,9 @@ impl SnapshotId {
 
 /// How a replica's log relates to the leader's, given its end offset and last epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Standing {
+pub enum PositionCheck {
     /// Its log is a prefix of the leader's.
-    Sound,
+    Valid,
     /// That epoch, or the one before it, ends at `end` in the leader's log. The replica diverges
     /// there or earlier.
     Diverging {
@@ -59,33 +59,33 @@ pub enum Standing {
     Behind(SnapshotId),
 }
 
-/// Validates a replica's position against the leader's log. `kept` are the leader's snapshots, in
+/// Validates a replica's position against the leader's log. `snapshots` are the leader's snapshots, in
 /// order. An epoch of −1 means a log without records.
-pub fn standing(
+pub fn check_position(
     (start, end): (Offset, Offset),
     epochs: &Epochs,
-    kept: &mut dyn DoubleEndedIterator<Item = SnapshotId>,
+    snapshots: &mut dyn DoubleEndedIterator<Item = SnapshotId>,
     (offset, epoch): (Offset, LeaderEpoch),
-) -> Standing {
-    let earliest = kept.next();
-    let latest = kept.next_back().or(earliest);
+) -> PositionCheck {
+    let earliest = snapshots.next();
+    let latest = snapshots.next_back().or(earliest);
     if let (Some(earliest), Some(latest)) = (earliest, latest) {
         let is_between = offset == start && start > Offset::ZERO && epoch != earliest.epoch;
         // A snapshot is shorter than the log that it replaces, so an empty replica always starts
         // from it.
         if offset == Offset::ZERO || offset < start || is_between || epoch < earliest.epoch {
-            return Standing::Behind(latest);
+            return PositionCheck::Behind(latest);
         }
     }
     if offset == Offset::ZERO && start == Offset::ZERO {
-        return Standing::Sound;
+        return PositionCheck::Valid;
     }
     // An epoch that only the snapshot below the log knows ends where the log's first one begins.
     let (known, at) = epochs.end_of(epoch, end);
     if known == epoch && at >= offset {
-        Standing::Sound
+        PositionCheck::Valid
     } else {
-        Standing::Diverging { epoch: known, end: at }
+        PositionCheck::Diverging { epoch: known, end: at }
     }
 }
 
@@ -100,27 +100,27 @@ mod tests {
     fn told(
         log: (i64, i64),
         entries: &[(i32, i64)],
-        kept: &[SnapshotId],
+        snapshots: &[SnapshotId],
         (offset, epoch): (i64, i32),
-    ) -> Standing {
+    ) -> PositionCheck {
         let mut epochs = Epochs::default();
         entries
             .iter()
             .for_each(|(epoch, start)| epochs.assign(LeaderEpoch(*epoch), Offset(*start)));
-        standing(
+        check_position(
             (Offset(log.0), Offset(log.1)),
             &epochs,
-            &mut kept.iter().copied(),
+            &mut snapshots.iter().copied(),
             (Offset(offset), LeaderEpoch(epoch)),
         )
     }
 
-    fn diverging(epoch: i32, end: i64) -> Standing {
-        Standing::Diverging { epoch: LeaderEpoch(epoch), end: Offset(end) }
+    fn diverging(epoch: i32, end: i64) -> PositionCheck {
+        PositionCheck::Diverging { epoch: LeaderEpoch(epoch), end: Offset(end) }
     }
 
     #[test]
-    fn names_are_kafkas_and_read_back() {
+    fn file_names_match_kafka_and_round_trip() {
         assert_eq!(
             id(7, 3).file(),
             "__cluster_metadata-0/00000000000000000007-0000000003.checkpoint"
@@ -137,43 +137,43 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_log_answers_for_itself() {
+    fn a_log_without_snapshots_validates_by_its_epochs() {
         let entries = [(1, 0), (3, 10)];
-        assert_eq!(told((0, 20), &entries, &[], (0, -1)), Standing::Sound);
-        assert_eq!(told((0, 20), &entries, &[], (20, 3)), Standing::Sound);
+        assert_eq!(told((0, 20), &entries, &[], (0, -1)), PositionCheck::Valid);
+        assert_eq!(told((0, 20), &entries, &[], (20, 3)), PositionCheck::Valid);
         assert_eq!(told((0, 20), &entries, &[], (12, 2)), diverging(1, 10));
         assert_eq!(told((0, 20), &entries, &[], (21, 3)), diverging(3, 20));
-        assert_eq!(told((0, 0), &[], &[], (0, -1)), Standing::Sound);
+        assert_eq!(told((0, 0), &[], &[], (0, -1)), PositionCheck::Valid);
     }
 
     #[test]
-    fn who_lacks_what_was_deleted_gets_the_latest_snapshot() {
-        let (log, entries, kept) = ((100, 200), [(5, 100), (7, 150)], [id(100, 5), id(180, 7)]);
-        let latest = Standing::Behind(id(180, 7));
+    fn a_replica_below_the_log_start_gets_the_latest_snapshot() {
+        let (log, entries, snapshots) = ((100, 200), [(5, 100), (7, 150)], [id(100, 5), id(180, 7)]);
+        let latest = PositionCheck::Behind(id(180, 7));
         for behind in [(0, -1), (50, 4), (99, 5), (100, 4), (120, 4)] {
-            assert_eq!(told(log, &entries, &kept, behind), latest, "{behind:?}");
+            assert_eq!(told(log, &entries, &snapshots, behind), latest, "{behind:?}");
         }
         for sound in [(100, 5), (150, 5), (180, 7), (200, 7)] {
-            assert_eq!(told(log, &entries, &kept, sound), Standing::Sound, "{sound:?}");
+            assert_eq!(told(log, &entries, &snapshots, sound), PositionCheck::Valid, "{sound:?}");
         }
-        assert_eq!(told(log, &entries, &kept, (160, 5)), diverging(5, 150));
+        assert_eq!(told(log, &entries, &snapshots, (160, 5)), diverging(5, 150));
     }
 
     #[test]
-    fn the_epoch_of_a_snapshot_is_known_though_no_record_of_it_is_left() {
-        let kept = [id(100, 5)];
-        assert_eq!(told((100, 120), &[(7, 100)], &kept, (100, 5)), Standing::Sound);
-        assert_eq!(told((100, 120), &[(7, 100)], &kept, (101, 5)), diverging(5, 100));
-        assert_eq!(told((100, 100), &[], &kept, (100, 5)), Standing::Sound);
-        assert_eq!(told((100, 100), &[], &kept, (0, -1)), Standing::Behind(id(100, 5)));
+    fn a_snapshots_epoch_is_known_without_its_records() {
+        let snapshots = [id(100, 5)];
+        assert_eq!(told((100, 120), &[(7, 100)], &snapshots, (100, 5)), PositionCheck::Valid);
+        assert_eq!(told((100, 120), &[(7, 100)], &snapshots, (101, 5)), diverging(5, 100));
+        assert_eq!(told((100, 100), &[], &snapshots, (100, 5)), PositionCheck::Valid);
+        assert_eq!(told((100, 100), &[], &snapshots, (0, -1)), PositionCheck::Behind(id(100, 5)));
     }
 
     #[test]
-    fn whoever_took_the_latest_snapshot_stands_well() {
+    fn the_position_after_the_latest_snapshot_is_valid() {
         for (log, entries) in
             [((100, 120), vec![(5, 100)]), ((0, 120), vec![(4, 0), (5, 90)]), ((100, 100), vec![])]
         {
-            assert_eq!(told(log, &entries, &[id(100, 5)], (100, 5)), Standing::Sound);
+            assert_eq!(told(log, &entries, &[id(100, 5)], (100, 5)), PositionCheck::Valid);
         }
     }
 }

@@ -21,7 +21,7 @@
 //! - A failed sync is never retried: the whole log directory goes offline, and all its outstanding
 //!   operations fail.
 
-use super::clean::Terms;
+use super::clean::CleanOptions;
 use super::segments::Segment;
 use super::{Recovered, SmallFile};
 use bytes::Bytes;
@@ -117,7 +117,7 @@ pub enum StoreOp {
         /// read.
         until: Offset,
         /// The other inputs to compaction.
-        terms: Box<Terms>,
+        terms: Box<CleanOptions>,
         /// The other replicas have compacted their logs up to here. Later tombstones and markers
         /// get no delete horizon yet.
         peers_cleaned: Offset,

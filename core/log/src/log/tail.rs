@@ -16,9 +16,9 @@ const LAST_FEW: usize = 8;
 
 /// The newest batches of all logs.
 #[derive(Clone, Debug)]
-pub struct Tails {
+pub struct TailCache {
     limit: u64,
-    held: u64,
+    bytes: u64,
     order: VecDeque<LogId>,
     logs: SortedMap<LogId, VecDeque<Batch>>,
     is_bypassed: bool,
@@ -35,23 +35,23 @@ pub struct InMemory {
     pub is_full: bool,
 }
 
-impl Tails {
+impl TailCache {
     /// Holds at most `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        Self { limit, held: 0, order: VecDeque::new(), logs: SortedMap::new(), is_bypassed: false }
+        Self { limit, bytes: 0, order: VecDeque::new(), logs: SortedMap::new(), is_bypassed: false }
     }
 
     /// Remembers a batch that was appended at the end of `log`.
     pub fn push(&mut self, log: LogId, batch: Batch) {
-        self.held += u64::from(batch.header().bytes);
+        self.bytes += u64::from(batch.header().bytes);
         guard!(TailsGrow, self.order.push_back(log));
         self.logs.entry(log).or_default().push_back(batch);
-        while self.held > self.limit {
+        while self.bytes > self.limit {
             let Some(oldest) = self.order.pop_front() else { break };
             let Some(batches) = self.logs.get_mut(&oldest) else { continue };
             let Some(batch) = batches.pop_front() else { continue };
-            self.held -= u64::from(batch.header().bytes);
+            self.bytes -= u64::from(batch.header().bytes);
             if batches.is_empty() {
                 self.logs.remove(&oldest);
             }
@@ -61,9 +61,9 @@ impl Tails {
     /// Checks the invariants that must hold after every step.
     pub fn check(&self) {
         assert!(
-            self.held <= self.limit,
+            self.bytes <= self.limit,
             "{} bytes of batches are held in memory, and {} may be",
-            self.held,
+            self.bytes,
             self.limit
         );
     }
@@ -77,7 +77,7 @@ impl Tails {
     /// Evicts a log that was deleted or truncated.
     pub fn forget(&mut self, log: LogId) {
         let Some(batches) = self.logs.remove(&log) else { return };
-        self.held -= batches.iter().map(|b| u64::from(b.header().bytes)).sum::<u64>();
+        self.bytes -= batches.iter().map(|b| u64::from(b.header().bytes)).sum::<u64>();
         self.order.retain(|other| *other != log);
     }
 
@@ -85,16 +85,16 @@ impl Tails {
     /// records from the cache would later miss the tombstone that was removed with them.
     pub fn forget_below(&mut self, log: LogId, offset: Offset) {
         let Some(batches) = self.logs.get_mut(&log) else { return };
-        let mut gone = batches.partition_point(|batch| batch.header().next_offset() <= offset);
-        self.held -=
-            batches.drain(..gone).map(|batch| u64::from(batch.header().bytes)).sum::<u64>();
+        let mut evicted = batches.partition_point(|batch| batch.header().next_offset() <= offset);
+        self.bytes -=
+            batches.drain(..evicted).map(|batch| u64::from(batch.header().bytes)).sum::<u64>();
         if batches.is_empty() {
             self.logs.remove(&log);
         }
         self.order.retain(|other| {
-            let goes = gone > 0 && *other == log;
-            gone -= usize::from(goes);
-            !goes
+            let is_evicted = evicted > 0 && *other == log;
+            evicted -= usize::from(is_evicted);
+            !is_evicted
         });
     }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     /// The first of the offsets 0 to 9 from which `log` is in memory.
-    fn held(tails: &Tails, log: u64) -> Option<i64> {
+    fn bytes(tails: &TailCache, log: u64) -> Option<i64> {
         (0..10).find(|from| {
             tails
                 .read(LogId(log), Offset(*from), Offset(10), 1)
@@ -189,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_found_however_far_from_the_end_it_lies() {
-        let (mut tails, end) = (Tails::new(u64::MAX), 3 * LAST_FEW as i64);
+    fn a_batch_is_found_at_any_distance_from_the_end() {
+        let (mut tails, end) = (TailCache::new(u64::MAX), 3 * LAST_FEW as i64);
         (1..end).for_each(|offset| tails.push(LogId(1), batch(offset)));
         for from in 0..=end {
             let found =
@@ -204,27 +204,27 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cleaned_is_forgotten_and_the_oldest_go_first_all_the_same() {
-        let mut tails = Tails::new(6 * u64::from(batch(0).header().bytes));
+    fn evicting_compacted_batches_preserves_the_eviction_order() {
+        let mut tails = TailCache::new(6 * u64::from(batch(0).header().bytes));
         for offset in 0..3 {
             tails.push(LogId(1), batch(offset));
             tails.push(LogId(2), batch(offset));
         }
         tails.forget_below(LogId(1), Offset(2));
-        assert_eq!((held(&tails, 1), held(&tails, 2)), (Some(2), Some(0)));
+        assert_eq!((bytes(&tails, 1), bytes(&tails, 2)), (Some(2), Some(0)));
         for offset in 3..6 {
             tails.push(LogId(2), batch(offset));
         }
-        assert_eq!((held(&tails, 1), held(&tails, 2)), (Some(2), Some(1)));
+        assert_eq!((bytes(&tails, 1), bytes(&tails, 2)), (Some(2), Some(1)));
         tails.forget_below(LogId(1), Offset(3));
-        assert_eq!((held(&tails, 1), held(&tails, 2)), (None, Some(1)));
+        assert_eq!((bytes(&tails, 1), bytes(&tails, 2)), (None, Some(1)));
     }
 
     #[test]
-    fn no_more_is_held_than_may_be() {
-        Tails { held: 10, ..Tails::new(10) }.check();
+    fn the_cache_stays_within_its_limit() {
+        TailCache { bytes: 10, ..TailCache::new(10) }.check();
         panics("11 bytes of batches are held in memory, and 10 may be", || {
-            Tails { held: 11, ..Tails::new(10) }.check()
+            TailCache { bytes: 11, ..TailCache::new(10) }.check()
         });
     }
 }

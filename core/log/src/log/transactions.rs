@@ -106,12 +106,12 @@ impl Transactions {
         self.open.remove(&first);
         if !marker.is_commit {
             let oldest = guard!(AbortIndexStopsEarly, self.oldest());
-            let stable = oldest.map_or(header.next_offset(), |(first, _)| first);
+            let last_stable_offset = oldest.map_or(header.next_offset(), |(first, _)| first);
             self.aborted.push(AbortedTxn {
                 producer: marker.producer,
                 first,
                 last: header.base_offset,
-                stable,
+                last_stable_offset,
             });
         }
     }

@@ -1,7 +1,7 @@
 //! The follower state of a partition: its leader and its high watermark. The broker's fetcher
 //! decides what to fetch, for all of a leader's partitions together.
 //!
-//! Invariants: `high` ≤ the log end offset, and a diverging tail is truncated before the leader's
+//! Invariants: `high_watermark` ≤ the log end offset, and a diverging tail is truncated before the leader's
 //! high watermark is adopted (KAFKA-14704).
 
 use crate::log::Log;
@@ -21,68 +21,68 @@ pub struct Follower {
     pub log: Log,
     /// Delayed consumer fetches, rechecked when the high watermark advances.
     pub fetches: BTreeSet<Token>,
-    high: Offset,
+    high_watermark: Offset,
     leader_start: Offset,
 }
 
 /// What a follower does after `OFFSET_OUT_OF_RANGE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Astray {
+pub enum OutOfRangeAction {
     /// The leader has deleted the records that the follower needs, or the logs do not overlap.
     /// Delete the whole log and start at this offset.
-    Begin(Offset),
+    Restart(Offset),
     /// The follower is ahead of the leader. Truncate to this offset; the leader epochs reveal any
     /// further divergence.
-    Cut(Offset),
+    Truncate(Offset),
     /// The offset is now within the leader's log. Fetch again.
     Fetch,
 }
 
 impl Follower {
-    /// Creates the follower state for `log`, in which everything below `high` is known to be
+    /// Creates the follower state for `log`, in which everything below `high_watermark` is known to be
     /// committed.
     #[must_use]
-    pub fn new(epoch: LeaderEpoch, leader: Option<BrokerId>, log: Log, high: Offset) -> Self {
-        let high = high.clamp(log.start(), log.end());
+    pub fn new(epoch: LeaderEpoch, leader: Option<BrokerId>, log: Log, high_watermark: Offset) -> Self {
+        let high_watermark = high_watermark.clamp(log.start(), log.end());
         let leader_start = log.start();
-        Self { epoch, leader, log, fetches: BTreeSet::new(), high, leader_start }
+        Self { epoch, leader, log, fetches: BTreeSet::new(), high_watermark, leader_start }
     }
 
     /// The high watermark.
     #[must_use]
-    pub fn high(&self) -> Offset {
-        self.high
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
     }
 
-    /// Decides how to continue, given the offset range `held` of the leader's log.
+    /// Decides how to continue, given the offset range `leader_range` of the leader's log.
     #[must_use]
-    pub fn astray(&self, held: &Range<Offset>) -> Astray {
+    pub fn on_out_of_range(&self, leader_range: &Range<Offset>) -> OutOfRangeAction {
         let end = self.log.end();
         // KAFKA-2143: an end offset above the leader's was mistaken for one below the leader's
         // start offset. A log that starts above the leader's end offset does not overlap with the
         // leader's log.
-        if end < held.start || self.log.start() > held.end {
-            Astray::Begin(held.start)
-        } else if end > held.end {
-            Astray::Cut(held.end)
+        if end < leader_range.start || self.log.start() > leader_range.end {
+            OutOfRangeAction::Restart(leader_range.start)
+        } else if end > leader_range.end {
+            OutOfRangeAction::Truncate(leader_range.end)
         } else {
-            Astray::Fetch
+            OutOfRangeAction::Fetch
         }
     }
 
     /// Applies the high watermark of a fetch response. Returns whether the local one advanced.
-    pub fn told_high(&mut self, high: Offset) -> bool {
-        let high = high.clamp(self.log.start(), self.log.end());
-        let has_advanced = high > self.high;
-        self.high = self.high.max(high);
+    pub fn update_high_watermark(&mut self, high_watermark: Offset) -> bool {
+        let high_watermark = high_watermark.clamp(self.log.start(), self.log.end());
+        let has_advanced = high_watermark > self.high_watermark;
+        self.high_watermark = self.high_watermark.max(high_watermark);
         // Clients are served up to the lower of the two.
-        self.log.on_committed(self.high.min(self.log.written()));
+        self.log.on_committed(self.high_watermark.min(self.log.written()));
         has_advanced
     }
 
     /// Records the leader's log start offset. The leader sends it only once, so it is kept until it
     /// can be applied.
-    pub fn told_start(&mut self, start: Offset) {
+    pub fn update_leader_start(&mut self, start: Offset) {
         self.leader_start = self.leader_start.max(start);
     }
 
@@ -90,7 +90,7 @@ impl Follower {
     /// empty log without producer state.
     #[must_use]
     pub fn start(&self) -> Offset {
-        self.leader_start.min(self.high).min(self.log.durable())
+        self.leader_start.min(self.high_watermark).min(self.log.durable())
     }
 }
 
@@ -107,13 +107,13 @@ mod tests {
     use klamm_protocol::testing::numbered;
     use klamm_protocol::time::Timestamp;
 
-    fn out_of_range(log: Range<i64>, held: Range<i64>) -> Astray {
+    fn out_of_range(log: Range<i64>, leader_range: Range<i64>) -> OutOfRangeAction {
         let (start, end) = (Offset(log.start), Offset(log.end));
         let found =
             Recovered { start, end, segments: vec![Segment::empty(start)], ..Recovered::empty() };
         let log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, found);
         Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, end)
-            .astray(&(Offset(held.start)..Offset(held.end)))
+            .on_out_of_range(&(Offset(leader_range.start)..Offset(leader_range.end)))
     }
 
     #[test]
@@ -130,34 +130,34 @@ mod tests {
             &mut Ops::default(),
         );
         let mut follower = Follower::new(LeaderEpoch(1), Some(BrokerId(2)), log, Offset(0));
-        follower.told_high(Offset(1));
-        follower.told_start(Offset(1));
+        follower.update_high_watermark(Offset(1));
+        follower.update_leader_start(Offset(1));
         assert_eq!(follower.start(), Offset(0));
-        follower.log.wrote(Offset(1));
-        follower.log.synced_to(Offset(1));
+        follower.log.on_written(Offset(1));
+        follower.log.on_synced(Offset(1));
         assert_eq!(follower.start(), Offset(1), "the leader does not have to send it again");
     }
 
     #[test]
     fn only_a_log_that_does_not_overlap_the_leaders_is_deleted() {
-        assert_eq!(out_of_range(0..9, 10..20), Astray::Begin(Offset(10)));
+        assert_eq!(out_of_range(0..9, 10..20), OutOfRangeAction::Restart(Offset(10)));
         assert_eq!(
             out_of_range(9..9, 10..10),
-            Astray::Begin(Offset(10)),
+            OutOfRangeAction::Restart(Offset(10)),
             "the leader has deleted everything"
         );
-        assert_eq!(out_of_range(15..21, 10..20), Astray::Cut(Offset(20)));
-        assert_eq!(out_of_range(0..21, 0..0), Astray::Cut(Offset(0)));
+        assert_eq!(out_of_range(15..21, 10..20), OutOfRangeAction::Truncate(Offset(20)));
+        assert_eq!(out_of_range(0..21, 0..0), OutOfRangeAction::Truncate(Offset(0)));
         assert_eq!(
             out_of_range(21..21, 0..0),
-            Astray::Begin(Offset(0)),
+            OutOfRangeAction::Restart(Offset(0)),
             "an unclean leader has nothing, and this replica deleted everything"
         );
-        assert_eq!(out_of_range(21..25, 10..20), Astray::Begin(Offset(10)));
+        assert_eq!(out_of_range(21..25, 10..20), OutOfRangeAction::Restart(Offset(10)));
         for end in [10, 15, 20] {
             assert_eq!(
                 out_of_range(0..end, 10..20),
-                Astray::Fetch,
+                OutOfRangeAction::Fetch,
                 "the leader has appended in the meantime"
             );
         }

@@ -42,7 +42,7 @@ impl Leader {
             return written;
         };
         let replicated =
-            |isr: &Isr| isr.replicated(written, &handover.candidates).max(self.high()).min(written);
+            |isr: &Isr| isr.replicated(written, &handover.candidates).max(self.high_watermark()).min(written);
         self.isr().map_or(written, replicated)
     }
 

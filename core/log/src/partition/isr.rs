@@ -26,7 +26,7 @@ struct Replica {
     /// When it was last caught up with the leader.
     caught_up: Instant,
     /// The time of its last fetch, and the leader's end offset at that time.
-    fetched: (Instant, Offset),
+    last_fetch: (Instant, Offset),
     /// The broker epoch of its last fetch (KIP-903).
     broker_epoch: i64,
     /// It has reported a corrupt batch in this leader epoch. Its re-replication begins a new epoch.
@@ -35,11 +35,11 @@ struct Replica {
 
 /// The result of the controller rejecting a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The rejection is final. Only the confirmed ISR counts.
-    ForGood,
+    Final,
     /// An earlier attempt may still be accepted. The confirmed ISR must be proposed to withdraw it.
-    TakesBack,
+    Withdrawn,
 }
 
 /// The in-sync replicas of a partition, as its leader sees them.
@@ -50,12 +50,12 @@ pub struct Isr {
     confirmed: BTreeSet<BrokerId>,
     proposed: Option<BTreeSet<BrokerId>>,
     /// The members of earlier proposals that may still be accepted.
-    doubted: BTreeSet<BrokerId>,
+    unresolved: BTreeSet<BrokerId>,
     /// The broker epoch of each proposed member at the time of the proposal.
     proposed_epochs: BTreeMap<BrokerId, i64>,
     partition_epoch: i32,
     min: usize,
-    is_placed: bool,
+    is_dir_assigned: bool,
     has_elr: bool,
 }
 
@@ -75,11 +75,11 @@ impl Isr {
             replicas: BTreeMap::new(),
             confirmed: isr.iter().copied().collect(),
             proposed: None,
-            doubted: BTreeSet::new(),
+            unresolved: BTreeSet::new(),
             proposed_epochs: BTreeMap::new(),
             partition_epoch,
             min: 1,
-            is_placed: true,
+            is_dir_assigned: true,
             has_elr: false,
         };
         new.assign(replicas, now);
@@ -99,7 +99,7 @@ impl Isr {
                 end: None,
                 start: Offset::UNKNOWN,
                 caught_up: now,
-                fetched: (now, Offset(i64::MAX)),
+                last_fetch: (now, Offset(i64::MAX)),
                 broker_epoch: -1,
                 is_corrupt: false,
             };
@@ -136,8 +136,8 @@ impl Isr {
 
     /// Sets whether the controller knows the directory of the leader's log. Nothing is committed
     /// until it does.
-    pub fn set_placed(&mut self, is_placed: bool) {
-        self.is_placed = is_placed;
+    pub fn set_dir_assigned(&mut self, is_dir_assigned: bool) {
+        self.is_dir_assigned = is_dir_assigned;
     }
 
     /// Sets whether the metadata lists eligible leader replicas (ELR).
@@ -167,14 +167,14 @@ impl Isr {
 
     /// Whether all replicas are confirmed to be in sync.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_replicated(&self) -> bool {
         self.confirmed.len() > self.replicas.len()
     }
 
     /// Whether a pending proposal, or an earlier one that may still be accepted, lists `id`.
     fn may_join(&self, id: BrokerId) -> bool {
         self.proposed.as_ref().is_some_and(|proposed| proposed.contains(&id))
-            || self.doubted.contains(&id)
+            || self.unresolved.contains(&id)
     }
 
     fn is_maximal(&self, id: BrokerId) -> bool {
@@ -182,17 +182,17 @@ impl Isr {
     }
 
     /// The members of the maximal ISR, unordered and possibly repeated.
-    pub fn counting(&self) -> impl Iterator<Item = &BrokerId> {
-        self.confirmed.iter().chain(self.proposed.iter().flatten()).chain(&self.doubted)
+    pub fn maximal_members(&self) -> impl Iterator<Item = &BrokerId> {
+        self.confirmed.iter().chain(self.proposed.iter().flatten()).chain(&self.unresolved)
     }
 
     /// The lowest durable end offset in the maximal ISR; `own` is the leader's. `None` if a member
-    /// has not fetched yet, the leader's [directory is not assigned](Self::set_placed), or the ISR
+    /// has not fetched yet, the leader's [directory is not assigned](Self::set_dir_assigned), or the ISR
     /// is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records committed then
     /// could be lost in an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
-        if !self.is_placed
+        if !self.is_dir_assigned
             || guard!(HwUnderMin, self.is_under_min())
             || guard!(IsrUnconfirmed, self.is_unconfirmed())
         {
@@ -215,7 +215,7 @@ impl Isr {
     /// The lowest log start offset of the leader (`own`) and the live followers. `Offset::UNKNOWN`
     /// if one of them has not fetched yet.
     #[must_use]
-    pub fn low(&self, own: Offset, is_live: impl Fn(BrokerId) -> bool) -> Offset {
+    pub fn low_watermark(&self, own: Offset, is_live: impl Fn(BrokerId) -> bool) -> Offset {
         self.replicas
             .iter()
             .filter(|(id, _)| is_live(**id))
@@ -230,11 +230,11 @@ impl Isr {
         })
     }
 
-    /// Selects a read replica among the confirmed members that satisfy `may` and whose log contains
+    /// Selects a read replica among the confirmed members that satisfy `is_eligible` and whose log contains
     /// `offset` or ends there: the highest end offset wins, then the latest caught-up time.
     /// Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
-    pub fn fullest(&self, offset: Offset, may: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub fn preferred_read_replica(&self, offset: Offset, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
         let is_member = |id: &BrokerId| required!(PreferredNotInSync, self.confirmed.contains(id));
         let holds = |replica: &Replica| {
             replica.start <= offset && replica.end >= Some(offset) && !replica.is_corrupt
@@ -242,40 +242,40 @@ impl Isr {
         let members = self
             .replicas
             .iter()
-            .filter(|(id, replica)| is_member(id) && holds(replica) && may(**id));
+            .filter(|(id, replica)| is_member(id) && holds(replica) && is_eligible(**id));
         members
             .max_by_key(|(id, replica)| (replica.end, replica.caught_up, **id))
             .map(|(id, _)| *id)
     }
 
-    /// Excludes a follower from [`fullest`](Self::fullest).
+    /// Excludes a follower from [`preferred_read_replica`](Self::preferred_read_replica).
     pub fn mark_corrupt(&mut self, follower: BrokerId) {
         if let Some(replica) = self.replicas.get_mut(&follower) {
             replica.is_corrupt = true;
         }
     }
 
-    /// Records a fetch from `id`, whose log durably holds the range `has`. `end` is the leader's
+    /// Records a fetch from `id`, whose log durably holds the range `range`. `end` is the leader's
     /// end offset.
-    pub fn fetched(
+    pub fn on_fetch(
         &mut self,
         now: Instant,
         id: BrokerId,
         broker_epoch: i64,
-        has: Range<Offset>,
+        range: Range<Offset>,
         end: Offset,
     ) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
-        let offset = has.end;
+        let offset = range.end;
         if offset >= end {
             replica.caught_up = now;
-        } else if guard!(CaughtUpOnlyAtEnd, offset >= replica.fetched.1) {
+        } else if guard!(CaughtUpOnlyAtEnd, offset >= replica.last_fetch.1) {
             // It has reached the leader's end offset as of its previous fetch, so it was caught up
             // at that time.
-            replica.caught_up = replica.caught_up.max(replica.fetched.0);
+            replica.caught_up = replica.caught_up.max(replica.last_fetch.0);
         }
-        replica.fetched = (now, end);
-        (replica.start, replica.end) = (has.start, Some(offset));
+        replica.last_fetch = (now, end);
+        (replica.start, replica.end) = (range.start, Some(offset));
         replica.broker_epoch = broker_epoch;
     }
 
@@ -290,10 +290,10 @@ impl Isr {
     }
 
     /// Excludes `pause`, during which no follower could fetch, from every follower's lag.
-    pub fn paused(&mut self, pause: Duration) {
+    pub fn exclude_pause(&mut self, pause: Duration) {
         for replica in self.replicas.values_mut() {
             replica.caught_up = replica.caught_up.after(pause);
-            replica.fetched.0 = replica.fetched.0.after(pause);
+            replica.last_fetch.0 = replica.last_fetch.0.after(pause);
         }
     }
 
@@ -313,26 +313,26 @@ impl Isr {
 
     /// Whether `id` has not fetched for longer than `lag_max`.
     #[must_use]
-    pub fn is_silent(&self, id: BrokerId, now: Instant, lag_max: Duration) -> bool {
-        self.replicas.get(&id).is_none_or(|replica| now.since(replica.fetched.0) > lag_max)
+    pub fn has_stopped_fetching(&self, id: BrokerId, now: Instant, lag_max: Duration) -> bool {
+        self.replicas.get(&id).is_none_or(|replica| now.since(replica.last_fetch.0) > lag_max)
     }
 
     /// Whether `id` lacks records below `end`, the leader's end offset, and has not been caught up
     /// for longer than `lag_max`.
-    pub fn lags(&self, id: BrokerId, now: Instant, lag_max: Duration, end: Offset) -> bool {
+    pub fn is_lagging(&self, id: BrokerId, now: Instant, lag_max: Duration, end: Offset) -> bool {
         self.replicas.get(&id).is_some_and(|replica| {
             replica.end < Some(end) && now.since(replica.caught_up) > lag_max
         })
     }
 
-    /// The expanded ISR to propose, if any. Adds the followers that satisfy `may` and have fetched
+    /// The expanded ISR to propose, if any. Adds the followers that satisfy `is_eligible` and have fetched
     /// up to `reached`: both the high watermark and the start of the leader epoch (KAFKA-7128: the
     /// high watermark may lag right after an election).
     #[must_use]
-    pub fn joined(
+    pub fn expanded(
         &self,
         reached: Offset,
-        may: impl Fn(BrokerId, i64) -> bool,
+        is_eligible: impl Fn(BrokerId, i64) -> bool,
     ) -> Option<BTreeSet<BrokerId>> {
         if self.proposed.is_some() {
             return None;
@@ -340,7 +340,7 @@ impl Isr {
         let is_ready = |replica: &Replica| replica.end.is_some_and(|end| end >= reached);
         let outside = self.replicas.iter().filter(|(id, _)| !self.confirmed.contains(*id));
         let mut isr: BTreeSet<BrokerId> = outside
-            .filter(|(id, replica)| is_ready(replica) && may(**id, replica.broker_epoch))
+            .filter(|(id, replica)| is_ready(replica) && is_eligible(**id, replica.broker_epoch))
             .map(|(id, _)| *id)
             .collect();
         if isr.is_empty() {
@@ -366,7 +366,7 @@ impl Isr {
             .confirmed
             .iter()
             .copied()
-            .filter(|id| !self.lags(*id, now, lag_max, end))
+            .filter(|id| !self.is_lagging(*id, now, lag_max, end))
             .collect();
         (isr.len() < self.confirmed.len()).then_some(isr)
     }
@@ -383,33 +383,33 @@ impl Isr {
     /// the confirmed ISR bumps the partition epoch, which invalidates all attempts. Until then,
     /// their members stay in the maximal ISR.
     fn withdraw(&mut self) {
-        self.doubted.extend(self.proposed.take().into_iter().flatten());
+        self.unresolved.extend(self.proposed.take().into_iter().flatten());
         self.propose(self.confirmed.clone());
     }
 
     /// Handles the rejection of the proposal. It is final unless an earlier attempt may still be
-    /// accepted (`may_be_granted`), or the proposal was itself withdrawing one that may.
-    pub fn refused(&mut self, may_be_granted: bool) -> Refusal {
-        if may_be_granted || !self.doubted.is_empty() {
+    /// accepted (`may_be_accepted`), or the proposal was itself withdrawing one that may.
+    pub fn on_rejected(&mut self, may_be_accepted: bool) -> Rejection {
+        if may_be_accepted || !self.unresolved.is_empty() {
             guard!(ProposalNotTakenBack, self.withdraw());
-            return Refusal::TakesBack;
+            return Rejection::Withdrawn;
         }
         self.proposed = None;
-        Refusal::ForGood
+        Rejection::Final
     }
 
     /// Handles the acceptance of the proposal, which may arrive before the metadata that it was
     /// based on. A removed member counts until that metadata arrives: if the minimum was raised
     /// earlier, the member may be in the ELR (KIP-966), and electing it would lose records
     /// committed without it.
-    pub fn granted(
+    pub fn on_accepted(
         &mut self,
         replicas: &[BrokerId],
         isr: &[BrokerId],
         partition_epoch: i32,
         now: Instant,
     ) {
-        let mut former = self.confirmed.iter().chain(&self.doubted);
+        let mut former = self.confirmed.iter().chain(&self.unresolved);
         let is_ahead = guard!(GrantedAhead, partition_epoch > self.partition_epoch);
         if is_ahead && !former.all(|member| isr.contains(member)) {
             probe!("an ISR shrink is accepted ahead of the metadata");
@@ -421,12 +421,12 @@ impl Isr {
             probe!("an ISR below the minimum expands ahead of the metadata");
             return;
         }
-        self.decided(replicas, isr, partition_epoch, now);
+        self.on_partition_state(replicas, isr, partition_epoch, now);
     }
 
     /// Applies the controller's partition state, unless its partition epoch is not newer than the
     /// known one.
-    pub fn decided(
+    pub fn on_partition_state(
         &mut self,
         replicas: &[BrokerId],
         isr: &[BrokerId],
@@ -446,7 +446,7 @@ impl Isr {
 
     pub fn abandon_proposals(&mut self) {
         self.proposed = None;
-        self.doubted.clear();
+        self.unresolved.clear();
     }
 }
 
@@ -460,7 +460,7 @@ mod tests {
         let mut isr = Isr::new(me, &[me], &[me], 0, Instant(0));
         isr.set_min(2);
         assert!(!isr.is_under_min(), "a topic with one replica accepts records");
-        isr.decided(&[me, second, third], &[me], 1, Instant(1));
+        isr.on_partition_state(&[me, second, third], &[me], 1, Instant(1));
         assert!(isr.is_under_min());
         assert_eq!(isr.committed(Offset(5)), None);
     }
@@ -471,9 +471,9 @@ mod tests {
         let lag_max = Duration::from_secs(30);
         let at = |seconds| Instant::default().after(Duration::from_secs(seconds));
         let mut isr = Isr::new(me, &[me, other], &[me, other], 0, at(0));
-        isr.fetched(at(10), other, 7, Offset(0)..Offset(5), Offset(5));
+        isr.on_fetch(at(10), other, 7, Offset(0)..Offset(5), Offset(5));
         // The pause lasts from second 20 to second 60.
-        isr.paused(Duration::from_secs(40));
+        isr.exclude_pause(Duration::from_secs(40));
         assert_eq!(
             isr.shrunk(at(60), lag_max, Offset(6)),
             None,
@@ -487,14 +487,14 @@ mod tests {
     fn a_possibly_accepted_member_counts_until_the_partition_epoch_changes() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
-        isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
+        isr.on_fetch(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
         isr.propose([me, other].into());
-        assert_eq!(isr.refused(true), Refusal::TakesBack);
+        assert_eq!(isr.on_rejected(true), Rejection::Withdrawn);
         assert_eq!(
             (isr.proposed(), isr.committed(Offset(9))),
             (Some(&[me].into()), Some(Offset(5)))
         );
-        isr.decided(&[me, other], &[me], 1, Instant(2));
+        isr.on_partition_state(&[me, other], &[me], 1, Instant(2));
         assert_eq!((isr.proposed(), isr.committed(Offset(9))), (None, Some(Offset(9))));
     }
 
@@ -502,46 +502,46 @@ mod tests {
     fn a_withdrawal_is_repeated_until_it_is_accepted() {
         let [me, other, third] = [1, 2, 3].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other, third], &[me, other], 0, Instant(0));
-        isr.fetched(Instant(1), other, 7, Offset(0)..Offset(9), Offset(9));
-        isr.fetched(Instant(1), third, 5, Offset(0)..Offset(9), Offset(9));
+        isr.on_fetch(Instant(1), other, 7, Offset(0)..Offset(9), Offset(9));
+        isr.on_fetch(Instant(1), third, 5, Offset(0)..Offset(9), Offset(9));
         isr.propose([me, other, third].into());
-        assert_eq!(isr.refused(true), Refusal::TakesBack);
+        assert_eq!(isr.on_rejected(true), Rejection::Withdrawn);
         // The withdrawal has a stale broker epoch of `other`, so no attempt of it can be accepted.
         // `third` is down, and would block the high watermark unless the withdrawal is repeated.
-        isr.fetched(Instant(2), other, 8, Offset(0)..Offset(12), Offset(12));
-        assert_eq!(isr.refused(false), Refusal::TakesBack);
+        isr.on_fetch(Instant(2), other, 8, Offset(0)..Offset(12), Offset(12));
+        assert_eq!(isr.on_rejected(false), Rejection::Withdrawn);
         assert_eq!(
             (isr.proposed(), isr.proposed_epoch(other), isr.committed(Offset(12))),
             (Some(&[me, other].into()), 8, Some(Offset(9)))
         );
-        isr.decided(&[me, other, third], &[me, other], 1, Instant(3));
+        isr.on_partition_state(&[me, other, third], &[me, other], 1, Instant(3));
         assert_eq!((isr.proposed(), isr.committed(Offset(12))), (None, Some(Offset(12))));
         isr.propose([me, other, third].into());
-        assert_eq!((isr.refused(false), isr.proposed()), (Refusal::ForGood, None));
+        assert_eq!((isr.on_rejected(false), isr.proposed()), (Rejection::Final, None));
     }
 
     #[test]
     fn a_removed_member_counts_until_the_metadata_confirms_the_removal() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me, other], 0, Instant(0));
-        isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(9));
+        isr.on_fetch(Instant(1), other, 7, Offset(0)..Offset(5), Offset(9));
         isr.propose([me].into());
-        isr.granted(&[me, other], &[me], 1, Instant(2));
+        isr.on_accepted(&[me, other], &[me], 1, Instant(2));
         assert_eq!(
             (isr.proposed(), isr.committed(Offset(9))),
             (Some(&[me].into()), Some(Offset(5)))
         );
         isr.set_min(2);
-        isr.decided(&[me, other], &[me], 1, Instant(3));
+        isr.on_partition_state(&[me, other], &[me], 1, Instant(3));
         assert_eq!(
             (isr.proposed(), isr.committed(Offset(9))),
             (None, None),
             "the minimum was raised before"
         );
         isr.propose([me, other].into());
-        isr.granted(&[me, other], &[me, other], 2, Instant(4));
+        isr.on_accepted(&[me, other], &[me, other], 2, Instant(4));
         assert_eq!(isr.committed(Offset(9)), None, "the minimum may have been raised further");
-        isr.decided(&[me, other], &[me, other], 2, Instant(5));
+        isr.on_partition_state(&[me, other], &[me, other], 2, Instant(5));
         assert_eq!((isr.proposed(), isr.committed(Offset(9))), (None, Some(Offset(5))));
     }
 
@@ -549,11 +549,11 @@ mod tests {
     fn a_proposal_keeps_the_broker_epoch_in_which_the_member_caught_up() {
         let [me, other] = [1, 2].map(BrokerId);
         let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
-        isr.fetched(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
-        let joined = isr.joined(Offset(5), |_, _| true).expect("the follower is caught up");
-        isr.propose(joined);
+        isr.on_fetch(Instant(1), other, 7, Offset(0)..Offset(5), Offset(5));
+        let expanded = isr.expanded(Offset(5), |_, _| true).expect("the follower is caught up");
+        isr.propose(expanded);
         // The follower restarts with an empty disk.
-        isr.fetched(Instant(2), other, 8, Offset(0)..Offset(0), Offset(5));
+        isr.on_fetch(Instant(2), other, 8, Offset(0)..Offset(0), Offset(5));
         assert_eq!(isr.proposed_epoch(other), 7);
     }
 }

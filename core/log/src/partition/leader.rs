@@ -1,8 +1,8 @@
 //! The leader state of a partition, which decides when an append is committed. It reads no records
 //! and does no I/O.
 //!
-//! Invariants: `high` ≤ the durable end offset of every member of the maximal ISR that has fetched,
-//! and `high` never decreases.
+//! Invariants: `high_watermark` ≤ the durable end offset of every member of the maximal ISR that has fetched,
+//! and `high_watermark` never decreases.
 
 use crate::log::Log;
 use crate::partition::handover::Handover;
@@ -36,7 +36,7 @@ pub enum Commit {
 pub struct Leader {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The log end offset at the start of this epoch. Until `high` reaches it, `high` may be below
+    /// The log end offset at the start of this epoch. Until `high_watermark` reaches it, `high_watermark` may be below
     /// the previous leader's (KIP-207).
     pub epoch_start: Offset,
     /// Its log.
@@ -48,7 +48,7 @@ pub struct Leader {
     /// with no other replica in sync).
     pub until_durable: Waits<ProduceWait>,
     /// Produce requests that wait for the high watermark (acks=all).
-    pub until_high: Waits<ProduceWait>,
+    pub until_committed: Waits<ProduceWait>,
     /// Delayed consumer fetches, rechecked when the high watermark advances.
     pub fetches: BTreeSet<Token>,
     /// Delayed follower fetches, rechecked after a write.
@@ -58,36 +58,36 @@ pub struct Leader {
     /// The end of the last append with acks=1. All records of earlier epochs count as such.
     pub acks_one_end: Offset,
     pub handover: Option<Handover>,
-    high: Offset,
+    high_watermark: Offset,
 }
 
 /// The high watermark advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advanced {
     /// The new high watermark.
-    pub high: Offset,
+    pub high_watermark: Offset,
 }
 
 impl Leader {
-    /// Creates the leader state for `log`, in which everything below `high` is known to be
+    /// Creates the leader state for `log`, in which everything below `high_watermark` is known to be
     /// committed.
     #[must_use]
-    pub fn new(epoch: LeaderEpoch, log: Log, high: Offset, commit: Commit) -> Self {
+    pub fn new(epoch: LeaderEpoch, log: Log, high_watermark: Offset, commit: Commit) -> Self {
         // A majority of the quorum may have records that are not yet durable locally.
         let limit = if matches!(commit, Commit::Quorum) { log.end() } else { log.durable() };
-        let high = high.clamp(log.start(), limit.max(log.start()));
+        let high_watermark = high_watermark.clamp(log.start(), limit.max(log.start()));
         Self {
             epoch,
             epoch_start: log.end(),
             until_written: Waits::default(),
             until_durable: Waits::default(),
-            until_high: Waits::default(),
+            until_committed: Waits::default(),
             fetches: BTreeSet::new(),
             replica_fetches: BTreeSet::new(),
             commit,
             acks_one_end: log.end(),
             handover: None,
-            high,
+            high_watermark,
             log,
         }
     }
@@ -95,14 +95,14 @@ impl Leader {
     /// The high watermark. All in-sync replicas have the records below it, and consumers read only
     /// those.
     #[must_use]
-    pub fn high(&self) -> Offset {
-        self.high
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
     }
 
     /// The last stable offset: the first offset of an open transaction, else the high watermark.
     #[must_use]
-    pub fn stable(&self) -> Offset {
-        self.log.stable(self.high)
+    pub fn last_stable_offset(&self) -> Offset {
+        self.log.last_stable_offset(self.high_watermark)
     }
 
     /// The ISR. `None` for the metadata log.
@@ -125,8 +125,8 @@ impl Leader {
     /// Whether the high watermark has reached the start of this epoch. Until then, the latest
     /// offset must not be reported (KIP-207).
     #[must_use]
-    pub fn knows_its_end(&self) -> bool {
-        required!(ElectServesLowHw, self.high >= self.epoch_start)
+    pub fn has_reached_epoch_start(&self) -> bool {
+        required!(ElectServesLowHw, self.high_watermark >= self.epoch_start)
     }
 
     /// Whether the high watermark needs only this broker's disk to reach `offset`.
@@ -140,21 +140,21 @@ impl Leader {
         self.advance_to(committed)
     }
 
-    /// Advances the high watermark to `high`, if that is higher.
-    pub fn advance_to(&mut self, high: Offset) -> Option<Advanced> {
-        if high <= self.high {
+    /// Advances the high watermark to `high_watermark`, if that is higher.
+    pub fn advance_to(&mut self, high_watermark: Offset) -> Option<Advanced> {
+        if high_watermark <= self.high_watermark {
             return None;
         }
         // A majority of voters may have records that are not yet durable locally.
         let limit =
             if matches!(self.commit, Commit::Quorum) { self.log.end() } else { self.log.durable() };
         assert!(
-            high <= limit,
-            "the high watermark {high} of {} would exceed {limit}",
+            high_watermark <= limit,
+            "the high watermark {high_watermark} of {} would exceed {limit}",
             self.log.name()
         );
-        self.high = high;
-        self.log.on_committed(high);
-        Some(Advanced { high })
+        self.high_watermark = high_watermark;
+        self.log.on_committed(high_watermark);
+        Some(Advanced { high_watermark })
     }
 }

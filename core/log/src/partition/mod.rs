@@ -37,26 +37,26 @@ pub struct Partition {
     pub owner: Owner,
     /// The incarnation of the log. Incremented when the log is truncated or recovered again, which
     /// invalidates store operations in flight.
-    pub life: u32,
+    pub incarnation: u32,
     /// The high watermark when the replica was last a leader or follower.
-    pub high: Offset,
+    pub high_watermark: Offset,
     /// A corrupt batch found in the log. The log stays in use until another replica can take over
     /// as leader.
-    pub damage: Option<Damage>,
+    pub corruption: Option<Corruption>,
     /// The previous leader state. The replica does not lead while its log is reopened, but its
     /// pending ISR change may still be accepted.
-    pub led: Option<Led>,
+    pub previous_leadership: Option<Leadership>,
     /// The batch to append first, once the log is open.
     pub first: Option<Batch>,
     /// The log operation that failed because the disk was full, until it succeeds.
-    pub refused: Option<Shape>,
+    pub failed_operation: Option<LogOperation>,
     /// The current role.
     pub role: Role,
 }
 
 /// A corrupt batch in a log that is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// The offset of the corruption.
     pub at: Offset,
     /// No other live replica had all records when it was found.
@@ -65,7 +65,7 @@ pub struct Damage {
 
 /// An operation on a whole log. While it runs, the replica is neither leader nor follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum LogOperation {
     /// Creates an empty log.
     Create,
     /// Recovers the log from its files.
@@ -90,7 +90,7 @@ pub enum Owner {
     Clients,
     /// A coordinator: of groups for `__consumer_offsets`, of transactions for
     /// `__transaction_state`, and of share partitions for `__share_group_state`.
-    Groups,
+    Coordinator,
     /// The controller: `__cluster_metadata`.
     Controller,
 }
@@ -104,7 +104,7 @@ impl Owner {
     pub fn of(topic: &str) -> Self {
         match topic {
             METADATA_TOPIC => Self::Controller,
-            OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_STATE_TOPIC => Self::Groups,
+            OFFSETS_TOPIC | TRANSACTIONS_TOPIC | SHARE_STATE_TOPIC => Self::Coordinator,
             _ => Self::Clients,
         }
     }
@@ -114,7 +114,7 @@ impl Owner {
     pub fn durability(self, configured: Durability) -> Durability {
         match self {
             Self::Controller => Durability::Fsync,
-            Self::Groups | Self::Clients => configured,
+            Self::Coordinator | Self::Clients => configured,
         }
     }
 }
@@ -146,15 +146,15 @@ pub enum Loss {
     Log,
     /// No data is lost. A log operation failed because the disk is full, and is retried when there
     /// is space.
-    Room,
+    DiskFull,
     /// The log is lost and the controller no longer relies on this replica, so it may be
     /// re-replicated.
-    Given,
+    Replaceable,
 }
 
 /// The state that a leader keeps in case it resumes in the same leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Led {
+pub struct Leadership {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The ISR, including any pending change.
@@ -166,11 +166,11 @@ pub struct Led {
 impl Role {
     /// The leader state to keep if this role ends now.
     #[must_use]
-    pub fn led(&self, now: Instant) -> Option<Led> {
+    pub fn leadership(&self, now: Instant) -> Option<Leadership> {
         mutant!(LedForgotten, return None);
         match self {
             Self::Leader(leader) => {
-                leader.isr().map(|isr| Led { epoch: leader.epoch, isr: isr.clone(), until: now })
+                leader.isr().map(|isr| Leadership { epoch: leader.epoch, isr: isr.clone(), until: now })
             }
             Self::Opening | Self::Follower(_) | Self::Offline { .. } => None,
         }
@@ -239,17 +239,17 @@ impl Partition {
 
     /// Whether the log is open and still contains the corrupt batch that was found in it.
     #[must_use]
-    pub fn holds_damage(&self) -> bool {
-        self.damage.zip(self.open_log()).is_some_and(|(damage, log)| damage.at >= log.start())
+    pub fn has_corruption(&self) -> bool {
+        self.corruption.zip(self.open_log()).is_some_and(|(corruption, log)| corruption.at >= log.start())
     }
 
     /// The high watermark.
     #[must_use]
-    pub fn high(&self) -> Offset {
+    pub fn high_watermark(&self) -> Offset {
         match &self.role {
-            Role::Leader(leader) => leader.high(),
-            Role::Follower(follower) => follower.high(),
-            Role::Opening | Role::Offline { .. } => self.high,
+            Role::Leader(leader) => leader.high_watermark(),
+            Role::Follower(follower) => follower.high_watermark(),
+            Role::Opening | Role::Offline { .. } => self.high_watermark,
         }
     }
 }

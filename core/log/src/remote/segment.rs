@@ -75,7 +75,7 @@ impl Index {
             producer: ProducerId(entry.get_i64()),
             first: Offset(entry.get_i64()),
             last: Offset(entry.get_i64()),
-            stable: Offset::UNKNOWN,
+            last_stable_offset: Offset::UNKNOWN,
         };
         Ok(Self {
             blocks,

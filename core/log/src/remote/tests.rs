@@ -325,7 +325,7 @@ fn aborted(first: i64, marker: i64) -> AbortedTxn {
         producer: ProducerId(first),
         first: Offset(first),
         last: Offset(marker),
-        stable: Offset::UNKNOWN,
+        last_stable_offset: Offset::UNKNOWN,
     }
 }
 

@@ -169,7 +169,7 @@ impl Plan {
                 topic.transactions.iter().enumerate().map(move |(at, it)| (topic, at, it))
             })
         };
-        let cut = all().filter(|(.., it)| it.is_cut).map(|(topic, at, _)| topic.partition(at));
+        let cut = all().filter(|(.., it)| it.is_incomplete).map(|(topic, at, _)| topic.partition(at));
         self.splits =
             cut.map(|name| format!("{name}: it ends inside a committed transaction")).collect();
         let Some(last_commit) =

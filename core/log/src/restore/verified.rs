@@ -11,7 +11,7 @@ use klamm_protocol::time::Timestamp;
 pub(super) struct Transactions {
     pub(super) last_commit: Option<Timestamp>,
     /// It has committed records whose marker it lacks.
-    pub(super) is_cut: bool,
+    pub(super) is_incomplete: bool,
 }
 
 /// A partition of the source.
@@ -85,7 +85,7 @@ impl Inspections {
         Verified {
             manifest,
             lost,
-            transactions: Transactions { last_commit, is_cut: !open.is_empty() },
+            transactions: Transactions { last_commit, is_incomplete: !open.is_empty() },
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Problem {
     /// The partition count of each topic that has a subscriber.
     pub(super) counts: Vec<u32>,
     /// The topics that each member subscribes to.
-    pub(super) wants: Vec<SortedSet<usize>>,
+    pub(super) subscriptions: Vec<SortedSet<usize>>,
     /// Each member's previous partitions, after resolving conflicting claims. It may no longer
     /// subscribe to their topics.
     pub(super) owned: Vec<Vec<Part>>,
@@ -50,13 +50,13 @@ pub(super) fn assign(
     topics: &BTreeMap<Topic, u32>,
     members: &BTreeMap<MemberId, Member>,
 ) -> StickyAssignment {
-    let wanted: Vec<(&Topic, u32)> = topics
+    let subscribed: Vec<(&Topic, u32)> = topics
         .iter()
         .filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)))
         .map(|(topic, count)| (topic, *count))
         .collect();
     let ids: Vec<&MemberId> = members.keys().collect();
-    let problem = Problem::new(&wanted, members);
+    let problem = Problem::new(&subscribed, members);
     let solution = if have_same_subscriptions(members) {
         sticky_equal::solve(&problem)
     } else {
@@ -64,7 +64,7 @@ pub(super) fn assign(
     };
     let transferring =
         solution.transferring.unwrap_or_else(|| problem.transferring(&solution.parts));
-    let name = |(topic, number): Part| partition(wanted[topic].0, number);
+    let name = |(topic, number): Part| partition(subscribed[topic].0, number);
     StickyAssignment {
         assignment: ids
             .iter()
@@ -79,22 +79,22 @@ pub(super) fn assign(
 }
 
 fn have_same_subscriptions(members: &BTreeMap<MemberId, Member>) -> bool {
-    let mut wanted = members.values().map(|member| &member.topics);
-    let first = wanted.next();
-    wanted.all(|topics| Some(topics) == first)
+    let mut subscribed = members.values().map(|member| &member.topics);
+    let first = subscribed.next();
+    subscribed.all(|topics| Some(topics) == first)
 }
 
 impl Problem {
-    fn new(wanted: &[(&Topic, u32)], members: &BTreeMap<MemberId, Member>) -> Self {
-        let position = |topic: &Topic| wanted.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
-        let wants = members
+    fn new(subscribed: &[(&Topic, u32)], members: &BTreeMap<MemberId, Member>) -> Self {
+        let position = |topic: &Topic| subscribed.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
+        let subscriptions = members
             .values()
             .map(|member| member.topics.iter().filter_map(position).collect())
             .collect();
         let exists = |owned: &TopicPartition| {
             let topic = position(&owned.topic)?;
             let number = u32::try_from(owned.partition.0).ok()?;
-            (number < wanted[topic].1).then_some((topic, number))
+            (number < subscribed[topic].1).then_some((topic, number))
         };
         let claims: Vec<(i32, Vec<Part>)> = members
             .values()
@@ -103,8 +103,8 @@ impl Problem {
         let (owned, disputed) = resolve_claims(&claims);
         let previous = older_claims(&claims);
         Self {
-            counts: wanted.iter().map(|(_, count)| *count).collect(),
-            wants,
+            counts: subscribed.iter().map(|(_, count)| *count).collect(),
+            subscriptions,
             owned,
             disputed,
             previous,
@@ -155,7 +155,7 @@ fn resolve_claims(claims: &[(i32, Vec<Part>)]) -> (Vec<Vec<Part>>, SortedSet<Par
             }
             let others = claims[other].0;
             if guard!(OwnedOfOldGeneration, *generation < others) {
-                probe!("sticky: a newer claim holds");
+                probe!("sticky: the claim of a newer generation wins");
                 owner.insert(*part, other);
                 continue;
             }

@@ -10,31 +10,31 @@ use crate::probe;
 struct Builder<'a> {
     problem: &'a Problem,
     /// The minimum number of partitions per member.
-    least: usize,
-    /// The maximum number of partitions per member: `least`, or one more.
-    most: usize,
-    /// How many members may still get more than `least`.
+    min_quota: usize,
+    /// The maximum number of partitions per member: `min_quota`, or one more.
+    max_quota: usize,
+    /// How many members may still get more than `min_quota`.
     extras_left: usize,
     parts: Vec<Vec<Part>>,
     /// The partitions that members owned beyond their quota, and their previous owners.
     revoked: SortedMap<Part, MemberIndex>,
-    below_least: Vec<MemberIndex>,
-    at_least: VecDeque<MemberIndex>,
+    below_min: Vec<MemberIndex>,
+    at_min: VecDeque<MemberIndex>,
     transferring: SortedMap<Part, MemberIndex>,
 }
 
 pub(super) fn solve(problem: &Problem) -> Solution {
-    let members = problem.wants.len();
+    let members = problem.subscriptions.len();
     let total = problem.all_parts().count();
     let mut builder = Builder {
         problem,
-        least: total / members,
-        most: total.div_ceil(members),
+        min_quota: total / members,
+        max_quota: total.div_ceil(members),
         extras_left: total % members,
         parts: vec![Vec::new(); members],
         revoked: SortedMap::new(),
-        below_least: Vec::new(),
-        at_least: VecDeque::new(),
+        below_min: Vec::new(),
+        at_min: VecDeque::new(),
         transferring: SortedMap::new(),
     };
     for member_index in 0..members {
@@ -50,18 +50,18 @@ impl Builder<'_> {
         let mut owned = self.problem.owned[member_index].clone();
         owned.shared_sort_by_key(|(topic, number)| (*number, *topic));
         owned.retain(|part| !self.problem.disputed.contains(part));
-        let share = if owned.len() < self.least {
-            self.below_least.push(member_index);
+        let share = if owned.len() < self.min_quota {
+            self.below_min.push(member_index);
             owned.len()
-        } else if owned.len() >= self.most && self.extras_left > 0 {
+        } else if owned.len() >= self.max_quota && self.extras_left > 0 {
             self.extras_left -= 1;
-            self.most
+            self.max_quota
         } else {
-            self.at_least.push_back(member_index);
-            self.least
+            self.at_min.push_back(member_index);
+            self.min_quota
         };
         for surplus in owned.drain(share..) {
-            probe!("sticky: a member gives up what is beyond its share");
+            probe!("sticky: a member loses the partitions beyond its quota");
             self.revoked.insert(surplus, member_index);
         }
         self.parts[member_index] = owned;
@@ -71,32 +71,32 @@ impl Builder<'_> {
     /// members at it.
     fn assign_remaining(&mut self) {
         if self.extras_left == 0 {
-            self.at_least.clear();
+            self.at_min.clear();
         }
         let kept: SortedSet<Part> = self.parts.iter().flatten().copied().collect();
         let rest: Vec<Part> =
             self.problem.all_parts().filter(|part| !kept.contains(part)).collect();
         let mut turn = 0;
         for part in rest {
-            let Some(member_index) = self.below_least.get(turn).copied() else {
+            let Some(member_index) = self.below_min.get(turn).copied() else {
                 let member_index =
-                    self.at_least.pop_front().expect("shares add up to all partitions");
+                    self.at_min.pop_front().expect("shares add up to all partitions");
                 self.give(part, member_index);
                 continue;
             };
             self.give(part, member_index);
-            if self.parts[member_index].len() == self.least {
-                self.below_least.remove(turn);
-                self.at_least.push_back(member_index);
+            if self.parts[member_index].len() == self.min_quota {
+                self.below_min.remove(turn);
+                self.at_min.push_back(member_index);
             } else {
                 turn += 1;
             }
-            if turn >= self.below_least.len() {
+            if turn >= self.below_min.len() {
                 turn = 0;
             }
         }
-        let fair = |parts: &Vec<Part>| (self.least..=self.most).contains(&parts.len());
-        assert!(self.parts.iter().all(fair), "a share is outside {}..={}", self.least, self.most);
+        let fair = |parts: &Vec<Part>| (self.min_quota..=self.max_quota).contains(&parts.len());
+        assert!(self.parts.iter().all(fair), "a share is outside {}..={}", self.min_quota, self.max_quota);
     }
 
     fn give(&mut self, part: Part, member_index: MemberIndex) {

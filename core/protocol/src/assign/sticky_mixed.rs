@@ -41,14 +41,14 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 impl<'a> Builder<'a> {
     fn new(problem: &'a Problem) -> Self {
         let subscribers = |topic: usize| {
-            (0..problem.wants.len())
-                .filter(|member_index| problem.wants[*member_index].contains(&topic))
+            (0..problem.subscriptions.len())
+                .filter(|member_index| problem.subscriptions[*member_index].contains(&topic))
                 .collect()
         };
         Self {
             problem,
             subscribers_by_topic: (0..problem.counts.len()).map(subscribers).collect(),
-            parts: vec![Vec::new(); problem.wants.len()],
+            parts: vec![Vec::new(); problem.subscriptions.len()],
             owner: SortedMap::new(),
             by_load: SortedSet::new(),
             moves: Moves::default(),
@@ -62,7 +62,7 @@ impl<'a> Builder<'a> {
         let mut must_revoke = false;
         for (member_index, owned) in self.problem.owned.iter().enumerate() {
             for part in owned {
-                if self.problem.wants[member_index].contains(&part.0) {
+                if self.problem.subscriptions[member_index].contains(&part.0) {
                     self.parts[member_index].push(*part);
                     self.owner.insert(*part, member_index);
                 } else {
@@ -85,7 +85,7 @@ impl<'a> Builder<'a> {
         for part in rest {
             let member_index = self
                 .least_loaded_subscriber(part.0)
-                .expect("a topic in the problem is wanted by somebody");
+                .expect("every topic has a subscriber");
             self.by_load.remove(&(self.parts[member_index].len(), member_index));
             self.parts[member_index].push(*part);
             self.owner.insert(*part, member_index);
@@ -97,7 +97,7 @@ impl<'a> Builder<'a> {
         self.by_load
             .iter()
             .map(|(_, member_index)| *member_index)
-            .find(|member_index| self.problem.wants[*member_index].contains(&topic))
+            .find(|member_index| self.problem.subscriptions[*member_index].contains(&topic))
     }
 
     /// Moves partitions to improve the balance, and reverts all moves if they did not.
@@ -107,7 +107,7 @@ impl<'a> Builder<'a> {
             self.parts_scarcest_first().into_iter().filter(contested).collect();
         rest.retain(contested);
         let fixed: Vec<MemberIndex> = (0..self.parts.len())
-            .filter(|member_index| !self.can_take_part(*member_index))
+            .filter(|member_index| !self.can_participate(*member_index))
             .collect();
         for member_index in fixed {
             self.by_load.remove(&(self.parts[member_index].len(), member_index));
@@ -127,21 +127,21 @@ impl<'a> Builder<'a> {
     /// other moves to compensate.
     fn keep_if_better(&mut self, before: (Vec<Vec<Part>>, SortedMap<Part, MemberIndex>, usize)) {
         if self.score() >= before.2 {
-            probe!("sticky: moves that did not improve the balance are taken back");
+            probe!("sticky: moves that did not improve the balance are reverted");
             (self.parts, self.owner, _) = before;
         }
     }
 
     /// Whether balancing can add a partition to this member or remove one from it.
-    fn can_take_part(&self, member_index: MemberIndex) -> bool {
-        self.parts[member_index].len() < self.could_have(member_index)
+    fn can_participate(&self, member_index: MemberIndex) -> bool {
+        self.parts[member_index].len() < self.max_partitions(member_index)
             || self.parts[member_index]
                 .iter()
                 .any(|part| self.subscribers_by_topic[part.0].len() >= 2)
     }
 
-    fn could_have(&self, member_index: MemberIndex) -> usize {
-        self.problem.wants[member_index]
+    fn max_partitions(&self, member_index: MemberIndex) -> usize {
+        self.problem.subscriptions[member_index]
             .iter()
             .map(|topic| self.problem.counts[*topic] as usize)
             .sum()
@@ -188,7 +188,7 @@ impl<'a> Builder<'a> {
         // sometimes assigns a partition to a non-subscriber.
         let may = |member_index: MemberIndex| {
             self.by_load.contains(&(self.parts[member_index].len(), member_index))
-                && self.problem.wants[member_index].contains(&part.0)
+                && self.problem.subscriptions[member_index].contains(&part.0)
         };
         let previous =
             self.problem.previous.get(&part).copied().filter(|member_index| may(*member_index));
@@ -226,8 +226,8 @@ impl<'a> Builder<'a> {
         };
         // Search from the last partition, because moves start with the first.
         let problem = self.problem;
-        let wanted = |member_index: MemberIndex| {
-            let topics = problem.wants[member_index].iter().rev();
+        let subscribed = |member_index: MemberIndex| {
+            let topics = problem.subscriptions[member_index].iter().rev();
             topics.flat_map(move |topic| {
                 (0..problem.counts[*topic])
                     .rev()
@@ -235,7 +235,7 @@ impl<'a> Builder<'a> {
             })
         };
         let found = self.imbalance.filter(gains).or_else(|| {
-            self.by_load.iter().flat_map(|(_, member_index)| wanted(*member_index)).find(gains)
+            self.by_load.iter().flat_map(|(_, member_index)| subscribed(*member_index)).find(gains)
         });
         self.imbalance = found;
         found.is_none()
@@ -295,7 +295,7 @@ mod tests {
             .into();
         let problem = Problem {
             counts: vec![4],
-            wants: vec![[0].into(); 2],
+            subscriptions: vec![[0].into(); 2],
             owned,
             disputed: SortedSet::new(),
             previous: SortedMap::new(),
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn moves_are_kept_only_if_they_improve_the_balance() {
-        passes!("sticky: moves that did not improve the balance are taken back");
+        passes!("sticky: moves that did not improve the balance are reverted");
         assert_eq!((after_a_move(4), after_a_move(2)), ([3, 1], [2, 2]));
     }
 }

@@ -41,7 +41,7 @@ pub fn validate(name: &str) -> Result<(), String> {
 
 /// The name with which `name` must not collide: metrics cannot tell `.` from `_`.
 #[must_use]
-pub fn unified(name: &str) -> String {
+pub fn collision_key(name: &str) -> String {
     name.replace('.', "_")
 }
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_judged_in_kafkas_words() {
+    fn invalid_names_get_kafkas_messages() {
         assert_eq!(validate("a.B_c-9"), Ok(()));
         assert_eq!(validate(&"x".repeat(249)), Ok(()));
         assert!(

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::api;
 use super::frame::Writer;
-use super::primitive::{Malformed, Reader, Shape};
+use super::primitive::{Malformed, Reader, Encoding};
 use super::value::Wire;
 
 /// The type of a variant. A large, rare request is boxed, so that it does not enlarge all others.
@@ -61,11 +61,11 @@ macro_rules! apis {
 
             /// The form of this API's bodies at `version`.
             #[must_use]
-            pub fn shape(self, version: i16) -> Shape {
+            pub fn encoding(self, version: i16) -> Encoding {
                 let first_flexible = match self {
                     $(Self::$api => $flexible,)*
                 };
-                Shape { version, flexible: version >= first_flexible }
+                Encoding { version, flexible: version >= first_flexible }
             }
         }
 

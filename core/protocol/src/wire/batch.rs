@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_changes_place_and_nothing_else() {
+    fn a_stamp_changes_only_offset_and_epoch() {
         let stamped = sample().stamp(Offset(40), LeaderEpoch(3)).stamp(Offset(42), LeaderEpoch(5));
         let read = Batch::produced(&whole(&stamped)).expect("still a batch");
         assert_eq!(read.header().base_offset, Offset(42));
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn append_time_makes_a_new_checksum() {
+    fn append_time_updates_the_checksum() {
         for batch in [
             sample().append_time(Timestamp(5)),
             sample().stamp(Offset(9), LeaderEpoch(1)).append_time(Timestamp(5)),
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_or_cut_byte_is_noticed() {
+    fn corruption_and_truncation_are_detected_at_every_byte() {
         let good = whole(&sample());
         for at in 0..good.len() {
             assert_eq!(Batch::first(&good.slice(..at)), Err(BadBatch::Short), "cut at {at}");

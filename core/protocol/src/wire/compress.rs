@@ -57,21 +57,21 @@ pub fn compress(codec: Compression, level: Option<i32>, plain: &Bytes) -> Bytes 
 // Creating a context costs more than compressing a small batch. A context's earlier use does not
 // affect its output.
 thread_local! {
-    static PACKER: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
-    static UNPACKER: RefCell<zstd::zstd_safe::DCtx<'static>> = RefCell::new(zstd::zstd_safe::DCtx::create());
+    static COMPRESSOR: RefCell<Option<zstd::bulk::Compressor<'static>>> = const { RefCell::new(None) };
+    static DECOMPRESSOR: RefCell<zstd::zstd_safe::DCtx<'static>> = RefCell::new(zstd::zstd_safe::DCtx::create());
 }
 
 fn zstd(level: i32, plain: &[u8]) -> Bytes {
-    PACKER.with_borrow_mut(|kept| {
-        let packer = kept.get_or_insert_with(|| {
-            zstd::bulk::Compressor::new(level).expect("zstd takes every level")
+    COMPRESSOR.with_borrow_mut(|kept| {
+        let compressor = kept.get_or_insert_with(|| {
+            zstd::bulk::Compressor::new(level).expect("zstd accepts every level")
         });
-        packer.set_compression_level(level).expect("zstd takes every level");
-        let packed = packer.compress(plain).expect("zstd compresses anything into memory");
-        if packer.context_mut().sizeof() > CONTEXT_BYTES_MAX {
+        compressor.set_compression_level(level).expect("zstd accepts every level");
+        let compressed = compressor.compress(plain).expect("compressing into memory cannot fail");
+        if compressor.context_mut().sizeof() > CONTEXT_BYTES_MAX {
             *kept = None;
         }
-        packed.into()
+        compressed.into()
     })
 }
 
@@ -160,7 +160,7 @@ impl Stream {
                 let level = level.unwrap_or(ZSTD_LEVEL).min(ZSTD_STREAM_LEVEL_MAX);
                 Self::Zstd(
                     zstd::stream::write::Encoder::new(Vec::new(), level)
-                        .expect("zstd takes every level"),
+                        .expect("zstd accepts every level"),
                 )
             }
         }
@@ -174,7 +174,7 @@ impl Stream {
             Self::Lz4(encoder) => encoder.write_all(plain),
             Self::Zstd(encoder) => encoder.write_all(plain),
         };
-        written.expect("a vector takes all bytes");
+        written.expect("writing to a Vec cannot fail");
     }
 
     fn written(&self) -> usize {
@@ -194,26 +194,26 @@ impl Stream {
             Self::Lz4(encoder) => encoder.finish().ok(),
             Self::Zstd(encoder) => encoder.finish().ok(),
         };
-        out.expect("a vector takes all bytes").into()
+        out.expect("writing to a Vec cannot fail").into()
     }
 }
 
 /// Why Kafka's Java client cannot read this framing although our decoders can
 /// (`Lz4BlockInputStream`, `SnappyInputStream`).
-pub(super) fn unsupported_by_kafka(codec: Compression, packed: &[u8]) -> Option<&'static str> {
+pub(super) fn unsupported_by_kafka(codec: Compression, compressed: &[u8]) -> Option<&'static str> {
     match codec {
-        Compression::Lz4 if packed.starts_with(LZ4_LEGACY_MAGIC) => {
+        Compression::Lz4 if compressed.starts_with(LZ4_LEGACY_MAGIC) => {
             Some("the legacy LZ4 frame format is not supported")
         }
         Compression::Lz4 => {
-            let flags = packed.strip_prefix(LZ4_MAGIC)?.first()?;
+            let flags = compressed.strip_prefix(LZ4_MAGIC)?.first()?;
             (flags & LZ4_INDEPENDENT_BLOCKS == 0).then_some(
                 "LZ4 frames with linked blocks are not supported; use independent blocks",
             )
         }
         Compression::Snappy => {
             let version =
-                packed.strip_prefix(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES])?.first_chunk()?;
+                compressed.strip_prefix(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES])?.first_chunk()?;
             (i32::from_be_bytes(*version) < 1)
                 .then_some("the version in the snappy stream header is below 1")
         }
@@ -223,9 +223,9 @@ pub(super) fn unsupported_by_kafka(codec: Compression, packed: &[u8]) -> Option<
 
 /// What a decoder may spend on one block before it yields a byte, in the units of
 /// [`Work`](super::work::Work).
-pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
+pub(super) fn block_cost(codec: Compression, compressed: &[u8]) -> u64 {
     let cost = match codec {
-        Compression::Snappy => SnappyBlocks::of(packed)
+        Compression::Snappy => SnappyBlocks::of(compressed)
             .map_while(Result::ok)
             .map(|(_, length)| length)
             .max()
@@ -233,7 +233,7 @@ pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
         // The decoder zeroes a buffer of the declared block size, which is much cheaper than
         // filling it.
         Compression::Lz4 => {
-            packed
+            compressed
                 .get(LZ4_MAGIC.len() + 1)
                 .map_or(0, |descriptor| 1 << (8 + 2 * (descriptor >> 4 & 7)))
                 / 8
@@ -249,14 +249,14 @@ pub(super) fn block_cost(codec: Compression, packed: &[u8]) -> u64 {
 /// `TooLarge` if there is more in them; `Corrupt` if the codec cannot read them.
 pub fn decompress(
     codec: Compression,
-    packed: &Bytes,
+    compressed: &Bytes,
     limit: usize,
 ) -> Result<Bytes, BadCompression> {
     match codec {
-        Compression::None if packed.len() > limit => Err(BadCompression::TooLarge),
-        Compression::None => Ok(packed.clone()),
+        Compression::None if compressed.len() > limit => Err(BadCompression::TooLarge),
+        Compression::None => Ok(compressed.clone()),
         Compression::Gzip | Compression::Snappy | Compression::Lz4 | Compression::Zstd => {
-            unpacked(codec, packed, limit, |plain| {
+            with_decoder(codec, compressed, limit, |plain| {
                 let mut all = Vec::new();
                 plain.read_to_end(&mut all).map_err(|_| BadCompression::Corrupt)?;
                 if all.len() > limit { Err(BadCompression::TooLarge) } else { Ok(all.into()) }
@@ -270,22 +270,22 @@ pub fn decompress(
 ///
 /// # Errors
 /// The error of `with`, or `TooLarge` or `Corrupt` if that is known before anything is read.
-pub(crate) fn unpacked<T, E: From<BadCompression>>(
+pub(crate) fn with_decoder<T, E: From<BadCompression>>(
     codec: Compression,
-    packed: &[u8],
+    compressed: &[u8],
     limit: usize,
     with: impl FnOnce(&mut dyn std::io::Read) -> Result<T, E>,
 ) -> Result<T, E> {
     let most = u64::try_from(limit).unwrap_or(u64::MAX).saturating_add(1);
     match codec {
-        Compression::None => with(&mut packed.take(most)),
-        Compression::Gzip => with(&mut flate2::bufread::MultiGzDecoder::new(packed).take(most)),
-        Compression::Snappy => with(&mut SnappyReader::new(packed, limit)?),
+        Compression::None => with(&mut compressed.take(most)),
+        Compression::Gzip => with(&mut flate2::bufread::MultiGzDecoder::new(compressed).take(most)),
+        Compression::Snappy => with(&mut SnappyReader::new(compressed, limit)?),
         Compression::Lz4 => {
-            with(&mut lz4_flex::frame::FrameDecoder::new(packed.chain(Beyond)).take(most))
+            with(&mut lz4_flex::frame::FrameDecoder::new(compressed.chain(FailAtEnd)).take(most))
         }
-        Compression::Zstd => UNPACKER.with_borrow_mut(|context| {
-            let outcome = with(&mut unzstd(context, packed, limit)?.take(most));
+        Compression::Zstd => DECOMPRESSOR.with_borrow_mut(|context| {
+            let outcome = with(&mut zstd_decoder(context, compressed, limit)?.take(most));
             if context.sizeof() > CONTEXT_BYTES_MAX {
                 *context = zstd::zstd_safe::DCtx::create();
             }
@@ -296,23 +296,23 @@ pub(crate) fn unpacked<T, E: From<BadCompression>>(
 
 /// A reader that fails after the end of the input. The lz4 decoder would otherwise take the end of
 /// the input for the end of the frame, with or without an end mark.
-struct Beyond;
+struct FailAtEnd;
 
-impl std::io::Read for Beyond {
+impl std::io::Read for FailAtEnd {
     fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
         Err(std::io::ErrorKind::InvalidData.into())
     }
 }
 
-fn unzstd<'a>(
+fn zstd_decoder<'a>(
     context: &'a mut zstd::zstd_safe::DCtx<'static>,
-    packed: &'a [u8],
+    compressed: &'a [u8],
     limit: usize,
 ) -> Result<impl std::io::Read + use<'a>, BadCompression> {
     context
         .reset(zstd::zstd_safe::ResetDirective::SessionAndParameters)
         .map_err(|_| BadCompression::Corrupt)?;
-    let mut decoder = zstd::stream::read::Decoder::with_context(packed, context);
+    let mut decoder = zstd::stream::read::Decoder::with_context(compressed, context);
     // A frame may ask for a window of up to 128 MiB in a few bytes. No window need be larger than
     // what it unpacks to; 8 MiB is what the ordinary levels use, whatever the size.
     let window = limit.max(1).next_power_of_two().ilog2().clamp(23, 27);
@@ -330,12 +330,12 @@ struct SnappyBlocks<'a> {
 }
 
 impl<'a> SnappyBlocks<'a> {
-    fn of(packed: &'a [u8]) -> Self {
-        match packed.split_at_checked(XERIAL_HEADER.len()) {
+    fn of(compressed: &'a [u8]) -> Self {
+        match compressed.split_at_checked(XERIAL_HEADER.len()) {
             Some((header, rest)) if header.starts_with(&XERIAL_HEADER[..XERIAL_MAGIC_BYTES]) => {
                 Self { rest: Some(rest), is_framed: true }
             }
-            Some(_) | None => Self { rest: Some(packed), is_framed: false },
+            Some(_) | None => Self { rest: Some(compressed), is_framed: false },
         }
     }
 
@@ -371,8 +371,8 @@ struct SnappyReader<'a> {
 }
 
 impl<'a> SnappyReader<'a> {
-    fn new(packed: &'a [u8], limit: usize) -> Result<Self, BadCompression> {
-        let blocks = SnappyBlocks::of(packed);
+    fn new(compressed: &'a [u8], limit: usize) -> Result<Self, BadCompression> {
+        let blocks = SnappyBlocks::of(compressed);
         blocks.clone().try_fold(limit, |left, block| {
             left.checked_sub(block?.1).ok_or(BadCompression::TooLarge)
         })?;
@@ -383,10 +383,10 @@ impl<'a> SnappyReader<'a> {
 impl std::io::Read for SnappyReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> std::io::Result<usize> {
         while self.block.position() == self.block.get_ref().len() as u64 {
-            let Some(Ok((packed, length))) = self.blocks.next() else { return Ok(0) };
+            let Some(Ok((compressed, length))) = self.blocks.next() else { return Ok(0) };
             self.block.set_position(0);
             self.block.get_mut().resize(length, 0);
-            if snap::raw::Decoder::new().decompress(packed, self.block.get_mut())? != length {
+            if snap::raw::Decoder::new().decompress(compressed, self.block.get_mut())? != length {
                 return Err(std::io::ErrorKind::InvalidData.into());
             }
         }
@@ -413,18 +413,18 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
+    fn every_codec_round_trips() {
         for codec in PACKED {
             for bytes in [0, 1, 100, XERIAL_BLOCK, XERIAL_BLOCK + 1, 300_000] {
-                let packed = compress(codec, None, &text(bytes));
-                assert_eq!(decompress(codec, &packed, bytes), Ok(text(bytes)), "{codec:?} {bytes}");
-                assert!(bytes < 100 || packed.len() < bytes, "{codec:?} {bytes}");
+                let compressed = compress(codec, None, &text(bytes));
+                assert_eq!(decompress(codec, &compressed, bytes), Ok(text(bytes)), "{codec:?} {bytes}");
+                assert!(bytes < 100 || compressed.len() < bytes, "{codec:?} {bytes}");
             }
         }
     }
 
     #[test]
-    fn levels_are_obeyed_where_there_are_any() {
+    fn compression_levels_are_applied_where_supported() {
         let plain: Bytes = (0..200_000u32)
             .flat_map(|i| (i.wrapping_mul(2_654_435_761) >> 20).to_le_bytes())
             .collect::<Vec<u8>>()
@@ -439,9 +439,9 @@ mod tests {
     #[test]
     fn a_bomb_stops_at_the_limit() {
         for codec in PACKED {
-            let packed = compress(codec, None, &Bytes::from(vec![0; 1 << 20]));
+            let compressed = compress(codec, None, &Bytes::from(vec![0; 1 << 20]));
             assert_eq!(
-                decompress(codec, &packed, 1 << 16),
+                decompress(codec, &compressed, 1 << 16),
                 Err(BadCompression::TooLarge),
                 "{codec:?}"
             );
@@ -469,20 +469,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_bytes_are_an_error_or_stay_within_the_limit(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8), cut in any::<prop::sample::Index>(), which in 0..4usize) {
-            let mut packed = compress(PACKED[which], None, &text(5000)).to_vec();
+        fn corrupt_input_fails_or_stays_within_the_limit(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8), cut in any::<prop::sample::Index>(), which in 0..4usize) {
+            let mut compressed = compress(PACKED[which], None, &text(5000)).to_vec();
             for (at, value) in flips {
-                let at = at.index(packed.len());
-                packed[at] = value;
+                let at = at.index(compressed.len());
+                compressed[at] = value;
             }
-            packed.truncate(cut.index(packed.len()) + 1);
-            if let Ok(plain) = decompress(PACKED[which], &packed.into(), 6000) {
+            compressed.truncate(cut.index(compressed.len()) + 1);
+            if let Ok(plain) = decompress(PACKED[which], &compressed.into(), 6000) {
                 prop_assert!(plain.len() <= 6000);
             }
         }
 
         #[test]
-        fn noise_is_an_error_or_stays_within_the_limit(noise in prop::collection::vec(any::<u8>(), 0..200), which in 0..4usize) {
+        fn random_input_fails_or_stays_within_the_limit(noise in prop::collection::vec(any::<u8>(), 0..200), which in 0..4usize) {
             if let Ok(plain) = decompress(PACKED[which], &noise.into(), 1000) {
                 prop_assert!(plain.len() <= 1000);
             }

@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::primitive::Shape;
+use super::primitive::Encoding;
 use crate::error::ErrorCode;
 use crate::region::Region;
 
@@ -134,44 +134,44 @@ pub struct Writer {
     large: Vec<(usize, Chunk)>,
     /// Within a tagged field, whose size goes before it, everything is copied.
     in_tag: bool,
-    shape: Shape,
+    encoding: Encoding,
     errors: Vec<ErrorCode>,
-    is_answer: bool,
+    is_response: bool,
 }
 
 impl Writer {
     /// An empty writer.
     #[must_use]
-    pub fn new(shape: Shape) -> Self {
+    pub fn new(encoding: Encoding) -> Self {
         Self {
             small: BytesMut::with_capacity(256),
             large: Vec::new(),
             in_tag: false,
-            shape,
+            encoding,
             errors: Vec::new(),
-            is_answer: false,
+            is_response: false,
         }
     }
 
     /// Marks what follows as a response. A string that quotes the request may exceed the maximum
     /// string length, and is then truncated.
-    pub(crate) fn begin_answer(&mut self) {
-        self.is_answer = true;
+    pub(crate) fn begin_response(&mut self) {
+        self.is_response = true;
     }
 
-    pub(super) fn is_answer(&self) -> bool {
-        self.is_answer
+    pub(super) fn is_response(&self) -> bool {
+        self.is_response
     }
 
     /// The current encoding.
     #[must_use]
-    pub fn shape(&self) -> Shape {
-        self.shape
+    pub fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     /// Switches to another encoding, for example after a header.
-    pub(crate) fn set_shape(&mut self, shape: Shape) {
-        self.shape = shape;
+    pub(crate) fn set_encoding(&mut self, encoding: Encoding) {
+        self.encoding = encoding;
     }
 
     /// Whether the value that is written now is a tagged field, or within one.
@@ -222,7 +222,7 @@ impl Writer {
     /// `None` is null.
     pub fn length(&mut self, length: Option<usize>, classic: fn(&mut Self, i32)) {
         let length = length.map(|n| i32::try_from(n).expect("a frame is shorter than 2 GiB"));
-        if !self.shape.flexible {
+        if !self.encoding.flexible {
             return classic(self, length.unwrap_or(-1));
         }
         self.varint(length.map_or(0, |n| n.unsigned_abs() + 1));
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
     use crate::id::{LogId, Offset};
 
-    const FLEXIBLE: Shape = Shape { version: 0, flexible: true };
+    const FLEXIBLE: Encoding = Encoding { version: 0, flexible: true };
 
     #[test]
     fn large_bytes_and_regions_are_referenced_in_their_place() {

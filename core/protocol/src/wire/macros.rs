@@ -47,28 +47,28 @@ macro_rules! message {
 
         impl $crate::wire::value::Wire for $name {
             #[allow(unused_mut)]
-            fn least(shape: $crate::wire::primitive::Shape) -> usize {
-                let mut least = usize::from(shape.flexible);
+            fn min_size(encoding: $crate::wire::primitive::Encoding) -> usize {
+                let mut min_size = usize::from(encoding.flexible);
                 $($crate::wire::macros::untagged!([$($tag)?] {
-                    if std::ops::RangeBounds::contains(&($versions), &shape.version) {
-                        least += <$type as $crate::wire::value::Wire>::least(shape);
+                    if std::ops::RangeBounds::contains(&($versions), &encoding.version) {
+                        min_size += <$type as $crate::wire::value::Wire>::min_size(encoding);
                     }
                 });)*
-                least
+                min_size
             }
 
             #[allow(unused_variables, unused_mut)]
             fn read(r: &mut $crate::wire::primitive::Reader) -> Result<Self, $crate::wire::primitive::Malformed> {
-                let shape = r.shape();
+                let encoding = r.encoding();
                 let mut it = Self::default();
                 $($crate::wire::macros::untagged!([$($tag)?] {
-                    if std::ops::RangeBounds::contains(&($versions), &shape.version) {
-                        it.$field = $crate::wire::macros::read_field!(r, shape, [$($null)?]);
+                    if std::ops::RangeBounds::contains(&($versions), &encoding.version) {
+                        it.$field = $crate::wire::macros::read_field!(r, encoding, [$($null)?]);
                     }
                 });)*
-                if shape.flexible {
+                if encoding.flexible {
                     r.tags(|r, tag| Ok(match tag {
-                        $($($tag if std::ops::RangeBounds::contains(&($versions), &shape.version) => {
+                        $($($tag if std::ops::RangeBounds::contains(&($versions), &encoding.version) => {
                             it.$field = $crate::wire::value::Wire::read(r)?;
                             true
                         })?)*
@@ -80,20 +80,20 @@ macro_rules! message {
 
             #[allow(unused_variables, unused_mut)]
             fn write(&self, w: &mut $crate::wire::frame::Writer) {
-                let shape = w.shape();
+                let encoding = w.encoding();
                 $($crate::wire::macros::untagged!([$($tag)?] {
-                    if std::ops::RangeBounds::contains(&($versions), &shape.version) {
-                        $crate::wire::macros::write_field!(w, shape, &self.$field, [$($null)?]);
+                    if std::ops::RangeBounds::contains(&($versions), &encoding.version) {
+                        $crate::wire::macros::write_field!(w, encoding, &self.$field, [$($null)?]);
                     }
                 });)*
-                if shape.flexible {
+                if encoding.flexible {
                     let mut tags = 0;
                     $($crate::wire::macros::tagged!([$($tag)?] {
-                        tags += u32::from($crate::wire::macros::is_set!(self.$field, shape, $versions, $type $(, $default)?));
+                        tags += u32::from($crate::wire::macros::is_set!(self.$field, encoding, $versions, $type $(, $default)?));
                     });)*
                     w.varint(tags);
                     $($crate::wire::macros::tagged!([$($tag)?] {
-                        if $crate::wire::macros::is_set!(self.$field, shape, $versions, $type $(, $default)?) {
+                        if $crate::wire::macros::is_set!(self.$field, encoding, $versions, $type $(, $default)?) {
                             w.tag([$($tag)?][0], |w| $crate::wire::value::Wire::write(&self.$field, w));
                         }
                     });)*
@@ -124,12 +124,12 @@ macro_rules! default_of {
 
 /// Whether a tagged field is written.
 macro_rules! is_set {
-    ($field:expr, $shape:ident, $versions:expr, $type:ty) => {
-        std::ops::RangeBounds::contains(&($versions), &$shape.version)
+    ($field:expr, $encoding:ident, $versions:expr, $type:ty) => {
+        std::ops::RangeBounds::contains(&($versions), &$encoding.version)
             && $field != <$type>::default()
     };
-    ($field:expr, $shape:ident, $versions:expr, $type:ty, $default:expr) => {
-        std::ops::RangeBounds::contains(&($versions), &$shape.version) && $field != $default
+    ($field:expr, $encoding:ident, $versions:expr, $type:ty, $default:expr) => {
+        std::ops::RangeBounds::contains(&($versions), &$encoding.version) && $field != $default
     };
 }
 
@@ -148,26 +148,26 @@ macro_rules! tagged {
 }
 
 macro_rules! read_field {
-    ($r:ident, $shape:ident, []) => {
+    ($r:ident, $encoding:ident, []) => {
         $crate::wire::value::Wire::read($r)?
     };
-    ($r:ident, $shape:ident, [$null:expr]) => {
+    ($r:ident, $encoding:ident, [$null:expr]) => {
         $crate::wire::value::read_maybe_null(
             $r,
-            std::ops::RangeBounds::contains(&($null), &$shape.version),
+            std::ops::RangeBounds::contains(&($null), &$encoding.version),
         )?
     };
 }
 
 macro_rules! write_field {
-    ($w:ident, $shape:ident, $value:expr, []) => {
+    ($w:ident, $encoding:ident, $value:expr, []) => {
         $crate::wire::value::Wire::write($value, $w)
     };
-    ($w:ident, $shape:ident, $value:expr, [$null:expr]) => {
+    ($w:ident, $encoding:ident, $value:expr, [$null:expr]) => {
         $crate::wire::value::write_maybe_null(
             $value,
             $w,
-            std::ops::RangeBounds::contains(&($null), &$shape.version),
+            std::ops::RangeBounds::contains(&($null), &$encoding.version),
         )
     };
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::apis::{ApiKey, Request, Response};
 use super::frame::{Frame, Writer};
 use super::limits::Limits;
-use super::primitive::{Malformed, Reader, Shape};
+use super::primitive::{Malformed, Reader, Encoding};
 use super::value::Wire;
 use crate::id::CorrelationId;
 
@@ -37,7 +37,7 @@ impl RequestHeader {
 
 /// Why a frame is not a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Refused {
+pub enum RequestError {
     /// The API is unknown. Close the connection.
     UnknownApi {
         /// Its key.
@@ -57,7 +57,7 @@ pub enum Refused {
     },
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for RequestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::UnknownApi { key, version } => {
@@ -74,41 +74,41 @@ impl std::fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for RequestError {}
 
 /// Headers have no versions of their own here: only whether they end in tagged fields.
-const fn header(flexible: bool) -> Shape {
-    Shape { version: 0, flexible }
+const fn header(flexible: bool) -> Encoding {
+    Encoding { version: 0, flexible }
 }
 
 /// The response header has tagged fields if the body has, except for `ApiVersions`, whose reader
 /// may not yet know which versions the writer supports (KIP-511).
-fn response_header(api: ApiKey, version: i16) -> Shape {
-    header(api != ApiKey::ApiVersions && api.shape(version).flexible)
+fn response_header(api: ApiKey, version: i16) -> Encoding {
+    header(api != ApiKey::ApiVersions && api.encoding(version).flexible)
 }
 
 /// Reads a request from a frame without its length prefix.
 ///
 /// Bytes after the body are ignored, as in Kafka. A request with far more entries or text than any
 /// client sends is refused as malformed.
-pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), Refused> {
+pub fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), RequestError> {
     let (header, mut r) = read_request_header(frame)?;
     let body = read_request(header.api, header.version, &mut r)
-        .map_err(|error| Refused::Malformed { api: Some(header.api), error })?;
+        .map_err(|error| RequestError::Malformed { api: Some(header.api), error })?;
     Ok((header, body))
 }
 
 /// Returns the header of a supported request, and a reader at the start of its body.
-pub(crate) fn read_request_header(frame: Bytes) -> Result<(RequestHeader, Reader), Refused> {
+pub(crate) fn read_request_header(frame: Bytes) -> Result<(RequestHeader, Reader), RequestError> {
     let mut r = Reader::new(frame, header(false));
-    let unnamed = |error| Refused::Malformed { api: None, error };
+    let unnamed = |error| RequestError::Malformed { api: None, error };
     let key = i16::read(&mut r).map_err(unnamed)?;
     let version = i16::read(&mut r).map_err(unnamed)?;
-    let api = ApiKey::from_number(key).ok_or(Refused::UnknownApi { key, version })?;
+    let api = ApiKey::from_number(key).ok_or(RequestError::UnknownApi { key, version })?;
     let header = rest_of_header(&mut r, api, version)
-        .map_err(|error| Refused::Malformed { api: Some(api), error })?;
+        .map_err(|error| RequestError::Malformed { api: Some(api), error })?;
     if !api.versions().contains(&version) {
-        return Err(Refused::UnsupportedVersion(header));
+        return Err(RequestError::UnsupportedVersion(header));
     }
     Ok((header, r))
 }
@@ -119,7 +119,7 @@ pub(crate) fn read_request(
     version: i16,
     r: &mut Reader,
 ) -> Result<Request, Malformed> {
-    r.set_shape(api.shape(version));
+    r.set_encoding(api.encoding(version));
     r.set_limits(Limits::of(api));
     Request::read(api, r)
 }
@@ -128,7 +128,7 @@ fn rest_of_header(r: &mut Reader, api: ApiKey, version: i16) -> Result<RequestHe
     let correlation = CorrelationId::read(r)?;
     // The client id has the non-compact encoding in every version.
     let client_id = Option::read(r)?;
-    if api.shape(version).flexible {
+    if api.encoding(version).flexible {
         r.tags(|_, _| Ok(false))?;
     }
     Ok(RequestHeader { api, version, correlation, client_id })
@@ -150,15 +150,15 @@ pub fn encode_request(header: &RequestHeader, body: &Request) -> Frame {
 pub(crate) fn write_request_header(
     RequestHeader { api, version, correlation, client_id }: &RequestHeader,
 ) -> Writer {
-    let (mut w, shape) = (start(*api, *version, header(false)), api.shape(*version));
+    let (mut w, encoding) = (start(*api, *version, header(false)), api.encoding(*version));
     api.number().write(&mut w);
-    shape.version.write(&mut w);
+    encoding.version.write(&mut w);
     correlation.write(&mut w);
     client_id.write(&mut w);
-    if shape.flexible {
+    if encoding.flexible {
         w.varint(0);
     }
-    w.set_shape(shape);
+    w.set_encoding(encoding);
     w
 }
 
@@ -186,7 +186,7 @@ pub(crate) fn read_response_header(
     if header.flexible {
         r.tags(|_, _| Ok(false))?;
     }
-    r.set_shape(api.shape(version));
+    r.set_encoding(api.encoding(version));
     Ok((correlation, r))
 }
 
@@ -213,21 +213,21 @@ pub(crate) fn write_response_header(
     if header.flexible {
         w.varint(0);
     }
-    w.set_shape(api.shape(version));
-    w.begin_answer();
+    w.set_encoding(api.encoding(version));
+    w.begin_response();
     w
 }
 
-fn start(api: ApiKey, version: i16, shape: Shape) -> Writer {
+fn start(api: ApiKey, version: i16, encoding: Encoding) -> Writer {
     assert!(api.versions().contains(&version), "{} has no version {version}", api.name());
-    let mut w = Writer::new(shape);
+    let mut w = Writer::new(encoding);
     w.put(&[0; 4]);
     w
 }
 
 /// Reads one table alone, as in a record's value. Bytes after it are ignored.
-pub fn decode_body<T: Wire>(bytes: Bytes, shape: Shape) -> Result<T, Malformed> {
-    T::read(&mut Reader::new(bytes, shape))
+pub fn decode_body<T: Wire>(bytes: Bytes, encoding: Encoding) -> Result<T, Malformed> {
+    T::read(&mut Reader::new(bytes, encoding))
 }
 
 /// Writes one table alone.
@@ -235,15 +235,15 @@ pub fn decode_body<T: Wire>(bytes: Bytes, shape: Shape) -> Result<T, Malformed> 
 /// # Panics
 /// If it holds records that are in files.
 #[must_use]
-pub fn encode_body<T: Wire>(body: &T, shape: Shape) -> Bytes {
-    let mut w = Writer::new(shape);
+pub fn encode_body<T: Wire>(body: &T, encoding: Encoding) -> Bytes {
+    let mut w = Writer::new(encoding);
     body.write(&mut w);
-    w.bytes().expect("a body alone refers to no file")
+    w.bytes().expect("a standalone body has no file regions")
 }
 
 /// Writes a version and a table in that version, as keys and values of coordinators have it.
 pub(super) fn encode_versioned<T: Wire>(body: &T, version: i16, first_flexible: i16) -> Bytes {
-    let mut w = Writer::new(Shape { version, flexible: version >= first_flexible });
+    let mut w = Writer::new(Encoding { version, flexible: version >= first_flexible });
     version.write(&mut w);
     body.write(&mut w);
     w.bytes().expect("a record's table refers to no file")
@@ -260,7 +260,7 @@ pub(super) fn decode_versioned<T: Wire>(
     if !(0..=latest).contains(&version) {
         return Err(r.malformed("unknown version"));
     }
-    r.set_shape(Shape { version, flexible: version >= first_flexible });
+    r.set_encoding(Encoding { version, flexible: version >= first_flexible });
     Ok((version, T::read(&mut r)?))
 }
 
@@ -288,7 +288,7 @@ mod tests {
 
     /// A response may quote a string from the request, which may already have the maximum length.
     #[test]
-    fn what_an_answer_has_no_room_for_is_left_out() {
+    fn oversized_strings_in_a_response_are_truncated() {
         let words = format!("{}é{}", "x".repeat(32_766), "y".repeat(9_000));
         let body = Response::from(ApiVersionsResponse::default());
         assert!(
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_api_versions_has_the_oldest_header() {
+    fn the_api_versions_response_has_header_version_0() {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
         let heartbeat = encode_response(
             CorrelationId(7),
@@ -348,10 +348,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_told_apart() {
+    fn unknown_apis_and_unsupported_versions_are_distinguished() {
         assert_eq!(
             decode_request(Bytes::from_static(b"\0\x04\0\0\0\0\0\x07\0\0")),
-            Err(Refused::UnknownApi { key: 4, version: 0 })
+            Err(RequestError::UnknownApi { key: 4, version: 0 })
         );
         let header = RequestHeader {
             api: ApiKey::ApiVersions,
@@ -361,31 +361,31 @@ mod tests {
         };
         assert_eq!(
             decode_request(Bytes::from_static(b"\0\x12\0\x63\0\0\0\x07\xff\xff\0")),
-            Err(Refused::UnsupportedVersion(header))
+            Err(RequestError::UnsupportedVersion(header))
         );
         let error = Malformed { why: "the frame ends in the middle of a number", at: 4 };
         assert_eq!(
             decode_request(Bytes::from_static(b"\0\x12\0\x03")),
-            Err(Refused::Malformed { api: Some(ApiKey::ApiVersions), error })
+            Err(RequestError::Malformed { api: Some(ApiKey::ApiVersions), error })
         );
         let error = Malformed { why: "an array is longer than its frame", at: 14 };
         let hostile = Bytes::from_static(b"\0\x03\0\x01\0\0\0\x07\xff\xff\x7f\xff\xff\xff\0");
         assert_eq!(
             decode_request(hostile),
-            Err(Refused::Malformed { api: Some(ApiKey::Metadata), error })
+            Err(RequestError::Malformed { api: Some(ApiKey::Metadata), error })
         );
     }
 
     #[test]
     fn a_null_that_a_version_lacks_becomes_empty() {
         let all = MetadataRequest { topics: None, ..Default::default() };
-        let bytes = encode_body(&all, ApiKey::Metadata.shape(0));
+        let bytes = encode_body(&all, ApiKey::Metadata.encoding(0));
         assert_eq!(bytes[..], [0; 4]);
-        assert_eq!(encode_body(&all, ApiKey::Metadata.shape(1))[..], [0xff; 4]);
-        assert_eq!(decode_body(bytes, ApiKey::Metadata.shape(0)), Ok(MetadataRequest::default()));
+        assert_eq!(encode_body(&all, ApiKey::Metadata.encoding(1))[..], [0xff; 4]);
+        assert_eq!(decode_body(bytes, ApiKey::Metadata.encoding(0)), Ok(MetadataRequest::default()));
         let null = decode_body::<MetadataRequest>(
             Bytes::from_static(&[0xff; 4]),
-            ApiKey::Metadata.shape(0),
+            ApiKey::Metadata.encoding(0),
         );
         assert_eq!(null.map_err(|e| e.why), Err("a non-nullable field is null"));
     }

@@ -12,7 +12,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, Message};
 use super::api;
 use super::arbitrary::{Arbitrary, Gen};
 use super::message::{decode_body, encode_body};
-use super::primitive::Shape;
+use super::primitive::Encoding;
 use super::records::{consumer, raft};
 use super::value::Wire;
 
@@ -29,11 +29,11 @@ where
 {
     let mut unknown = Vec::new();
     for version in versions {
-        let shape = Shape { version, flexible: version >= first_flexible };
+        let encoding = Encoding { version, flexible: version >= first_flexible };
         let known = (T::VERSIONS.min..=T::VERSIONS.max).contains(&version);
         if known {
             assert_eq!(
-                encode_body(&O::default(), shape),
+                encode_body(&O::default(), encoding),
                 encode_theirs(&T::default(), version),
                 "the default of {name} version {version}"
             );
@@ -41,7 +41,7 @@ where
             unknown.push(format!("{name} {version}"));
         }
         for seed in 0..rounds() {
-            let bytes = encode_body(&O::arbitrary(&mut Gen::new(seed)), shape);
+            let bytes = encode_body(&O::arbitrary(&mut Gen::new(seed)), encoding);
             if known {
                 let mut rest = bytes.clone();
                 let value = T::decode(&mut rest, version)
@@ -57,9 +57,9 @@ where
                     "{name} version {version} seed {seed}"
                 );
             }
-            let back: O = decode_body(bytes.clone(), shape)
+            let back: O = decode_body(bytes.clone(), encoding)
                 .unwrap_or_else(|e| panic!("{name} version {version} seed {seed}: {e}"));
-            assert_eq!(encode_body(&back, shape), bytes, "{name} version {version} seed {seed}");
+            assert_eq!(encode_body(&back, encoding), bytes, "{name} version {version} seed {seed}");
         }
     }
     unknown

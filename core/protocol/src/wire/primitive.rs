@@ -37,7 +37,7 @@ impl std::error::Error for Malformed {}
 
 /// The encoding of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct Encoding {
     /// The version of the message.
     pub version: i16,
     /// Compact lengths and tagged fields (KIP-482).
@@ -53,16 +53,16 @@ pub struct Reader {
     end: usize,
     budget: usize,
     limits: Limits,
-    shape: Shape,
+    encoding: Encoding,
 }
 
 impl Reader {
     /// A reader at the frame's start.
     #[must_use]
-    pub fn new(frame: Bytes, shape: Shape) -> Self {
+    pub fn new(frame: Bytes, encoding: Encoding) -> Self {
         let end = frame.len();
         let budget = end.saturating_mul(BUDGET_PER_BYTE).saturating_add(BUDGET_BASE);
-        Self { budget, limits: Limits::NONE, frame, at: 0, end, shape }
+        Self { budget, limits: Limits::NONE, frame, at: 0, end, encoding }
     }
 
     /// Applies `limits` to what is read from here on.
@@ -72,13 +72,13 @@ impl Reader {
 
     /// The current encoding.
     #[must_use]
-    pub fn shape(&self) -> Shape {
-        self.shape
+    pub fn encoding(&self) -> Encoding {
+        self.encoding
     }
 
     /// Switches to another encoding, for example after a header.
-    pub(crate) fn set_shape(&mut self, shape: Shape) {
-        self.shape = shape;
+    pub(crate) fn set_encoding(&mut self, encoding: Encoding) {
+        self.encoding = encoding;
     }
 
     /// How many bytes are left.
@@ -157,24 +157,24 @@ impl Reader {
         &mut self,
         classic: fn(&mut Self) -> Result<i32, Malformed>,
     ) -> Result<Option<usize>, Malformed> {
-        if !self.shape.flexible {
+        if !self.encoding.flexible {
             return Ok(usize::try_from(classic(self)?).ok());
         }
         let length = self.varint()?.checked_sub(1);
         Ok(length.map(|n| usize::try_from(n).expect("32 bits fit")))
     }
 
-    /// Room for `count` values of `T`, each at least `least` bytes on the wire, if the rest of the
+    /// Room for `count` values of `T`, each at least `min_size` bytes on the wire, if the rest of the
     /// frame and the budget justify it.
-    pub fn reserve<T>(&mut self, count: usize, least: usize) -> Result<Vec<T>, Malformed> {
-        let least = least.max(1);
+    pub fn reserve<T>(&mut self, count: usize, min_size: usize) -> Result<Vec<T>, Malformed> {
+        let min_size = min_size.max(1);
         debug_assert!(
-            size_of::<T>() <= BUDGET_PER_BYTE * least,
-            "{} needs {} bytes for {least}",
+            size_of::<T>() <= BUDGET_PER_BYTE * min_size,
+            "{} needs {} bytes for {min_size}",
             std::any::type_name::<T>(),
             size_of::<T>()
         );
-        if count > self.remaining() / least {
+        if count > self.remaining() / min_size {
             return Err(self.malformed("an array is longer than its frame"));
         }
         let bytes = count.saturating_mul(size_of::<T>());
@@ -185,18 +185,18 @@ impl Reader {
         Ok(Vec::with_capacity(count))
     }
 
-    /// An array of `count` entries, each at least `least` bytes on the wire.
+    /// An array of `count` entries, each at least `min_size` bytes on the wire.
     pub(super) fn entries<T>(
         &mut self,
         count: usize,
-        least: usize,
+        min_size: usize,
         read: impl Fn(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
         if count > self.remaining() {
             return Err(self.malformed("an array is longer than its frame"));
         }
         let array = self.limits.begin_array(count).map_err(|why| self.malformed(why))?;
-        let mut entries = self.reserve(count, least)?;
+        let mut entries = self.reserve(count, min_size)?;
         for _ in 0..count {
             self.limits.begin_entry(array);
             entries.push(read(self)?);
@@ -244,7 +244,7 @@ impl Reader {
 mod tests {
     use super::*;
 
-    const FLEXIBLE: Shape = Shape { version: 0, flexible: true };
+    const FLEXIBLE: Encoding = Encoding { version: 0, flexible: true };
 
     fn reader(bytes: &[u8]) -> Reader {
         Reader::new(Bytes::copy_from_slice(bytes), FLEXIBLE)
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_not_utf8_is_mended() {
+    fn invalid_utf8_is_replaced() {
         assert_eq!(reader(b"a\xffb").text(3), Ok("a\u{fffd}b".to_owned()));
         let long = vec![0xff; 20_000];
         assert!(reader(&long).text(20_000).is_err());

@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_with_places_and_times() {
+    fn records_round_trip_with_offsets_and_timestamps() {
         let payloads = [
             Payload {
                 key: some("k"),
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn another_identity_leaves_the_records_alone() {
+    fn reidentify_leaves_the_records_unchanged() {
         let mut builder = BatchBuilder::new(Compression::Gzip, None);
         builder.push(Timestamp(1), &Payload { key: some("k"), ..Payload::default() });
         let batch = builder.finish(Identity::NONE);
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_the_bytes_do_not_hold_are_refused() {
+    fn counts_that_do_not_match_the_bytes_are_rejected() {
         let one = vec![14, 0, 0, 0, 1, 1, 0, 0];
         assert_eq!(read(&batch_of(one[..7].to_vec(), 1)), Err(BadRecords::Malformed), "cut short");
         assert_eq!(
@@ -499,19 +499,19 @@ mod tests {
         assert_eq!(
             read(&batch_of(boast, 1)),
             Err(BadRecords::Malformed),
-            "two thousand million headers"
+            "two billion headers"
         );
         assert_eq!(read(&batch_of(vec![], i32::MAX)), Err(BadRecords::Malformed));
     }
 
     proptest! {
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300), records in 1..20i32) {
+        fn random_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..300), records in 1..20i32) {
             let _ = read(&batch_of(noise, records));
         }
 
         #[test]
-        fn small_numbers_as_noise_never_panic(noise in prop::collection::vec(0..24u8, 0..300), records in 1..20i32) {
+        fn small_random_bytes_never_panic(noise in prop::collection::vec(0..24u8, 0..300), records in 1..20i32) {
             if let Ok(found) = read(&batch_of(noise, records)) {
                 prop_assert_eq!(found.len(), records as usize);
             }

@@ -5,7 +5,7 @@
 use super::api;
 use super::arbitrary::{Arbitrary, Gen};
 use super::message::{decode_body, encode_body};
-use super::primitive::Shape;
+use super::primitive::Encoding;
 use super::records::{coordinator, metadata, raft};
 use super::value::Wire;
 use bytes::Bytes;
@@ -13,19 +13,19 @@ use bytes::Bytes;
 const RECORDED: &str = include_str!("testdata/kafka-4.3.1.txt");
 
 /// One version of a table: reads what Kafka wrote, and random values of our own.
-fn reads_back<T: Wire + Arbitrary>(name: &str, shape: Shape) {
-    let bytes = recorded(name, shape.version);
-    assert_eq!(bytes.len(), 2, "{name} {}", shape.version);
+fn reads_back<T: Wire + Arbitrary>(name: &str, encoding: Encoding) {
+    let bytes = recorded(name, encoding.version);
+    assert_eq!(bytes.len(), 2, "{name} {}", encoding.version);
     for bytes in bytes {
-        let value: T = decode_body(bytes.clone(), shape)
-            .unwrap_or_else(|e| panic!("{name} {}: {e}", shape.version));
-        assert_eq!(encode_body(&value, shape), bytes, "{name} {}", shape.version);
+        let value: T = decode_body(bytes.clone(), encoding)
+            .unwrap_or_else(|e| panic!("{name} {}: {e}", encoding.version));
+        assert_eq!(encode_body(&value, encoding), bytes, "{name} {}", encoding.version);
     }
     for seed in 0..20 {
-        let bytes = encode_body(&T::arbitrary(&mut Gen::new(seed)), shape);
-        let value: T = decode_body(bytes.clone(), shape)
-            .unwrap_or_else(|e| panic!("{name} {} seed {seed}: {e}", shape.version));
-        assert_eq!(encode_body(&value, shape), bytes, "{name} {} seed {seed}", shape.version);
+        let bytes = encode_body(&T::arbitrary(&mut Gen::new(seed)), encoding);
+        let value: T = decode_body(bytes.clone(), encoding)
+            .unwrap_or_else(|e| panic!("{name} {} seed {seed}: {e}", encoding.version));
+        assert_eq!(encode_body(&value, encoding), bytes, "{name} {} seed {seed}", encoding.version);
     }
 }
 
@@ -48,9 +48,9 @@ fn unhex(text: &str) -> Bytes {
 macro_rules! tables {
     ($($name:ident: $type:ty, $versions:expr, flexible $flexible:expr;)*) => {
         #[test]
-        fn what_kafka_wrote_reads_back() {
+        fn messages_written_by_kafka_round_trip() {
             $(for version in $versions {
-                reads_back::<$type>(stringify!($name), Shape { version, flexible: version >= $flexible });
+                reads_back::<$type>(stringify!($name), Encoding { version, flexible: version >= $flexible });
             })*
         }
     };

@@ -21,7 +21,7 @@ pub fn reduce(
     keeps_time: bool,
 ) -> Batch {
     let latest = kept.iter().map(|record| record.timestamp).max();
-    let records = i32::try_from(kept.len()).expect("no more than there were");
+    let records = i32::try_from(kept.len()).expect("at most the original record count");
     let header = reduced_header(batch.header(), records, latest.filter(|_| !keeps_time), horizon);
     let codec = header.compression().expect("its records were read");
     batch::build(header, &compress::compress(codec, None, &encode(&header, kept).freeze()))
@@ -37,7 +37,7 @@ pub fn retain(
     work: &mut Work,
 ) -> Result<Batch, ScanError> {
     let records =
-        i32::try_from(kept.iter().filter(|kept| **kept).count()).expect("no more than there were");
+        i32::try_from(kept.iter().filter(|kept| **kept).count()).expect("at most the original record count");
     let header = reduced_header(batch.header(), records, latest, horizon);
     if records == 0 {
         return Ok(batch::build(header, &[]));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_keeps_its_place_its_time_and_its_producer() {
+    fn retained_records_keep_offsets_timestamps_and_producer() {
         for codec in [
             Compression::None,
             Compression::Gzip,
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_batch_still_says_where_it_stood_and_who_wrote_it() {
+    fn an_empty_batch_keeps_its_offsets_and_producer() {
         let batch = reduce(&three(Compression::Gzip), &[], Some(Timestamp(99)), true);
         let header = batch.header();
         assert_eq!(

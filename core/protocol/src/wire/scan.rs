@@ -136,7 +136,7 @@ pub fn scan<T>(
     work.spend(compress::block_cost(codec, &records))?;
     // The limit also selects the largest zstd window, which must not depend on how much the rest of
     // a request has used.
-    compress::unpacked(codec, &records, origin.limit().max(PLAIN_BYTES_MAX), |decoder| {
+    compress::with_decoder(codec, &records, origin.limit().max(PLAIN_BYTES_MAX), |decoder| {
         let mut scanner = Scanner::new(header, codec, origin, &[], work);
         scanner.decoder = Some(decoder);
         read(&mut scanner)

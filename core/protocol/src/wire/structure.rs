@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_our_own_codecs_write_passes() {
+    fn batches_of_every_codec_are_valid() {
         for codec in CODECS {
             for (records, size) in [(1, 0), (3, 10), (50, 4000), (2, 500_000)] {
                 let batch = built(codec, records, size);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn another_codec_than_the_header_names_is_noticed() {
+    fn a_codec_mismatch_is_detected() {
         for written in CODECS {
             for named in CODECS.into_iter().filter(|named| *named != written) {
                 let batch = built(written, 40, 400);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_noticed_wherever_the_codec_tells_its_length() {
+    fn truncation_is_detected_if_the_codec_has_a_length() {
         for codec in [Compression::None, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
             let batch = built(codec, 40, 400);
             let bytes = batch.records();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_the_records_do_not_have_is_noticed() {
+    fn a_wrong_record_count_is_detected() {
         for codec in CODECS {
             let batch = built(codec, 3, 10);
             for records in [1, 2, 4, i32::MAX] {
@@ -231,8 +231,8 @@ mod tests {
                 batch::build(header, &compress::compress(codec, None, &plain(deltas).into()))
             };
             assert_eq!(checked(batch([0, 1])).map(drop), Ok(()), "{codec:?}");
-            let packed = codec != Compression::None;
-            assert_eq!(checked(batch([1, 1])).is_err(), packed, "{codec:?}");
+            let compressed = codec != Compression::None;
+            assert_eq!(checked(batch([1, 1])).is_err(), compressed, "{codec:?}");
         }
     }
 
@@ -258,7 +258,7 @@ mod tests {
         }
 
         #[test]
-        fn damage_within_a_codec_passes_only_if_the_records_can_still_be_read(which in 1..5usize, at in any::<prop::sample::Index>(), flip in 1..=255u8) {
+        fn corrupt_compressed_data_passes_only_if_it_decodes(which in 1..5usize, at in any::<prop::sample::Index>(), flip in 1..=255u8) {
             let batch = built(CODECS[which], 40, 400);
             let mut bytes = batch.records().to_vec();
             let at = at.index(bytes.len());
@@ -272,7 +272,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200), which in 0..5usize) {
+        fn random_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200), which in 0..5usize) {
             let header = BatchHeader { attributes: CODECS[which].bits(), ..*built(Compression::None, 1, 0).header() };
             drop(checked(batch::build(header, &noise)));
         }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::frame::{Chunk, Records, Writer};
-use super::primitive::{Malformed, Reader, STRING_MAX, Shape};
+use super::primitive::{Malformed, Reader, STRING_MAX, Encoding};
 use crate::error::ErrorCode;
 use crate::id::{
     BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId,
@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 /// A value that Kafka's protocol can carry.
 pub trait Wire: Sized {
     /// The fewest bytes that any value takes.
-    fn least(shape: Shape) -> usize;
+    fn min_size(encoding: Encoding) -> usize;
 
     /// Reads a value in the reader's encoding.
     fn read(r: &mut Reader) -> Result<Self, Malformed>;
@@ -28,7 +28,7 @@ pub trait Wire: Sized {
 /// field. A value with a length prefix is null if the length is −1.
 pub trait Nullable: Wire + Default {
     /// The fewest bytes that null or a value takes.
-    fn least_nullable(_: Shape) -> usize {
+    fn min_nullable_size(_: Encoding) -> usize {
         1
     }
 
@@ -50,8 +50,8 @@ pub trait Nullable: Wire + Default {
 }
 
 impl<T: Nullable> Wire for Option<T> {
-    fn least(shape: Shape) -> usize {
-        T::least_nullable(shape)
+    fn min_size(encoding: Encoding) -> usize {
+        T::min_nullable_size(encoding)
     }
 
     fn read(r: &mut Reader) -> Result<Self, Malformed> {
@@ -87,7 +87,7 @@ macro_rules! numbers {
     ($($type:ident),*) => {$(
         impl Wire for $type {
             #[inline]
-            fn least(_: Shape) -> usize {
+            fn min_size(_: Encoding) -> usize {
                 size_of::<Self>()
             }
 
@@ -128,8 +128,8 @@ macro_rules! newtypes {
     ($($type:ident($inner:ty)),*) => {$(
         impl Wire for $type {
             #[inline]
-            fn least(shape: Shape) -> usize {
-                <$inner as Wire>::least(shape)
+            fn min_size(encoding: Encoding) -> usize {
+                <$inner as Wire>::min_size(encoding)
             }
 
             #[inline]
@@ -150,8 +150,8 @@ newtypes!(ProducerEpoch(i16), ProducerId(i64), Sequence(i32), Timestamp(i64), Fl
 
 impl Wire for ErrorCode {
     #[inline]
-    fn least(shape: Shape) -> usize {
-        i16::least(shape)
+    fn min_size(encoding: Encoding) -> usize {
+        i16::min_size(encoding)
     }
 
     #[inline]
@@ -169,7 +169,7 @@ impl Wire for ErrorCode {
 }
 
 impl Wire for bool {
-    fn least(_: Shape) -> usize {
+    fn min_size(_: Encoding) -> usize {
         1
     }
 
@@ -183,7 +183,7 @@ impl Wire for bool {
 }
 
 impl Wire for Uuid {
-    fn least(_: Shape) -> usize {
+    fn min_size(_: Encoding) -> usize {
         16
     }
 
@@ -198,10 +198,10 @@ impl Wire for Uuid {
 
 /// Types with a length prefix, for which null is a special length.
 macro_rules! with_length {
-    ($type:ty $(, $t:ident)?; $classic:ident, $shape:ident) => {
+    ($type:ty $(, $t:ident)?; $classic:ident, $encoding:ident) => {
         impl$(<$t: Wire>)? Wire for $type {
-            fn least(shape: Shape) -> usize {
-                <Self as Nullable>::least_nullable(shape)
+            fn min_size(encoding: Encoding) -> usize {
+                <Self as Nullable>::min_nullable_size(encoding)
             }
 
             fn read(r: &mut Reader) -> Result<Self, Malformed> {
@@ -209,14 +209,14 @@ macro_rules! with_length {
             }
 
             fn write(&self, w: &mut Writer) {
-                w.length(Some(self.room(w)), $classic::put);
+                w.length(Some(self.written_len(w)), $classic::put);
                 self.write_content(w);
             }
         }
 
         impl$(<$t: Wire>)? Nullable for $type {
-            fn least_nullable(shape: Shape) -> usize {
-                if shape.flexible { 1 } else { size_of::<$shape>() }
+            fn min_nullable_size(encoding: Encoding) -> usize {
+                if encoding.flexible { 1 } else { size_of::<$encoding>() }
             }
 
             fn read_nullable(r: &mut Reader) -> Result<Option<Self>, Malformed> {
@@ -270,7 +270,7 @@ mod long {
 trait Content: Sized {
     fn read_content(r: &mut Reader, len: usize) -> Result<Self, Malformed>;
     /// How much of it is written.
-    fn room(&self, w: &Writer) -> usize;
+    fn written_len(&self, w: &Writer) -> usize;
     fn write_content(&self, w: &mut Writer);
 }
 
@@ -279,8 +279,8 @@ impl Content for String {
         r.text(len)
     }
 
-    fn room(&self, w: &Writer) -> usize {
-        if w.is_answer() {
+    fn written_len(&self, w: &Writer) -> usize {
+        if w.is_response() {
             return self.floor_char_boundary(STRING_MAX);
         }
         assert!(self.len() <= STRING_MAX, "a string of {} bytes cannot be sent", self.len());
@@ -288,7 +288,7 @@ impl Content for String {
     }
 
     fn write_content(&self, w: &mut Writer) {
-        w.put(&self.as_bytes()[..self.room(w)]);
+        w.put(&self.as_bytes()[..self.written_len(w)]);
     }
 }
 
@@ -297,7 +297,7 @@ impl Content for Bytes {
         r.slice(len)
     }
 
-    fn room(&self, _: &Writer) -> usize {
+    fn written_len(&self, _: &Writer) -> usize {
         self.len()
     }
 
@@ -317,7 +317,7 @@ impl Content for Records {
         Ok(Self(chunks))
     }
 
-    fn room(&self, _: &Writer) -> usize {
+    fn written_len(&self, _: &Writer) -> usize {
         self.len()
     }
 
@@ -328,10 +328,10 @@ impl Content for Records {
 
 impl<T: Wire> Content for Vec<T> {
     fn read_content(r: &mut Reader, len: usize) -> Result<Self, Malformed> {
-        r.entries(len, T::least(r.shape()), T::read)
+        r.entries(len, T::min_size(r.encoding()), T::read)
     }
 
-    fn room(&self, _: &Writer) -> usize {
+    fn written_len(&self, _: &Writer) -> usize {
         self.len()
     }
 

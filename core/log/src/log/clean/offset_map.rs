@@ -41,7 +41,7 @@ impl Hasher for Identity {
 pub(super) struct OffsetMap {
     /// Offsets are bytes, so that an entry has no padding.
     tables: Vec<HashMap<Stored, [u8; 8], BuildHasherDefault<Identity>>>,
-    room: u64,
+    bytes_left: u64,
 }
 
 impl OffsetMap {
@@ -51,19 +51,19 @@ impl OffsetMap {
                 HashMap::default();
                 bytes.div_ceil(TABLE_BYTES).clamp(1, TABLES_MAX) as usize
             ],
-            room: bytes,
+            bytes_left: bytes,
         }
     }
 
     /// It still takes keys when it has none.
     pub(super) fn has_room(&self) -> bool {
-        self.room > 0
+        self.bytes_left > 0
     }
 
     pub(super) fn insert(&mut self, digest: Digest, offset: Offset) {
         let (table, stored) = self.place(digest);
         if self.tables[table].insert(stored, offset.0.to_ne_bytes()).is_none() {
-            self.room = self.room.saturating_sub(KEY_BYTES);
+            self.bytes_left = self.bytes_left.saturating_sub(KEY_BYTES);
         }
     }
 

@@ -30,9 +30,9 @@ fn plain(base: i64, records: &[(&str, Option<&str>)]) -> Batch {
     batch(base, records, Identity::NONE)
 }
 
-fn terms(wall: i64, producers: &[i64]) -> Terms {
+fn clean_options(wall: i64, producers: &[i64]) -> CleanOptions {
     let producers = producers.iter().copied().map(ProducerId).collect();
-    Terms {
+    CleanOptions {
         wall: Timestamp(wall),
         delete_retention_ms: RETENTION,
         keeps_tombstones: false,
@@ -42,18 +42,18 @@ fn terms(wall: i64, producers: &[i64]) -> Terms {
     }
 }
 
-fn newest(batches: &[Batch]) -> Newest {
-    let mut newest = Newest::new(1 << 20);
-    batches.iter().for_each(|batch| newest.take_in(batch));
+fn newest(batches: &[Batch]) -> CleanerState {
+    let mut newest = CleanerState::new(1 << 20);
+    batches.iter().for_each(|batch| newest.add_batch(batch));
     newest
 }
 
 /// The offsets and keys of the remaining records. `None` if the batch is removed.
-fn left(left: &Left, of: &Batch) -> Option<Vec<(i64, String)>> {
+fn left(left: &Retained, of: &Batch) -> Option<Vec<(i64, String)>> {
     let batch = match left {
-        Left::Nothing => return None,
-        Left::Whole => of,
-        Left::Some(batch) => batch,
+        Retained::Nothing => return None,
+        Retained::Whole => of,
+        Retained::Some(batch) => batch,
     };
     let text = |record: &Record| {
         String::from_utf8(record.payload.key.clone().unwrap_or_default().to_vec()).expect("text")
@@ -68,19 +68,19 @@ fn left(left: &Left, of: &Batch) -> Option<Vec<(i64, String)>> {
 }
 
 #[test]
-fn the_newest_record_of_each_key_stays_where_it_was() {
+fn the_newest_record_of_each_key_keeps_its_offset() {
     let batches = [
         plain(0, &[("a", Some("1")), ("b", Some("1")), ("a", Some("2"))]),
         plain(3, &[("b", Some("2"))]),
         plain(4, &[("c", Some("1")), ("b", Some("3")), ("", Some("no key"))]),
     ];
     let newest = newest(&batches);
-    let of = |at: usize| left(&left_of(&batches[at], &newest, &terms(0, &[])), &batches[at]);
+    let of = |at: usize| left(&filter_batch(&batches[at], &newest, &options(0, &[])), &batches[at]);
     assert_eq!(of(0), Some(vec![(2, "a".to_owned())]));
     assert_eq!(of(1), None);
     assert_eq!(of(2), Some(vec![(4, "c".to_owned()), (5, "b".to_owned())]));
-    let Left::Some(first) = left_of(&batches[0], &newest, &terms(0, &[])) else {
-        panic!("two records went")
+    let Retained::Some(first) = filter_batch(&batches[0], &newest, &options(0, &[])) else {
+        panic!("two records were removed")
     };
     assert_eq!((first.header().base_offset, first.header().next_offset()), (Offset(0), Offset(3)));
 }
@@ -97,7 +97,7 @@ fn a_batch_with_more_records_than_one_lookup_takes_keeps_the_newest_of_each_key(
             .filter(|at| at % 3 != 0 || at + 3 >= count)
             .map(|at| (at as i64, keys[at].clone()));
         assert_eq!(
-            left(&left_of(&all, &newest(std::slice::from_ref(&all)), &terms(0, &[])), &all),
+            left(&filter_batch(&all, &newest(std::slice::from_ref(&all)), &options(0, &[])), &all),
             Some(expected.collect()),
             "{count}"
         );
@@ -109,37 +109,37 @@ fn a_tombstone_stays_until_the_horizon_that_the_first_cleaning_sets() {
     let value = plain(0, &[("a", Some("1"))]);
     let tombstone = plain(1, &[("a", None), ("b", Some("1"))]);
     let keys = newest(&[value.clone(), tombstone.clone()]);
-    assert_eq!(left_of(&value, &keys, &terms(100, &[])), Left::Nothing);
-    let Left::Some(stamped) = left_of(&tombstone, &keys, &terms(100, &[])) else {
+    assert_eq!(filter_batch(&value, &keys, &options(100, &[])), Retained::Nothing);
+    let Retained::Some(stamped) = filter_batch(&tombstone, &keys, &options(100, &[])) else {
         panic!("it is stamped")
     };
     assert_eq!(stamped.header().delete_horizon(), Some(Timestamp(100 + RETENTION)));
     assert_eq!(records_of(&stamped), records_of(&tombstone), "and nothing else");
     assert_eq!(
-        left_of(&stamped, &keys, &terms(99 + RETENTION, &[])),
-        Left::Whole,
-        "it is not put off"
+        filter_batch(&stamped, &keys, &options(99 + RETENTION, &[])),
+        Retained::Whole,
+        "the horizon is not extended"
     );
-    let Left::Some(gone) = left_of(&stamped, &keys, &terms(100 + RETENTION, &[])) else {
-        panic!("its time has come")
+    let Retained::Some(gone) = filter_batch(&stamped, &keys, &options(100 + RETENTION, &[])) else {
+        panic!("its horizon has passed")
     };
-    assert_eq!(left(&Left::Whole, &gone), Some(vec![(2, "b".to_owned())]));
+    assert_eq!(left(&Retained::Whole, &gone), Some(vec![(2, "b".to_owned())]));
     assert_eq!(gone.header().delete_horizon(), Some(Timestamp(100 + RETENTION)));
 }
 
 #[test]
-fn a_tombstone_behind_the_keys_that_were_read_does_not_go() {
-    let Left::Some(stamped) =
-        left_of(&plain(5, &[("a", None)]), &newest(&[plain(5, &[("a", None)])]), &terms(0, &[]))
+fn a_tombstone_beyond_the_offset_map_is_kept() {
+    let Retained::Some(stamped) =
+        filter_batch(&plain(5, &[("a", None)]), &newest(&[plain(5, &[("a", None)])]), &options(0, &[]))
     else {
         panic!("it is stamped");
     };
     let keys = newest(&[plain(0, &[("b", Some("1"))])]);
-    assert_eq!(left_of(&stamped, &keys, &terms(i64::MAX, &[])), Left::Whole);
+    assert_eq!(filter_batch(&stamped, &keys, &options(i64::MAX, &[])), Retained::Whole);
 }
 
 #[test]
-fn a_producer_is_remembered_by_a_batch_without_records() {
+fn an_empty_batch_is_kept_for_producer_state() {
     let producer = |sequence| Identity {
         id: ProducerId(4),
         epoch: ProducerEpoch(0),
@@ -147,9 +147,9 @@ fn a_producer_is_remembered_by_a_batch_without_records() {
     };
     let old = batch(0, &[("a", Some("1")), ("a", Some("2"))], producer(0));
     let keys = newest(&[old.clone(), plain(2, &[("a", Some("3"))])]);
-    assert_eq!(left_of(&old, &keys, &terms(0, &[])), Left::Nothing);
-    let Left::Some(empty) = left_of(&old, &keys, &terms(0, &[4])) else {
-        panic!("it stands for its producer")
+    assert_eq!(filter_batch(&old, &keys, &options(0, &[])), Retained::Nothing);
+    let Retained::Some(empty) = filter_batch(&old, &keys, &options(0, &[4])) else {
+        panic!("it holds its producer's state")
     };
     let (was, is) = (old.header(), empty.header());
     assert_eq!(
@@ -160,24 +160,24 @@ fn a_producer_is_remembered_by_a_batch_without_records() {
         (is.max_timestamp, is.producer_id, is.base_sequence),
         (was.max_timestamp, was.producer_id, was.base_sequence)
     );
-    assert_eq!(left_of(&empty, &keys, &terms(0, &[4])), Left::Whole);
+    assert_eq!(filter_batch(&empty, &keys, &options(0, &[4])), Retained::Whole);
     assert_eq!(
-        left_of(&empty, &keys, &terms(0, &[])),
-        Left::Nothing,
+        filter_batch(&empty, &keys, &options(0, &[])),
+        Retained::Nothing,
         "until its producer is forgotten"
     );
     let mut later = newest(std::slice::from_ref(&old));
     for sequence in 2..7 {
-        assert_eq!(left_of(&empty, &later, &terms(0, &[4])), Left::Whole);
-        later.pass(batch(i64::from(sequence) * 10, &[("b", None)], producer(sequence)).header());
+        assert_eq!(filter_batch(&empty, &later, &options(0, &[4])), Retained::Whole);
+        later.skip_header(batch(i64::from(sequence) * 10, &[("b", None)], producer(sequence)).header());
     }
-    assert_eq!(left_of(&empty, &later, &terms(0, &[4])), Left::Nothing, "or has gone on");
+    assert_eq!(filter_batch(&empty, &later, &options(0, &[4])), Retained::Nothing, "or has gone on");
 }
 
 #[test]
-fn the_last_batch_of_a_cleaning_stays_until_the_next_though_it_has_no_records() {
+fn an_empty_last_batch_is_kept_until_the_next_compaction() {
     let last = plain(0, &[("", Some("no key"))]);
-    let Left::Some(empty) = left_of(&last, &newest(std::slice::from_ref(&last)), &terms(0, &[]))
+    let Retained::Some(empty) = filter_batch(&last, &newest(std::slice::from_ref(&last)), &options(0, &[]))
     else {
         panic!("it ends the gap")
     };
@@ -185,15 +185,15 @@ fn the_last_batch_of_a_cleaning_stays_until_the_next_though_it_has_no_records() 
         (empty.header().records, empty.header().next_offset(), empty.header().leader_epoch),
         (0, Offset(1), LeaderEpoch(1))
     );
-    assert_eq!(left_of(&empty, &newest(std::slice::from_ref(&empty)), &terms(0, &[])), Left::Whole);
+    assert_eq!(filter_batch(&empty, &newest(std::slice::from_ref(&empty)), &options(0, &[])), Retained::Whole);
     assert_eq!(
-        left_of(&empty, &newest(&[empty.clone(), plain(1, &[("a", None)])]), &terms(0, &[])),
-        Left::Nothing
+        filter_batch(&empty, &newest(&[empty.clone(), plain(1, &[("a", None)])]), &options(0, &[])),
+        Retained::Nothing
     );
 }
 
 #[test]
-fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
+fn undecided_and_undecodable_batches_are_kept() {
     let old = plain(0, &[("a", Some("1"))]);
     let keys = newest(&[old.clone(), plain(1, &[("a", Some("2"))])]);
     for attributes in [0x10, 0x20, 0x30, 7] {
@@ -201,9 +201,9 @@ fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
             BatchHeader { attributes, ..*old.header() },
             &old.records(),
         );
-        assert_eq!(left_of(&batch, &keys, &terms(0, &[])), Left::Whole, "{attributes}");
+        assert_eq!(filter_batch(&batch, &keys, &options(0, &[])), Retained::Whole, "{attributes}");
         let mut others = newest(&[]);
-        others.take_in(&batch);
+        others.add_batch(&batch);
         let mut key = Key::new(0);
         key.push(b"a");
         assert!(!others.has_newer(key.digest(), Offset(-1)), "{attributes}");
@@ -212,10 +212,10 @@ fn what_belongs_to_a_transaction_or_cannot_be_read_stays() {
 
 #[test]
 fn keys_take_memory_once() {
-    let mut newest = Newest::new(2 * offset_map::KEY_BYTES);
-    newest.take_in(&plain(0, &[("a", None), ("a", None), ("a", None)]));
+    let mut newest = CleanerState::new(2 * offset_map::KEY_BYTES);
+    newest.add_batch(&plain(0, &[("a", None), ("a", None), ("a", None)]));
     assert!(newest.has_room());
-    newest.take_in(&plain(3, &[("b", None)]));
+    newest.add_batch(&plain(3, &[("b", None)]));
     assert!(!newest.has_room());
 }
 
@@ -242,13 +242,13 @@ fn config(own: &[(&str, &str)]) -> TopicConfig {
     TopicConfig::new(&own, Layers::of_static(&none))
 }
 
-fn dirt(cleaned: i64, limit: i64, wall: i64, own: &[(&str, &str)]) -> Option<Dirt> {
-    Dirt::of(&log(5), Offset(0), Offset(cleaned), Offset(limit), &config(own), Timestamp(wall))
+fn section(cleaned: i64, limit: i64, wall: i64, own: &[(&str, &str)]) -> Option<DirtySection> {
+    DirtySection::of(&log(5), Offset(0), Offset(cleaned), Offset(limit), &config(own), Timestamp(wall))
 }
 
 #[test]
-fn neither_the_active_segment_nor_what_is_not_committed_is_cleaned() {
-    let until = |limit| dirt(0, limit, 100, &[]).map(|dirt| dirt.until.0);
+fn active_and_uncommitted_segments_are_not_cleaned() {
+    let until = |limit| section(0, limit, 100, &[]).map(|section| section.until.0);
     assert_eq!(
         [9, 10, 39, 40, 45, 1000].map(until),
         [None, Some(10), Some(30), Some(40), Some(40), Some(40)]
@@ -259,39 +259,39 @@ fn neither_the_active_segment_nor_what_is_not_committed_is_cleaned() {
 fn the_last_batch_is_not_cleaned_where_the_active_segment_is_empty() {
     let mut segments = log(3);
     segments.roll(Offset(30));
-    let dirt = Dirt::of(&segments, Offset(0), Offset(0), Offset(100), &config(&[]), Timestamp(100));
-    assert_eq!(dirt.map(|dirt| dirt.until), Some(Offset(20)));
+    let section = DirtySection::of(&segments, Offset(0), Offset(0), Offset(100), &config(&[]), Timestamp(100));
+    assert_eq!(section.map(|section| section.until), Some(Offset(20)));
 }
 
 #[test]
-fn young_records_are_not_cleaned() {
+fn records_within_the_min_compaction_lag_are_not_cleaned() {
     let lag = &[("min.compaction.lag.ms", "50")];
-    let until = |wall| dirt(0, 1000, wall, lag).map(|dirt| dirt.until.0);
+    let until = |wall| section(0, 1000, wall, lag).map(|section| section.until.0);
     assert_eq!([58, 59, 68, 69, 1000].map(until), [None, Some(10), Some(10), Some(20), Some(40)]);
-    assert_eq!(dirt(20, 1000, 59, lag), None, "what was cleaned before is not younger for that");
+    assert_eq!(section(20, 1000, 59, lag), None, "cleaned segments do not count for the lag");
 }
 
 #[test]
-fn the_share_that_is_dirty_decides_unless_something_has_waited_for_long() {
-    assert_eq!(dirt(40, 1000, 100, &[]), None);
+fn compaction_is_due_by_dirty_ratio_or_max_lag() {
+    assert_eq!(section(40, 1000, 100, &[]), None);
     let shares =
-        [0, 10, 20, 30].map(|cleaned| dirt(cleaned, 1000, 100, &[]).map(|dirt| dirt.ppm()));
+        [0, 10, 20, 30].map(|cleaned| section(cleaned, 1000, 100, &[]).map(|section| section.dirty_ppm()));
     assert_eq!(shares, [1_000_000, 750_000, 500_000, 250_000].map(Some));
     let is_due = |cleaned, wall, own: &[(&str, &str)]| {
-        dirt(cleaned, 1000, wall, own).is_some_and(|dirt| dirt.is_due(&config(own)))
+        section(cleaned, 1000, wall, own).is_some_and(|section| section.is_due(&config(own)))
     };
-    assert!(is_due(10, 100, &[]) && !is_due(20, 100, &[]), "Kafka wants more than the share");
+    assert!(is_due(10, 100, &[]) && !is_due(20, 100, &[]), "the ratio must be exceeded, as in Kafka");
     assert!(is_due(20, 100, &[("min.cleanable.dirty.ratio", "0.4")]));
     let lag = &[("max.compaction.lag.ms", "70")];
     assert!(!is_due(30, 100, lag) && is_due(30, 101, lag));
 }
 
 #[test]
-fn what_lies_below_the_start_is_not_dirty() {
-    let dirt = Dirt::of(&log(5), Offset(20), Offset(0), Offset(1000), &config(&[]), Timestamp(100))
+fn records_below_the_log_start_are_not_dirty() {
+    let section = DirtySection::of(&log(5), Offset(20), Offset(0), Offset(1000), &config(&[]), Timestamp(100))
         .expect("two segments");
     assert_eq!(
-        (dirt.from, dirt.until, dirt.clean_bytes, dirt.dirty_bytes),
+        (section.from, section.until, section.clean_bytes, section.dirty_bytes),
         (Offset(20), Offset(40), 200, 200)
     );
 }
@@ -299,17 +299,17 @@ fn what_lies_below_the_start_is_not_dirty() {
 /// Seed 4355: a replica came back when the tombstones of a member were gone, and its coordinator
 /// loaded two owners of a partition.
 #[test]
-fn a_tombstone_outlives_its_time_while_a_replica_has_yet_to_fetch_it() {
+fn an_expired_tombstone_is_kept_until_replicas_fetch_it() {
     let batches = [plain(0, &[("a", None)]), plain(1, &[("b", Some("1"))])];
     let newest = newest(&batches);
-    let Left::Some(dated) = left_of(&batches[0], &newest, &terms(0, &[])) else {
+    let Retained::Some(dated) = filter_batch(&batches[0], &newest, &options(0, &[])) else {
         panic!("it gets a horizon")
     };
     assert_eq!(
-        left_of(&dated, &newest, &Terms { keeps_tombstones: true, ..terms(RETENTION, &[]) }),
-        Left::Whole
+        filter_batch(&dated, &newest, &CleanOptions { keeps_tombstones: true, ..clean_options(RETENTION, &[]) }),
+        Retained::Whole
     );
-    assert_eq!(left_of(&dated, &newest, &terms(RETENTION, &[])), Left::Nothing);
+    assert_eq!(filter_batch(&dated, &newest, &options(RETENTION, &[])), Retained::Nothing);
 }
 
 /// A transactional batch of one record.
@@ -330,23 +330,23 @@ fn marker(base: i64, producer: i64, is_commit: bool) -> Batch {
 }
 
 /// Compacts a log whose part below `clean_end` was compacted before, as the store does.
-fn compacted(log: &[Batch], clean_end: i64, terms: &Terms) -> Vec<Batch> {
-    let (mut newest, mut outcomes) = (Newest::new(1 << 20), Outcomes::new(Offset(i64::MAX)));
+fn compacted(log: &[Batch], clean_end: i64, options: &CleanOptions) -> Vec<Batch> {
+    let (mut newest, mut outcomes) = (CleanerState::new(1 << 20), Outcomes::new(Offset(i64::MAX)));
     let (clean, dirty) =
         log.split_at(log.partition_point(|batch| batch.header().base_offset.0 < clean_end));
-    clean.iter().for_each(|batch| newest.pass_batch(batch));
+    clean.iter().for_each(|batch| newest.skip_batch(batch));
     dirty.iter().for_each(|batch| outcomes.read(batch));
     newest.set_outcomes(outcomes);
     for batch in dirty {
         if !newest.is_decided(batch.header()) {
             break;
         }
-        newest.take_in(batch);
+        newest.add_batch(batch);
     }
-    let left = log.iter().filter_map(|batch| match left_of(batch, &newest, terms) {
-        Left::Nothing => None,
-        Left::Whole => Some(batch.clone()),
-        Left::Some(rest) => Some(rest),
+    let left = log.iter().filter_map(|batch| match filter_batch(batch, &newest, options) {
+        Retained::Nothing => None,
+        Retained::Whole => Some(batch.clone()),
+        Retained::Some(rest) => Some(rest),
     });
     left.collect()
 }
@@ -366,9 +366,9 @@ fn only_committed_records_supersede_others() {
         marker(6, 2, false),
         written(7, 3, "c"),
     ];
-    let log = compacted(&log, 0, &terms(0, &[]));
+    let log = compacted(&log, 0, &options(0, &[]));
     assert_eq!(bases(&log), [0, 3, 5, 6, 7]);
-    assert_eq!(left(&Left::Whole, &log[0]), Some(vec![(1, "b".to_owned()), (2, "c".to_owned())]));
+    assert_eq!(left(&Retained::Whole, &log[0]), Some(vec![(1, "b".to_owned()), (2, "c".to_owned())]));
 }
 
 #[test]
@@ -381,11 +381,11 @@ fn a_marker_outlives_the_records_of_its_transaction_by_the_retention_of_tombston
         marker(3, 2, false),
         plain(4, &[("c", Some("1"))]),
     ];
-    let log = compacted(&compacted(&log, 0, &terms(0, &[])), 5, &terms(10, &[]));
-    assert_eq!(bases(&compacted(&log, 5, &terms(9 + RETENTION, &[]))), [0, 1, 3, 4]);
-    assert_eq!(bases(&compacted(&log, 5, &terms(10 + RETENTION, &[]))), [0, 1, 4]);
+    let log = compacted(&compacted(&log, 0, &options(0, &[])), 5, &options(10, &[]));
+    assert_eq!(bases(&compacted(&log, 5, &options(9 + RETENTION, &[]))), [0, 1, 3, 4]);
+    assert_eq!(bases(&compacted(&log, 5, &options(10 + RETENTION, &[]))), [0, 1, 4]);
     assert_eq!(
-        bases(&compacted(&log, 5, &terms(10 + RETENTION, &[2]))),
+        bases(&compacted(&log, 5, &options(10 + RETENTION, &[2]))),
         [0, 1, 3, 4],
         "it has the epoch of a known producer"
     );
@@ -397,7 +397,7 @@ fn a_tombstone_gets_its_horizon_only_when_the_other_replicas_have_compacted_it()
     for (peers_cleaned, is_dated) in [(1, false), (2, true)] {
         let mut newest = newest(&batches);
         newest.set_peers_cleaned(Offset(peers_cleaned));
-        assert_eq!(left_of(&batches[0], &newest, &terms(0, &[])), Left::Nothing);
-        assert_eq!(left_of(&batches[1], &newest, &terms(0, &[])) != Left::Whole, is_dated);
+        assert_eq!(filter_batch(&batches[0], &newest, &options(0, &[])), Retained::Nothing);
+        assert_eq!(filter_batch(&batches[1], &newest, &options(0, &[])) != Retained::Whole, is_dated);
     }
 }

@@ -14,7 +14,7 @@ use klamm_protocol::{probe, required};
 
 /// Damage counts when this many loads in a row have read the same bytes. It may have happened in
 /// transit.
-const SIGHTINGS: u8 = 3;
+const CONFIRMATIONS: u8 = 3;
 /// How often a request of a rebuild may fail. Starting over would repeat all downloads.
 const RETRIES: u8 = 5;
 
@@ -165,14 +165,14 @@ impl Rebuilder {
             }
             Err(error) if required!(ManifestNotRebuilt, error.damage.is_none()) => Err(error.why),
             Err(error) => {
-                let sightings = self
+                let confirmations = self
                     .damage
                     .take()
                     .filter(|(before, _)| *before == error)
                     .map_or(1, |(_, count)| count + 1);
-                self.damage = Some((error, sightings));
+                self.damage = Some((error, confirmations));
                 let loader = ManifestLoader::start(self.dir).0;
-                if sightings < SIGHTINGS {
+                if confirmations < CONFIRMATIONS {
                     self.request(Step::Load(loader))
                 } else {
                     self.read_from(0)

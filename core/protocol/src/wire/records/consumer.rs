@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::id::PartitionIndex;
 use crate::wire::macros::message;
 use crate::wire::message::encode_versioned;
-use crate::wire::primitive::{Malformed, Reader, Shape};
+use crate::wire::primitive::{Malformed, Reader, Encoding};
 use crate::wire::value::Wire;
 
 /// The newest version of both; a newer one is read as this one, since later versions only append.
@@ -39,12 +39,12 @@ impl ConsumerProtocolAssignment {
 }
 
 fn decode_appended<T: Wire>(bytes: Bytes) -> Result<T, Malformed> {
-    let mut r = Reader::new(bytes, Shape { version: 0, flexible: false });
+    let mut r = Reader::new(bytes, Encoding { version: 0, flexible: false });
     let version = i16::read(&mut r)?;
     if version < 0 {
         return Err(r.malformed("a negative version"));
     }
-    r.set_shape(Shape { version: version.min(LATEST), flexible: false });
+    r.set_encoding(Encoding { version: version.min(LATEST), flexible: false });
     T::read(&mut r)
 }
 

@@ -14,13 +14,13 @@ use crate::id::{LeaderEpoch, Offset};
 use crate::time::Timestamp;
 use crate::wire::batch::{BadBatch, Batch, Compression};
 use crate::wire::message::{decode_body, encode_body};
-use crate::wire::primitive::{Malformed, Shape};
+use crate::wire::primitive::{Malformed, Encoding};
 use crate::wire::record::{BadRecords, BatchBuilder, Payload, Records};
 
 /// All of these tables are flexible. `LeaderChangeMessage` alone has a version 1, which its first
 /// field indicates.
-const fn shape(version: i16) -> Shape {
-    Shape { version, flexible: true }
+const fn encoding(version: i16) -> Encoding {
+    Encoding { version, flexible: true }
 }
 
 /// A batch of control records is small, so a larger one is invalid.
@@ -48,7 +48,7 @@ macro_rules! control_records {
                 match i16::from_be_bytes(*kind) {
                     $($kind => {
                         let version = version(&value)?.min($latest);
-                        decode_body(value, shape(version)).map(|body| Some(Self::$name(body)))
+                        decode_body(value, encoding(version)).map(|body| Some(Self::$name(body)))
                     })*
                     _ => Ok(None),
                 }
@@ -56,7 +56,7 @@ macro_rules! control_records {
 
             fn encode(&self) -> (i16, Bytes) {
                 match self {
-                    $(Self::$name(body) => ($kind, encode_body(body, shape(body.version))),)*
+                    $(Self::$name(body) => ($kind, encode_body(body, encoding(body.version))),)*
                 }
             }
         }

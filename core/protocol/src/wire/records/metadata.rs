@@ -10,12 +10,12 @@ use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
 use crate::wire::api::broker_heartbeat::{KlammHandover, KlammTieredStart};
 use crate::wire::frame::Writer;
 use crate::wire::macros::message;
-use crate::wire::primitive::{Malformed, Reader, Shape};
+use crate::wire::primitive::{Malformed, Reader, Encoding};
 use crate::wire::value::Wire;
 
 /// Every record has tagged fields.
-const fn shape(version: i16) -> Shape {
-    Shape { version, flexible: true }
+const fn encoding(version: i16) -> Encoding {
+    Encoding { version, flexible: true }
 }
 
 /// The version of the frame around each record (Kafka's `AbstractApiMessageSerde`).
@@ -48,7 +48,7 @@ macro_rules! metadata_records {
             #[must_use]
             pub fn encode(&self, version: i16) -> Bytes {
                 assert!((0..=self.latest_version()).contains(&version), "this metadata record has no version {version}");
-                let mut w = Writer::new(shape(version));
+                let mut w = Writer::new(encoding(version));
                 w.varint(FRAME_VERSION);
                 match self {
                     $(Self::$name(body) => {
@@ -62,7 +62,7 @@ macro_rules! metadata_records {
 
             /// Reads a record's value.
             pub fn decode(value: Bytes) -> Result<Self, Malformed> {
-                let mut r = Reader::new(value, shape(0));
+                let mut r = Reader::new(value, encoding(0));
                 if r.varint()? != FRAME_VERSION {
                     return Err(r.malformed("a metadata record's frame has an unknown version"));
                 }
@@ -75,7 +75,7 @@ macro_rules! metadata_records {
                 let Some(version) = i16::try_from(version).ok().filter(|v| *v <= latest) else {
                     return Err(r.malformed("a metadata record has an unknown version"));
                 };
-                r.set_shape(shape(version));
+                r.set_encoding(encoding(version));
                 match kind {
                     $($kind => Wire::read(&mut r).map(Self::$name),)*
                     _ => Err(r.malformed("unknown metadata record type")),

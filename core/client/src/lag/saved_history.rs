@@ -13,7 +13,7 @@ const ENDS_MAX: usize = 32;
 
 /// The saved history of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Past {
+pub struct SavedHistory {
     /// The lag history of each group.
     pub lags: BTreeMap<String, Vec<Point>>,
     /// The end offset history of each partition.
@@ -23,7 +23,7 @@ pub struct Past {
 impl Cluster {
     /// The history to save for a restart.
     #[must_use]
-    pub fn past(&self) -> Past {
+    pub fn saved_history(&self) -> SavedHistory {
         let ends = self.topics.iter().flat_map(|(topic, topic_state)| {
             let part = |partition| TopicPartition { topic: topic.clone(), partition };
             topic_state
@@ -31,7 +31,7 @@ impl Cluster {
                 .iter()
                 .map(move |(partition, ends)| (part(*partition), ends.curve.points(ENDS_MAX)))
         });
-        Past {
+        SavedHistory {
             lags: self
                 .history
                 .groups()
@@ -43,11 +43,11 @@ impl Cluster {
 
     /// Restores a saved history. Call this before any observation. The first poll removes topics
     /// that were deleted in the meantime.
-    pub fn recall(&mut self, past: Past) {
-        for (group, points) in past.lags {
-            self.history.recall(group, points);
+    pub fn restore(&mut self, saved_history: SavedHistory) {
+        for (group, points) in saved_history.lags {
+            self.history.restore(group, points);
         }
-        for (part, points) in past.ends {
+        for (part, points) in saved_history.ends {
             let topic_state: &mut TopicState = self.topics.entry(part.topic).or_default();
             let Ok(number) = usize::try_from(part.partition.0) else { continue };
             topic_state.partitions = topic_state.partitions.max(number.saturating_add(1));
@@ -71,19 +71,19 @@ mod tests {
         let topics = [("words".into(), Some(2))].into();
         let at = |second: i64| Timestamp(second * 1000);
         let mut first = Cluster::new(Settings::default());
-        first.saw_topics(&topics);
-        (0..100).for_each(|n| first.saw_end(at(n * 10), &part, Offset(n * n)));
+        first.record_topics(&topics);
+        (0..100).for_each(|n| first.record_end(at(n * 10), &part, Offset(n * n)));
         first.read_commit(at(990), "g", &part, Offset(2500), at(990));
-        first.remember(at(990));
+        first.record_lag(at(990));
 
         let mut second = Cluster::new(Settings::default());
-        second.recall(first.past());
+        second.restore(first.saved_history());
         assert_eq!(
             (second.curve("g"), second.groups().count()),
             (&[(at(990), 9801 - 2500)][..], 0)
         );
-        second.saw_topics(&topics);
-        second.saw_end(at(1200), &part, Offset(9900));
+        second.record_topics(&topics);
+        second.record_end(at(1200), &part, Offset(9900));
         second.read_commit(at(1200), "g", &part, Offset(2500), at(990));
         let lag = second
             .report("g", at(1200))
