@@ -81,7 +81,7 @@ impl<P> Cluster<P> {
         // address. The next metadata response decides which address is right.
         let is_new = !self.metadata.brokers().contains_key(&leader.0)
             && !self.links.is_known(Peer::Broker(leader.0));
-        if let Some(address) = address.filter(|_| is_new && leader.0.0 >= 0) {
+        if let Some(address) = address && is_new && leader.0.0 >= 0 {
             self.links.address(Peer::Broker(leader.0), &address);
             self.metadata.add_broker(leader.0, address);
         }

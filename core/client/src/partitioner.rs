@@ -190,17 +190,19 @@ impl BuiltIn {
     pub fn observe(&mut self, queues: &[(PartitionIndex, u32)], excluded: bool) {
         let longest = queues.iter().map(|(_, queue)| *queue).max();
         let all_equal = queues.iter().all(|(_, queue)| Some(*queue) == longest);
-        let Some(longest) = longest.filter(|_| excluded || (queues.len() >= 2 && !all_equal))
+        let is_uneven = excluded || (queues.len() >= 2 && !all_equal);
+        let (Some(longest), true) = (longest, is_uneven)
         else {
             self.load = None;
             return;
         };
         let mut sum = 0;
-        let sums = queues.iter().map(|(partition, queue)| {
-            sum += longest + 1 - queue;
-            (sum, *partition)
-        });
-        self.load = Some(Load { sums: sums.collect() });
+        let mut sums = Vec::with_capacity(queues.len());
+        for (partition, queue) in queues {
+        sum += longest + 1 - queue;
+        sums.push((sum, *partition));
+        }
+        self.load = Some(Load { sums });
     }
 
     fn draw(&self, partitions: Partitions<'_>, rng: &mut Rng) -> PartitionIndex {

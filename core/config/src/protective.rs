@@ -96,7 +96,10 @@ impl Setting {
         let none = Properties::new();
         let (value, source) =
             key.effective(&none, Layers::of_static(properties));
-        value.filter(|_| source != Source::Default).map(|value| self.canonical(value))
+        if source == Source::Default {
+        return None;
+        }
+        value.map(|value| self.canonical(value))
     }
 
     /// The value of a node that does not set it.

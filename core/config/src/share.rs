@@ -124,7 +124,10 @@ fn duration_ms(text: &str) -> Option<i64> {
             let Some((amount, after)) = rest.split_once(*unit) else { continue };
             let is_number =
                 amount.bytes().all(|byte| byte.is_ascii_digit() || (byte == b'.' && *unit == 'S'));
-            total += amount.parse::<f64>().ok().filter(|_| is_number)? * seconds;
+            if !is_number {
+            return None;
+            }
+            total += amount.parse::<f64>().ok()? * seconds;
             rest = after;
         }
         if !rest.is_empty() {

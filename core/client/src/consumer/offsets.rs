@@ -207,7 +207,10 @@ impl Consumer {
 
     pub(super) fn on_commit_response(&mut self, now: Instant, response: Option<&OffsetCommitResponse>) {
         let Some(group) = &mut self.group else { return };
-        let Some(commit) = group.commits.front_mut().filter(|_| group.committing) else { return };
+        if !group.committing {
+        return;
+        }
+        let Some(commit) = group.commits.front_mut() else { return };
         group.committing = false;
         let mut error = response.is_none().then_some(ErrorCode::NETWORK_EXCEPTION);
         for topic in response.into_iter().flat_map(|response| &response.topics) {

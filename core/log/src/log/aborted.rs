@@ -106,9 +106,9 @@ impl Aborted {
     /// The content of the index of a segment that spans `base..end`.
     pub(super) fn encode_index(&self, base: Offset, end: Offset) -> Bytes {
         let mut bytes = BytesMut::new();
-        self.entries
-            .range(self.position(base)..self.position(end))
-            .for_each(|entry| put_entry(&mut bytes, entry));
+        for entry in self.entries.range(self.position(base)..self.position(end)) {
+        put_entry(&mut bytes, entry);
+        }
         bytes.freeze()
     }
 
@@ -171,19 +171,22 @@ impl Aborted {
             indexes.iter().filter(|(base, _, bytes)| *base < at && !bytes.is_empty())
         {
             for mut chunk in bytes.chunks(ENTRY_BYTES) {
-                let entry = (chunk.len() == ENTRY_BYTES && chunk.starts_with(&[0, 0]))
-                    .then(|| get_entry(&mut chunk))?;
+                if chunk.len() != ENTRY_BYTES || !chunk.starts_with(&[0, 0]) {
+                return None;
+                }
+                let entry = get_entry(&mut chunk);
                 let is_in_order =
                     aborted.entries.back().is_none_or(|previous| previous.last < entry.last);
-                (is_in_order && entry.first < entry.last && (*base..*end).contains(&entry.last))
-                    .then_some(())?;
-                aborted.entries.extend((entry.last < at).then_some(entry));
+                if !is_in_order || entry.first >= entry.last || !(*base..*end).contains(&entry.last) {
+                return None;
+                }
+                if entry.last < at {
+                aborted.entries.push_back(entry);
+                }
             }
-            aborted.files.extend((*end <= at).then(|| IndexFile {
-                base: *base,
-                end: *end,
-                crc: crc32c::crc32c(bytes),
-            }));
+            if *end <= at {
+            aborted.files.push(IndexFile { base: *base, end: *end, crc: crc32c::crc32c(bytes) });
+            }
         }
         Some(aborted)
     }
@@ -244,9 +247,9 @@ impl Aborted {
             out.put_i64(file.end.0);
             out.put_u32(file.crc);
         }
-        self.entries
-            .range(self.position(self.sealed_end())..)
-            .for_each(|entry| put_entry(out, entry));
+        for entry in self.entries.range(self.position(self.sealed_end())..) {
+        put_entry(out, entry);
+        }
     }
 
     /// Reads what `encode` wrote, to the end of `bytes`.
@@ -276,9 +279,10 @@ impl Aborted {
 
 fn put_entry(out: &mut BytesMut, entry: &AbortedTxn) {
     out.put_i16(0);
-    [entry.producer.0, entry.first.0, entry.last.0, entry.last_stable_offset.0]
-        .into_iter()
-        .for_each(|number| out.put_i64(number));
+    out.put_i64(entry.producer.0);
+    out.put_i64(entry.first.0);
+    out.put_i64(entry.last.0);
+    out.put_i64(entry.last_stable_offset.0);
 }
 
 fn get_entry(bytes: &mut &[u8]) -> AbortedTxn {

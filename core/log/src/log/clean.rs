@@ -195,11 +195,10 @@ impl CleanerState {
     /// Whether a producer's state depends on this batch.
     fn needs(&self, header: &BatchHeader, options: &CleanOptions) -> bool {
         mutant!(CleanForgetsProducers, return false);
-        let producer = self
-            .producers
-            .get(header.producer_id)
-            .filter(|_| options.producers.contains(&header.producer_id));
-        producer.is_some_and(|producer| {
+        if !options.producers.contains(&header.producer_id) {
+        return false;
+        }
+        self.producers.get(header.producer_id).is_some_and(|producer| {
             producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
         })
     }
@@ -228,10 +227,10 @@ pub enum Retained {
     Some(Batch),
 }
 
-/// What is left of a batch in a log that holds `newest`.
+/// What compaction retains of a batch, given the `state` that it has read.
 #[must_use]
-pub fn filter_batch(batch: &Batch, newest: &CleanerState, options: &CleanOptions) -> Retained {
-    filter_batch_within(batch, newest, options, &mut Work::unlimited()).expect("the budget is unlimited")
+pub fn filter_batch(batch: &Batch, state: &CleanerState, options: &CleanOptions) -> Retained {
+    filter_batch_within(batch, state, options, &mut Work::unlimited()).expect("the budget is unlimited")
 }
 
 /// As [`filter_batch`], under a CPU budget.
@@ -240,28 +239,30 @@ pub fn filter_batch(batch: &Batch, newest: &CleanerState, options: &CleanOptions
 /// The budget ran out.
 pub fn filter_batch_within(
     batch: &Batch,
-    newest: &CleanerState,
+    state: &CleanerState,
     options: &CleanOptions,
     work: &mut Work,
 ) -> Result<Retained, OverBudget> {
     let header = batch.header();
     // Beyond the keys that were read, no older record has been removed, so no tombstone may be
     // removed either.
-    let Some(is_aborted) = newest.is_aborted(header).filter(|_| header.base_offset < newest.end)
-    else {
-        return Ok(Retained::Whole);
-    };
-    if header.is_control() && !newest.is_obsolete(header, options) {
+    if header.base_offset >= state.end {
+    return Ok(Retained::Whole);
+    }
+    let Some(is_aborted) = state.is_aborted(header) else { return Ok(Retained::Whole) };
+    if header.is_control() && !state.is_obsolete(header, options) {
         return Ok(Retained::Whole);
     }
     let horizon = header.delete_horizon();
     let is_past_horizon = horizon.is_some_and(|horizon| options.wall >= horizon);
     let is_retention_over = required!(TombstoneEarly, is_past_horizon && !options.keeps_tombstones);
-    let (mut kept, mut latest, mut has_tombstone) = (Vec::new(), None, false);
-    let read = read_records(batch, newest.salt, work, |records| {
+    let mut kept = Vec::new();
+    let mut latest = None;
+    let mut has_tombstone = false;
+    let read = read_records(batch, state.salt, work, |records| {
         let first = kept.len();
         kept.extend(records.iter().map(|record| {
-            header.is_control() || !newest.has_newer(record.key, record.head.offset(header))
+            header.is_control() || !state.has_newer(record.key, record.head.offset(header))
         }));
         for (Record { head, body, .. }, is_kept) in records.iter().zip(&mut kept[first..]) {
             let is_tombstone = !body.has_value || header.is_control();
@@ -278,14 +279,14 @@ pub fn filter_batch_within(
     if finished(read)?.is_err() {
         return Ok(Retained::Whole);
     }
-    let has_producer_state = newest.needs(header, options);
+    let has_producer_state = state.needs(header, options);
     let needs_horizon =
-        has_tombstone && horizon.is_none() && header.next_offset() <= newest.peers_cleaned;
+        has_tombstone && horizon.is_none() && header.next_offset() <= state.peers_cleaned;
     let new_horizon =
         needs_horizon.then(|| Timestamp(options.wall.0.saturating_add(options.delete_retention_ms)));
     // This keeps a committed batch after each gap. Every in-sync replica has that batch's epoch,
     // and so is never asked to truncate within the gap.
-    let is_last = header.next_offset() == newest.end;
+    let is_last = header.next_offset() == state.end;
     if !kept.contains(&true) && !has_producer_state && !is_last {
         if header.is_control() {
             probe!("compaction removes a transaction marker");
@@ -322,7 +323,8 @@ fn read_records(
     work: &mut Work,
     mut visit: impl FnMut(&[Record]),
 ) -> Result<(), ScanError> {
-    let (mut key, mut records) = (Key::new(salt), Vec::new());
+    let mut key = Key::new(salt);
+    let mut records = Vec::new();
     scan(batch, Origin::Log, work, |scanner| {
         while let Some((head, body)) = scanner.next_keyed_record(|piece| key.push(piece))? {
             records.push(Record { head, body, key: key.digest() });

@@ -188,9 +188,9 @@ impl Log {
     /// Notes when segments were last written, by base offset, according to a clock that may have
     /// been `lag_ms` behind.
     pub fn note_write_times(&mut self, times: &[(Offset, Timestamp)], lag_ms: i64) {
-        times.iter().for_each(|(base, time)| {
-            self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms)))
-        });
+        for (base, time) in times {
+        self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms)));
+        }
     }
 
     /// Takes `wall` as the write time of the segments for which that is unknown.
@@ -361,8 +361,7 @@ impl Log {
         self.segments.append(&header);
         self.segments.note_append(wall);
         self.bytes_since_snapshot += u64::from(header.bytes);
-        if let Some((oldest, _)) =
-            self.producers.transactions().oldest().filter(|_| header.is_control())
+        if header.is_control() && let Some((oldest, _)) = self.producers.transactions().oldest()
         {
             self.unreplicated.push_back((header.base_offset, oldest));
         }
@@ -393,7 +392,8 @@ impl Log {
         guard!(SnapshotOvertakesEpochs, self.save_deferred_epochs(ops));
         self.snapshots.insert(self.end, false);
         let (name, bytes) = self.snapshot();
-        (self.bytes_since_snapshot, self.snapshot_bytes) = (0, bytes.len() as u64);
+        self.bytes_since_snapshot = 0;
+        self.snapshot_bytes = bytes.len() as u64;
         ops.saves.push(SmallFile { name, bytes, kind: FileKind::Producers(self.end) });
     }
 
@@ -595,7 +595,8 @@ impl Log {
 
     /// Removes all leader epochs, because the log has no records of any.
     pub fn clear_epochs(&mut self, ops: &mut Ops) {
-        (self.epochs, self.file_epochs) = (Epochs::default(), Epochs::default());
+        self.epochs = Epochs::default();
+        self.file_epochs = Epochs::default();
         ops.saves.push(self.epoch_checkpoint());
     }
 

@@ -300,9 +300,9 @@ impl Producers {
         by_id.retain(|_, producer| {
             producer.batches.front().is_none_or(|oldest| oldest.last_offset < offset)
         });
-        by_id
-            .values_mut()
-            .for_each(|producer| producer.batches.retain(|batch| batch.last_offset < offset));
+        for producer in by_id.values_mut() {
+        producer.batches.retain(|batch| batch.last_offset < offset);
+        }
         let mut transactions = self.transactions.before(offset);
         transactions.retain(|id| by_id.contains_key(&id));
         Self { by_id, transactions }
@@ -371,7 +371,8 @@ impl Producers {
                 offset_delta: file.get_i32(),
                 timestamp: Timestamp(file.get_i64()),
             };
-            let (coordinator_epoch, first_offset) = (file.get_i32(), Offset(file.get_i64()));
+            let coordinator_epoch = file.get_i32();
+            let first_offset = Offset(file.get_i64());
             if !has_trailer {
                 producers
                     .transactions

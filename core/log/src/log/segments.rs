@@ -325,7 +325,9 @@ impl Segments {
             .collect();
         // The records of one segment may now be in several.
         for (segment, time) in cleaned.iter().filter(|segment| segment.base < until).zip(times) {
-            time.into_iter().for_each(|time| self.note_written(segment.base, time));
+            if let Some(time) = time {
+            self.note_written(segment.base, time);
+            }
         }
         self.discard(self.discarded);
         let exists =

@@ -142,7 +142,7 @@ impl TailCache {
 
     /// For a response: the batches from the one that holds `from`, if that is in memory.
     pub fn batches(&self, log: LogId, from: Offset) -> Option<vec_deque::Iter<'_, Batch>> {
-        self.starting_at(log, from).filter(|_| !self.is_bypassed)
+        if self.is_bypassed { None } else { self.starting_at(log, from) }
     }
 
     fn starting_at(&self, log: LogId, from: Offset) -> Option<vec_deque::Iter<'_, Batch>> {

@@ -85,7 +85,8 @@ impl Transactions {
     pub(super) fn on_batch(&mut self, header: &BatchHeader) {
         let entry = self.producers.entry(header.producer_id).or_insert(UNKNOWN);
         if entry.open.is_none() {
-            (entry.open, entry.since) = (Some(header.base_offset), header.max_timestamp);
+            entry.open = Some(header.base_offset);
+            entry.since = header.max_timestamp;
             self.open.insert(header.base_offset, header.producer_id);
         }
     }
@@ -131,8 +132,13 @@ impl Transactions {
         }
         let is_new =
             self.producers.insert(producer, Entry { open, coordinator_epoch, since }).is_none();
-        (is_new && open.is_none_or(|first| self.open.insert(first, producer).is_none()))
-            .then_some(())
+        if !is_new {
+        return None;
+        }
+        if let Some(first) = open && self.open.insert(first, producer).is_some() {
+        return None;
+        }
+        Some(())
     }
 
     /// Forgets the producers for which `is_known` returns `false`.
@@ -183,10 +189,8 @@ impl Transactions {
         let mut transactions = Self { aborted: Aborted::decode(aborted)?, ..Self::default() };
         for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
             let mut bytes = &entry[..];
-            let (producer, open) = (
-                ProducerId(bytes.get_i64()),
-                Some(Offset(bytes.get_i64())).filter(|first| first.0 >= 0),
-            );
+            let producer = ProducerId(bytes.get_i64());
+            let open = Some(Offset(bytes.get_i64())).filter(|first| first.0 >= 0);
             transactions.producers.insert(
                 producer,
                 Entry {

@@ -275,18 +275,20 @@ impl Isr {
             replica.caught_up = replica.caught_up.max(replica.last_fetch.0);
         }
         replica.last_fetch = (now, end);
-        (replica.start, replica.end) = (range.start, Some(offset));
+        replica.start = range.start;
+        replica.end = Some(offset);
         replica.broker_epoch = broker_epoch;
     }
 
     /// If `id` is a confirmed member that has fetched up to `end`, the leader's end offset, counts
     /// it as caught up until `until`. Returns whether it is.
     pub fn stays_caught_up(&mut self, id: BrokerId, end: Offset, until: Instant) -> bool {
-        let replica = self
-            .replicas
-            .get_mut(&id)
-            .filter(|replica| replica.end == Some(end) && self.confirmed.contains(&id));
-        replica.map(|replica| replica.caught_up = until).is_some()
+        let Some(replica) = self.replicas.get_mut(&id) else { return false };
+        let is_caught_up = replica.end == Some(end) && self.confirmed.contains(&id);
+        if is_caught_up {
+        replica.caught_up = until;
+        }
+        is_caught_up
     }
 
     /// Excludes `pause`, during which no follower could fetch, from every follower's lag.

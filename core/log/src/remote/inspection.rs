@@ -36,11 +36,9 @@ impl Inspection {
             batches.push((position, header));
             position += header.bytes as usize;
         }
-        let (((_, first), (_, last)), index) = batches
-            .first()
-            .zip(batches.last())
-            .zip(object.get(position..))
-            .ok_or("it is incomplete")?;
+        let (Some((_, first)), Some((_, last)), Some(index)) = (batches.first(), batches.last(), object.get(position..)) else {
+        return Err("it is incomplete".to_owned());
+        };
         let size = |bytes: usize| u32::try_from(bytes).map_err(|_| "it is too large");
         let mut segment = RemoteSegment {
             base: Index::base(index).unwrap_or(first.base_offset),
@@ -64,9 +62,11 @@ impl Inspection {
             .map(|block| block.max_timestamp)
             .filter(|time| *time != Timestamp::NONE)
             .max();
-        (segment.end, segment.max_timestamp) =
-            (last.next_offset(), newest.unwrap_or(segment.max_timestamp));
-        let (mut ended, mut open, mut last_commit) = (SortedSet::new(), SortedSet::new(), None);
+        segment.end = last.next_offset();
+        segment.max_timestamp = newest.unwrap_or(segment.max_timestamp);
+        let mut ended = SortedSet::new();
+        let mut open = SortedSet::new();
+        let mut last_commit = None;
         for (position, header) in batches.iter().filter(|(_, header)| header.is_transactional()) {
             if !header.is_control() {
                 open.insert(header.producer_id);

@@ -53,9 +53,9 @@ impl RemoteSegment {
         out.put_i64(self.base.0);
         out.put_i64(self.end.0);
         out.put_u64(self.name.term);
-        [self.name.number, self.bytes, self.index_bytes]
-            .into_iter()
-            .for_each(|number| out.put_u32(number));
+        out.put_u32(self.name.number);
+        out.put_u32(self.bytes);
+        out.put_u32(self.index_bytes);
         out.put_i64(self.max_timestamp.0);
         out.put_i32(self.first_epoch.0);
         out.put_i32(self.last_epoch.0);
@@ -199,7 +199,8 @@ impl Manifest {
             .ok()
             .and_then(|at| self.segments.remove(at))
         {
-            (self.bytes, self.header.base) = (self.bytes - u64::from(lost.bytes), None);
+            self.bytes -= u64::from(lost.bytes);
+            self.header.base = None;
         }
     }
 
@@ -318,7 +319,9 @@ impl Manifest {
         while let Some(segment) = self.segments.pop_back_if(|segment| segment.base >= end) {
             self.bytes -= u64::from(segment.bytes);
         }
-        self.segments.back_mut().into_iter().for_each(|last| last.end = last.end.min(end));
+        if let Some(last) = self.segments.back_mut() {
+        last.end = last.end.min(end);
+        }
         // A replica may have deleted its copy of the forgotten records because they were uploaded.
         self.header = Header {
             start: self.header.start.min(end),
@@ -381,16 +384,20 @@ impl Manifest {
         out.put_u64(header.base.map_or(0, |base| base.sequence));
         out.put_u32(header.base.map_or(0, |base| base.crc));
         let from = header.base.map_or(header.start, |base| base.end);
-        self.segments_from(from)
-            .chain(added.iter().filter(|segment| segment.end > from))
-            .for_each(|segment| segment.encode(&mut out));
+        let new = added.iter().filter(|segment| segment.end > from);
+        for segment in self.segments_from(from).chain(new) {
+        segment.encode(&mut out);
+        }
         Update { header, added, content: seal(out) }
     }
 
     /// Applies a committed update. Returns the segments that are no longer listed.
     pub fn apply(&mut self, update: Update) -> Vec<SegmentName> {
-        (self.header, self.rebuilt) = (update.header, None);
-        update.added.into_iter().for_each(|segment| self.push(segment));
+        self.header = update.header;
+        self.rebuilt = None;
+        for segment in update.added {
+        self.push(segment);
+        }
         let dropped = self.drop_deleted();
         self.offer_as_base(&update.content);
         dropped

@@ -53,8 +53,8 @@ impl Index {
             .ok_or("it is incomplete")?;
         let (mut offset, mut position) = (segment.base, 0);
         let mut block = |mut entry: &[u8]| {
-            let (offsets, bytes) =
-                (offset..Offset(entry.get_i64()), position..position + u64::from(entry.get_u32()));
+            let offsets = offset..Offset(entry.get_i64());
+            let bytes = position..position + u64::from(entry.get_u32());
             (offset, position) = (offsets.end, bytes.end);
             Block {
                 offsets,
@@ -185,8 +185,8 @@ impl SegmentBuilder {
             });
         }
         let block = self.blocks.last_mut().expect("added above");
-        (block.offsets.end, block.bytes.end) =
-            (header.next_offset(), position + u64::from(header.bytes));
+        block.offsets.end = header.next_offset();
+        block.bytes.end = position + u64::from(header.bytes);
         block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
         block.crc = batch.pieces().fold(block.crc, |crc, piece| crc32c::crc32c_append(crc, piece));
         self.epochs.get_or_insert((header.leader_epoch, header.leader_epoch)).1 =
@@ -212,13 +212,14 @@ impl SegmentBuilder {
             index.put_i64(block.max_timestamp.0);
             index.put_u32(block.crc);
         }
-        self.aborted
-            .values()
-            .flat_map(|txn| [txn.producer.0, txn.first.0, txn.last.0])
-            .for_each(|number| index.put_i64(number));
+        for txn in self.aborted.values() {
+        index.put_i64(txn.producer.0);
+        index.put_i64(txn.first.0);
+        index.put_i64(txn.last.0);
+        }
         index.put_i64(self.base.0);
-        let (index, newest) =
-            (seal(index), self.blocks.iter().map(|block| block.max_timestamp).max());
+        let index = seal(index);
+        let newest = self.blocks.iter().map(|block| block.max_timestamp).max();
         let segment = RemoteSegment {
             base: self.base,
             end: self.end(),

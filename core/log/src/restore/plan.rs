@@ -45,17 +45,16 @@ impl Plan {
     /// The catalog lacks a topic that is asked for.
     pub fn new(source: Owner, catalog: Catalog, options: &Options) -> Result<Self, Error> {
         let topics = topic::select(&catalog, options)?;
-        let (warnings, shortfalls, splits, groups, share_groups) = Default::default();
         Ok(Self {
             source,
             cluster: catalog.cluster,
             time: catalog.time,
             topics,
-            warnings,
-            shortfalls,
-            splits,
-            groups,
-            share_groups,
+            warnings: Vec::new(),
+            shortfalls: Vec::new(),
+            splits: Vec::new(),
+            groups: SortedMap::new(),
+            share_groups: SortedMap::new(),
         })
     }
 
@@ -132,7 +131,8 @@ impl Plan {
     /// segments that were `lost` meanwhile.
     pub fn on_copied(&mut self, (topic, at): (usize, usize), manifest: Manifest, lost: &[String]) {
         let topic = &mut self.topics[topic];
-        (topic.manifests[at], topic.done[at]) = (manifest, true);
+        topic.manifests[at] = manifest;
+        topic.done[at] = true;
         self.shortfalls.extend(lost.iter().map(|what| format!("{}: {what}", topic.partition(at))));
     }
 
@@ -172,11 +172,10 @@ impl Plan {
         let cut = all().filter(|(.., it)| it.is_incomplete).map(|(topic, at, _)| topic.partition(at));
         self.splits =
             cut.map(|name| format!("{name}: it ends inside a committed transaction")).collect();
-        let Some(last_commit) =
-            all().filter_map(|(.., it)| it.last_commit).max().filter(|_| all().count() > 1)
-        else {
-            return;
-        };
+        if all().count() <= 1 {
+        return;
+        }
+        let Some(last_commit) = all().filter_map(|(.., it)| it.last_commit).max() else { return };
         let Some(uploaded) = uploaded else {
             return self.warnings.push(
                 "the source's release has not recorded its uploads, so transactions may be \

@@ -117,8 +117,7 @@ impl Topic {
                     .to_owned(),
             ];
         };
-        if let Some(why) =
-            source.rebuilt().filter(|_| source.segments().is_empty() && lost.is_empty())
+        if let Some(why) = source.rebuilt() && source.segments().is_empty() && lost.is_empty()
         {
             return vec![format!(
                 "it has no records, and the offset at which it continues is lost: {why}"
@@ -184,8 +183,8 @@ impl Topic {
     pub(super) fn request(&self) -> CreatableTopic {
         let highest =
             self.manifests.iter().map(|manifest| manifest.leader_epoch().0).max().unwrap_or(0);
-        let (partitions, leader_epoch) =
-            (self.entry.partitions, LeaderEpoch(highest.saturating_add(EPOCH_MARGIN)));
+        let partitions = self.entry.partitions;
+        let leader_epoch = LeaderEpoch(highest.saturating_add(EPOCH_MARGIN));
         // Kafka and older releases refuse the origin of a topic that is not tiered, so it is sent
         // only where defaults could conflict.
         let may_conflict = self
@@ -219,7 +218,9 @@ impl Topic {
         effective: &Properties,
         now: Timestamp,
     ) -> Option<String> {
-        effective.get("cleanup.policy").filter(|policy| policy.contains("delete"))?;
+        if !effective.get("cleanup.policy")?.contains("delete") {
+        return None;
+        }
         let limit = |name: &str| effective.get(name)?.parse::<u64>().ok();
         let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));
         let expired = |manifest: &Manifest| {

@@ -73,8 +73,9 @@ impl Inspections {
     /// The result, once no segment is unread.
     #[must_use]
     pub fn finish(self, dir: PartitionDir, mut manifest: Manifest) -> Verified {
-        let (damaged, mut open, mut last_commit) =
-            (self.damaged(&manifest), SortedSet::new(), None);
+        let damaged = self.damaged(&manifest);
+        let mut open = SortedSet::new();
+        let mut last_commit = None;
         for inspection in manifest.segments().iter().flat_map(|it| &self.0[&it.name]) {
             open.retain(|producer| inspection.ended.binary_search(producer).is_err());
             open.extend(inspection.open.iter().copied());

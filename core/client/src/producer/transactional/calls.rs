@@ -142,10 +142,8 @@ impl TransactionalProducer {
                 });
             }
         }
-        transaction
-            .is_commit
-            .filter(|_| self.producer.outstanding() == 0)
-            .map(|_| Step::End { is_commit: !transaction.is_aborting() })
+        let can_end = transaction.is_commit.is_some() && self.producer.outstanding() == 0;
+        can_end.then(|| Step::End { is_commit: !transaction.is_aborting() })
     }
 
     /// The step and its destination, or the coordinator lookup that must come first.

@@ -53,8 +53,7 @@ impl Rebuilder {
     /// `local_start`.
     #[must_use]
     pub fn start(dir: PartitionDir, local_start: Offset) -> (Box<Self>, RemoteOp) {
-        let ((loader, op), (sequences, segments, unlisted)) =
-            (ManifestLoader::start(dir), Default::default());
+        let (loader, op) = ManifestLoader::start(dir);
         let step = Step::Load(loader);
         let this = Self {
             dir,
@@ -62,11 +61,11 @@ impl Rebuilder {
             log_start: None,
             step,
             failures: 0,
-            sequences,
+            sequences: Vec::new(),
             damage: None,
             intact: None,
-            segments,
-            unlisted,
+            segments: SortedMap::new(),
+            unlisted: Vec::new(),
             newest_term: 0,
         };
         (Box::new(this), op)
@@ -160,7 +159,9 @@ impl Rebuilder {
             }
             Ok(LoadStep::Done(manifest)) => {
                 self.damage = None;
-                manifest.into_iter().for_each(|manifest| self.adopt(manifest));
+                if let Some(manifest) = manifest {
+                self.adopt(manifest);
+                }
                 self.request(Step::ListSegments)
             }
             Err(error) if required!(ManifestNotRebuilt, error.damage.is_none()) => Err(error.why),
@@ -232,24 +233,31 @@ impl Rebuilder {
         let mut chain: Vec<RemoteSegment> = Vec::new();
         for segment in self.segments.values().rev() {
             let end = chain.last().map_or(segment.end, |next| next.base.min(segment.end));
-            chain.extend((segment.base < end).then_some(RemoteSegment { end, ..*segment }));
+            if segment.base < end {
+            chain.push(RemoteSegment { end, ..*segment });
+            }
         }
         chain.reverse();
         chain
     }
 
     fn finish(self) -> Manifest {
-        let (mut chain, newest) = (self.chain(), self.sequences.last().copied().unwrap_or(0));
+        let mut chain = self.chain();
+        let newest = self.sequences.last().copied().unwrap_or(0);
         let mut header =
             self.intact.as_ref().map_or(Manifest::empty(Offset::ZERO).header, |it| it.header);
         if let Some(loaded) = self.loaded() {
             // Uploads run side by side, so a later one may have finished alone.
             let mut end = loaded.end();
-            let is_reached = |it: &&RemoteSegment| {
-                it.base
-                    <= std::mem::replace(&mut end, it.end).max(loaded.end()).max(self.local_start)
-            };
-            chain.truncate(chain.iter().take_while(is_reached).count());
+            let mut reached = 0;
+            for segment in &chain {
+            if segment.base > end.max(loaded.end()).max(self.local_start) {
+            break;
+            }
+            end = segment.end;
+            reached += 1;
+            }
+            chain.truncate(reached);
             if chain.last().is_none_or(|last| last.end <= loaded.end()) {
                 return loaded.clone();
             }
@@ -258,7 +266,7 @@ impl Rebuilder {
             let first =
                 chain.iter().find(|it| it.end > header.start).map_or(header.start, |it| it.base);
             let first = self.log_start.map_or(first, |start| start.min(first)).max(header.start);
-            (header.start, header.end, header.is_provisional) = (first, first, false);
+            header = Header { start: first, end: first, is_provisional: false, ..header };
         }
         probe!("a manifest is rebuilt from its segments");
         let epoch = chain.last().map_or(header.data_epoch, |last| last.last_epoch);
@@ -276,10 +284,9 @@ impl Rebuilder {
             |(error, _)| error.why,
         );
         let mut manifest = Manifest { header, rebuilt: Some(why), ..Manifest::empty(header.start) };
-        chain
-            .into_iter()
-            .filter(|it| it.end > header.start)
-            .for_each(|segment| manifest.push(segment));
+        for segment in chain.into_iter().filter(|it| it.end > header.start) {
+        manifest.push(segment);
+        }
         manifest
     }
 }
