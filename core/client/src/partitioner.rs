@@ -10,7 +10,7 @@ use klamm_protocol::rng::Rng;
 
 /// Kafka's hash of a record key (murmur2, 32 bits, Kafka's own seed), as the bits of a Java `int`.
 #[must_use]
-pub fn murmur2(key: &[u8]) -> u32 {
+fn murmur2(key: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     const M: u32 = 0x5bd1_e995;
     let length = u32::try_from(key.len()).expect("a key is shorter than 2 GiB");
@@ -113,7 +113,7 @@ impl UniformSticky {
 
     /// Called before a new batch is opened in `partition`. Switches partitions unless that has
     /// already happened, and returns the one to use. Does not switch if only one is available.
-    pub fn new_batch(
+    pub(crate) fn new_batch(
         &mut self,
         partition: PartitionIndex,
         partitions: Partitions<'_>,

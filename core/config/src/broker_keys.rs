@@ -24,6 +24,7 @@ fn value(fixed: &Properties, name: &str) -> Value {
     own.or_else(|| key.default_value()).expect("every typed key has a default")
 }
 
+/// The value of a numeric property in `fixed`, or its default. Panics for any other key.
 pub fn number(fixed: &Properties, name: &str) -> i64 {
     match value(fixed, name) {
         Value::Number(number) => number,
@@ -33,6 +34,7 @@ pub fn number(fixed: &Properties, name: &str) -> i64 {
     }
 }
 
+/// The value of a property in `fixed`, or its default, as text. The key must have a default.
 pub fn text(fixed: &Properties, name: &str) -> String {
     value(fixed, name).to_string()
 }

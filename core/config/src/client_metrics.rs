@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 pub const SUBSCRIPTIONS_MAX: usize = 100;
 /// The values of one subscription together.
 const TEXT_BYTES_MAX: usize = 16 << 10;
+/// The push interval of a subscription that sets none.
 pub const INTERVAL_MS_DEFAULT: i32 = 300_000;
 const INTERVALS_MS: RangeInclusive<i32> = 100..=3_600_000;
 
@@ -17,6 +18,7 @@ const INTERVAL: &str = "interval.ms";
 const MATCH: &str = "match";
 const METRICS: &str = "metrics";
 
+/// The configs of a subscription.
 pub static KEYS: [Key; 3] = [
     Key {
         name: INTERVAL,
@@ -51,9 +53,12 @@ pub const SELECTORS: [&str; 6] = [
     "client_source_port",
 ];
 
+/// A parsed client metrics subscription.
 #[derive(Clone, Debug)]
 pub struct Subscription {
+    /// `metrics`: the prefixes of the requested metric names.
     pub prefixes: Vec<String>,
+    /// `interval.ms`
     pub interval_ms: i32,
     /// By index in `SELECTORS`.
     conditions: SortedMap<usize, Matcher>,

@@ -3,6 +3,7 @@
 //! It never reads a file or the environment: the node does, and passes the broker a
 //! [`BrokerConfig`].
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod bounded;
 pub mod broker;

@@ -36,6 +36,7 @@ pub struct Setting {
 
 const MIN_ISR: &str = "min.insync.replicas";
 
+/// All settings that nodes must agree on, by name.
 pub const SETTINGS: [Setting; 15] = [
     Setting::of_controller("delete.topic.enable", Order::Disabled),
     Setting::of_controller("internal.topic.protection.enable", Order::Enabled),

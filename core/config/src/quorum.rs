@@ -95,6 +95,7 @@ pub struct MetadataLog {
 }
 
 impl MetadataLog {
+    /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
         let for_tests = fixed
             .get("internal.metadata.log.segment.bytes")

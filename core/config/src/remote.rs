@@ -75,6 +75,7 @@ impl fmt::Display for Owner {
 /// The folder of a tiered topic. Each time that tiering is enabled, the topic gets another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RemoteTopicId {
+    /// The folder of the cluster that issued it.
     pub owner: Owner,
     /// Rises within a cluster.
     pub number: u64,
@@ -186,13 +187,17 @@ impl fmt::Display for Origin {
 /// The settings of a tiered topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TieredTopic {
+    /// Its folder in the bucket.
     pub id: RemoteTopicId,
+    /// How it came to be tiered.
     pub origin: Origin,
+    /// `remote.log.copy.disable`
     pub is_copy_disabled: bool,
     /// Its local limits are the total ones, so each replica should have all records.
     pub keeps_all_locally: bool,
     /// `None` is unlimited.
     pub local_retention_ms: Option<i64>,
+    /// `None` is unlimited.
     pub local_retention_bytes: Option<u64>,
 }
 
@@ -284,17 +289,25 @@ pub fn validate(
 /// A broker's static settings.
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteConfig {
+    /// `remote.log.segment.bytes`
     pub segment_bytes: u64,
     pub(crate) upload_buffer_bytes: u64,
+    /// `remote.log.cache.bytes`
     pub cache_bytes: u64,
+    /// `remote.log.upload.interval.ms`
     pub upload_interval: Duration,
+    /// `remote.log.manager.task.interval.ms`
     pub task_interval: Duration,
+    /// `remote.log.orphan.check.interval.ms`
     pub orphan_interval: Duration,
+    /// `remote.log.manager.task.retry.backoff.ms`
     pub backoff: Duration,
+    /// `remote.log.manager.task.retry.backoff.max.ms`
     pub backoff_max: Duration,
 }
 
 impl RemoteConfig {
+    /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
         let size = |name| number(fixed, name).unsigned_abs();
         let time = |name| Duration::from_millis(size(name));

@@ -16,7 +16,9 @@ const RESET: &str = "share.auto.offset.reset";
 /// Where a share group starts in a partition for which it has no start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetReset {
+    /// At the log end.
     Latest,
+    /// At the log start.
     Earliest,
     /// At the first record that is at most this many milliseconds old.
     ByDuration(i64),
@@ -25,13 +27,21 @@ pub enum OffsetReset {
 /// The settings of one share group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShareSettings {
+    /// `share.session.timeout.ms`
     pub session: Duration,
+    /// `share.heartbeat.interval.ms`
     pub heartbeat_ms: i32,
+    /// `share.record.lock.duration.ms`
     pub lock_ms: i32,
+    /// `share.delivery.count.limit`
     pub deliveries_max: u8,
+    /// `share.partition.max.record.locks`
     pub locks_max: usize,
+    /// `share.auto.offset.reset`
     pub reset: OffsetReset,
+    /// Whether `share.isolation.level` is `read_committed`.
     pub is_read_committed: bool,
+    /// `share.renew.acknowledge.enable`
     pub may_renew: bool,
 }
 
@@ -43,11 +53,14 @@ pub struct ShareConfig {
     lock_ms: Bounded,
     deliveries_max: Bounded,
     locks_max: Bounded,
+    /// `group.share.max.size`
     pub members_max: usize,
+    /// `group.share.max.share.sessions`
     pub sessions_max: usize,
 }
 
 impl ShareConfig {
+    /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
         let count = |name| usize::try_from(number(fixed, name)).unwrap_or(0);
         Self {

@@ -8,11 +8,17 @@ use std::time::Duration;
 /// The settings of one streams group.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamsSettings {
+    /// `streams.session.timeout.ms`
     pub session: Duration,
+    /// `streams.heartbeat.interval.ms`
     pub heartbeat_ms: i32,
+    /// `streams.num.standby.replicas`
     pub standby_replicas: usize,
+    /// `streams.initial.rebalance.delay.ms`
     pub initial_delay: Duration,
+    /// `streams.assignment.interval.ms`
     pub assignment_interval: Duration,
+    /// `group.streams.max.size`
     pub members_max: usize,
 }
 
@@ -28,6 +34,7 @@ pub struct StreamsConfig {
 }
 
 impl StreamsConfig {
+    /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
         let get = |name: &str| int(fixed, &format!("group.streams.{name}"));
         Self {

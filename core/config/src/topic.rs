@@ -52,6 +52,7 @@ pub fn lags(own: &Properties, layers: Layers<'_>) -> (i64, i64) {
     )
 }
 
+/// Checks that the minimum compaction lag does not exceed the maximum.
 pub fn validate_lags(own: &Properties, layers: Layers<'_>) -> Result<(), String> {
     let (min, max) = lags(own, layers);
     if min > max {

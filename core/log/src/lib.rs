@@ -3,6 +3,7 @@
 //!
 //! It never touches a disk or a bucket, and does not know the cluster's metadata.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod files;
 pub mod log;

@@ -4,9 +4,11 @@
 //! It never holds the state of a broker or a client, and never trusts a length or a count that it
 //! reads.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod address;
 pub mod assign;
+#[expect(missing_docs, reason = "each method behaves like its namesake in `std`")]
 pub mod collections;
 pub mod error;
 pub mod id;

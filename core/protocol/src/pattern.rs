@@ -14,6 +14,7 @@ use regex_syntax::hir::{Hir, Look};
 const STATE_BYTES: usize = 4 << 20;
 /// No expression gets a smaller share than one of this many.
 pub const SHARES_MAX: usize = 64;
+/// The reason why an expression that exceeds its share of memory is rejected.
 pub const TOO_COMPLEX: &str =
     "it is too complex, alone or together with the other expressions of the group";
 

@@ -53,6 +53,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
+    /// Whether the warning may be logged now. If so, the next one must wait a minute.
     pub fn allows(&mut self, now: Instant) -> bool {
         let is_due = self.next <= now;
         if is_due {

@@ -137,7 +137,7 @@ impl Cluster {
 
     /// Records the complete list of topics with their partition counts (`None` if currently
     /// unknown). All other topics and their commits are removed.
-    pub fn record_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
+    pub(super) fn record_topics(&mut self, topics: &BTreeMap<Topic, Option<usize>>) {
         self.topics.retain(|topic, _| topics.contains_key(topic));
         for (topic, partitions) in
             topics.iter().filter_map(|(topic, partitions)| Some((topic, (*partitions)?)))
@@ -228,7 +228,7 @@ impl Cluster {
 
     /// Records a commit. Ignored if it has expired, or if the partition's end offset is not known
     /// yet.
-    pub fn record_commit(
+    pub(super) fn record_commit(
         &mut self,
         now: Timestamp,
         group: &str,
@@ -263,7 +263,7 @@ impl Cluster {
 
     /// Records the current owners of a group's partitions. Partitions of unknown topics are
     /// ignored.
-    pub fn record_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
+    pub(super) fn record_owners(&mut self, group: &str, owners: &BTreeMap<TopicPartition, Owner>) {
         let group = self.groups.entry(group.to_owned()).or_default();
         for consumed in group.parts.values_mut().flat_map(SortedMap::values_mut) {
             consumed.owner = None;

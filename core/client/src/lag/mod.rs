@@ -25,7 +25,7 @@ pub use history::Point;
 pub use saved_history::SavedHistory;
 pub use polled::{GroupObservation, Observation};
 pub use report::{GroupReport, PartitionReport};
-pub use window::{Commit, NewCommit};
+pub use window::Commit;
 
 use klamm_protocol::id::Offset;
 

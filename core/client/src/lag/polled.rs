@@ -112,7 +112,7 @@ impl Cluster {
     /// Records all committed offsets of a group, as polled from its coordinator at `now`. Missing
     /// offsets were deleted or have expired, and are removed. Offsets that are unchanged since the
     /// monitor removed the group are ignored.
-    pub fn record_offsets(
+    pub(super) fn record_offsets(
         &mut self,
         now: Timestamp,
         group: &str,

@@ -1,7 +1,8 @@
 //! Compares window, lag, completeness and status with results recorded from Burrow's own code for
 //! the same commits.
 
-use super::{Cluster, Commit, NewCommit, PartitionReport, Settings};
+use super::window::NewCommit;
+use super::{Cluster, Commit, PartitionReport, Settings};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;

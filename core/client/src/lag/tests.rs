@@ -1,7 +1,7 @@
 //! Tests that feed log end offsets, commits and members into a cluster and check its reports.
 
-use super::{
-    Cluster, GroupObservation, Observation, NewCommit, Owner, PartitionReport, Settings, Status, TimeLag,
+use super::window::NewCommit;
+use super::{Cluster, GroupObservation, Observation, Owner, PartitionReport, Settings, Status, TimeLag,
 };
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 /// An observed commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NewCommit {
+pub(super) struct NewCommit {
     /// The next offset that the consumer reads.
-    pub offset: Offset,
+    pub(super) offset: Offset,
     /// The commit's position among the group's commits. Later ones are greater.
-    pub order: i64,
+    pub(super) order: i64,
     /// The commit's timestamp.
-    pub at: Timestamp,
+    pub(super) at: Timestamp,
 }
 
 /// A commit in the window.

@@ -13,7 +13,6 @@ mod copy;
 pub mod epochs;
 pub mod producers;
 mod recovered;
-#[doc(hidden)]
 pub mod repair;
 pub mod replaced;
 pub mod segments;
@@ -444,6 +443,7 @@ impl Log {
         self.epochs_unsaved = !is_saved;
     }
 
+    /// Whether the last save of the leader epoch checkpoint failed.
     pub fn has_unsaved_epochs(&self) -> bool {
         self.epochs_unsaved
     }
@@ -460,6 +460,7 @@ impl Log {
         self.epochs_deferred = true;
     }
 
+    /// Saves the leader epoch checkpoint, if a save was deferred.
     pub fn save_deferred_epochs(&mut self, ops: &mut Ops) {
         if std::mem::take(&mut self.epochs_deferred) {
             ops.saves.push(self.epoch_checkpoint());
@@ -512,6 +513,7 @@ impl Log {
         (snapshot_path(&self.name, self.end), self.producers.encode())
     }
 
+    /// Whether appends are synced before they count as durable.
     pub fn syncs_appends(&self) -> bool {
         self.durability == Durability::Fsync
     }

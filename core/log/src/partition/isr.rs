@@ -125,6 +125,7 @@ impl Isr {
         self.partition_epoch
     }
 
+    /// `min.insync.replicas`
     pub fn min(&self) -> usize {
         self.min
     }
@@ -446,6 +447,7 @@ impl Isr {
         self.assign(replicas, now);
     }
 
+    /// Forgets the pending proposal, and the earlier ones that might still have been accepted.
     pub fn abandon_proposals(&mut self) {
         self.proposed = None;
         self.unresolved.clear();

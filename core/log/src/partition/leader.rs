@@ -57,6 +57,7 @@ pub struct Leader {
     pub commit: Commit,
     /// The end of the last append with acks=1. All records of earlier epochs count as such.
     pub acks_one_end: Offset,
+    /// Set while this leader is about to be replaced.
     pub handover: Option<Handover>,
     high_watermark: Offset,
 }

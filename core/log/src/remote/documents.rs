@@ -78,6 +78,7 @@ pub struct Uploaded {
 }
 
 impl Uploaded {
+    /// Writes the object of one broker.
     pub fn encode_all(all: &[Self]) -> Bytes {
         let rows: Vec<Value> =
             all.iter().map(|it| json!([it.topic.to_string(), it.partition.0, it.by.0])).collect();
@@ -102,6 +103,7 @@ impl Uploaded {
 }
 
 impl Catalog {
+    /// Writes a catalog object.
     pub fn encode(&self) -> Bytes {
         let topic = |it: &CatalogTopic| {
             json!({
@@ -151,6 +153,7 @@ impl Catalog {
 }
 
 impl GroupOffset {
+    /// Writes the object of one partition of `__consumer_offsets`.
     pub fn encode_all(offsets: impl Iterator<Item = Self>, shared: &[SharedTopic]) -> Bytes {
         let rows: Vec<Value> = offsets
             .map(|it| {

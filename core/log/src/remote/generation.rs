@@ -99,10 +99,12 @@ impl Generations {
         }
     }
 
+    /// Whether a generation has been recorded as written since the last takeover.
     pub fn has_written(&self) -> bool {
         !self.written.is_empty()
     }
 
+    /// Whether a takeover has yet to write its first generation.
     pub fn is_taking_over(&self) -> bool {
         self.is_new && self.lineage != 0
     }

@@ -37,8 +37,11 @@ pub struct RemoteSegment {
     pub bytes: u32,
     /// The highest timestamp of its records.
     pub max_timestamp: Timestamp,
+    /// The size of its index.
     pub index_bytes: u32,
+    /// The leader epoch of its first batch.
     pub first_epoch: LeaderEpoch,
+    /// The leader epoch of its last batch.
     pub last_epoch: LeaderEpoch,
 }
 
@@ -109,18 +112,22 @@ pub struct Update {
 }
 
 impl Update {
+    /// The sequence number of the new manifest.
     pub fn sequence(&self) -> u64 {
         self.header.sequence
     }
 
+    /// The log start offset of the new manifest.
     pub fn start(&self) -> Offset {
         self.header.start
     }
 
+    /// The number of segments that it adds.
     pub fn added(&self) -> usize {
         self.added.len()
     }
 
+    /// The operation that commits it. That fails if another writer has used the sequence number.
     pub fn put(&self, dir: PartitionDir) -> RemoteOp {
         RemoteOp::Put {
             key: dir.manifest(self.header.sequence),
@@ -165,6 +172,7 @@ impl Manifest {
         Self { header: Header { is_provisional: true, ..empty.header }, ..empty }
     }
 
+    /// Whether a replica may have deleted records beyond its end, before the topic was tiered.
     pub fn is_provisional(&self) -> bool {
         self.header.is_provisional
     }
@@ -208,6 +216,7 @@ impl Manifest {
         self.header.base.is_some_and(|base| base.sequence == self.header.sequence)
     }
 
+    /// The takeover after which it was written, or 0.
     pub fn lineage(&self) -> u64 {
         self.header.lineage
     }
@@ -301,10 +310,12 @@ impl Manifest {
         .put(dir)
     }
 
+    /// The sequence number of the manifest with which its writer claimed the partition.
     pub fn term(&self) -> u64 {
         self.header.term
     }
 
+    /// The leader epoch in which its end offset last advanced.
     pub fn data_epoch(&self) -> LeaderEpoch {
         self.header.data_epoch
     }

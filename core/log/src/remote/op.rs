@@ -109,6 +109,7 @@ impl RemoteReply {
         }
     }
 
+    /// The result of a `GetRanges`.
     pub fn into_ranges(self) -> Vec<Bytes> {
         if let Self::Ranges(ranges) = self {
             ranges

@@ -22,7 +22,9 @@ const PIECE_BYTES: usize = 64 << 10;
 pub struct Block {
     /// Its last batch ends exactly at the end of this range.
     pub offsets: Range<Offset>,
+    /// Its byte range in the object.
     pub bytes: Range<u64>,
+    /// The largest timestamp of its records.
     pub max_timestamp: Timestamp,
     crc: u32,
 }
@@ -32,11 +34,13 @@ impl Block {
         self.bytes.end - self.bytes.start
     }
 
+    /// Whether `content` has the block's length and checksum.
     pub fn matches(&self, content: &[u8]) -> bool {
         content.len() as u64 == self.len() && crc32c::crc32c(content) == self.crc
     }
 }
 
+/// The index of a remote segment: its blocks and aborted transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
     pub(crate) blocks: Vec<Block>,
@@ -45,6 +49,7 @@ pub struct Index {
 }
 
 impl Index {
+    /// Reads an index, and checks it against the segment's manifest entry.
     pub fn decode(segment: &RemoteSegment, content: &[u8]) -> Result<Self, String> {
         let mut content = unseal(content, MAGIC)?;
         let count = content.try_get_u32().map_err(|_| "it is incomplete")? as usize;
@@ -129,6 +134,7 @@ pub struct SegmentBuilder {
 }
 
 impl SegmentBuilder {
+    /// An empty segment at `base`. A block exceeds `block_bytes` only if one batch does.
     pub fn new(base: Offset, block_bytes: u64) -> Self {
         Self {
             base,
@@ -140,10 +146,12 @@ impl SegmentBuilder {
         }
     }
 
+    /// The offset after its last batch.
     pub fn end(&self) -> Offset {
         self.blocks.last().map_or(self.base, |block| block.offsets.end)
     }
 
+    /// The size of its batches.
     pub fn bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |block| block.bytes.end)
     }

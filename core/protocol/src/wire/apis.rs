@@ -244,6 +244,7 @@ impl ApiKey {
         (Self::InitializeShareGroupState..=Self::ReadShareGroupStateSummary).contains(&self)
     }
 
+    /// Whether clients send it for a streams group.
     pub fn is_streams_group(self) -> bool {
         matches!(self, Self::StreamsGroupHeartbeat | Self::StreamsGroupDescribe)
     }

@@ -31,7 +31,10 @@ const STORED_BYTES_MAX: usize = 1 << 30;
 pub enum Origin {
     /// A produce request: it must be readable by Kafka's Java client, and decompress to at most
     /// `limit` bytes.
-    Producer { limit: usize },
+    Producer {
+    /// The maximum size of the decompressed records, in bytes.
+    limit: usize,
+    },
     /// A log: encodings that earlier versions accepted stay readable.
     Log,
 }
@@ -79,6 +82,7 @@ pub struct Head {
 }
 
 impl Head {
+    /// The record's offset.
     pub fn offset(&self, batch: &BatchHeader) -> Offset {
         batch.offset_at(i64::from(self.offset_delta))
     }
@@ -92,7 +96,9 @@ impl Head {
 /// Which of a record's key and value are not null.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Body {
+    /// Whether the key is not null.
     pub has_key: bool,
+    /// Whether the value is not null.
     pub has_value: bool,
 }
 
@@ -355,7 +361,9 @@ impl<'a> Scanner<'a> {
 /// How rewritten records are stored.
 #[derive(Clone, Copy, Debug)]
 pub struct Output {
+    /// The compression codec.
     pub codec: Compression,
+    /// The compression level, or `None` for the codec's default.
     pub level: Option<i32>,
     /// Rewriting stops early once the output is known to exceed this. The caller checks the final
     /// size.

@@ -30,9 +30,11 @@ pub fn checked(batch: Batch) -> Result<Batch, BadBatch> {
 /// What a topic's rules need to know of a batch's records, so that they need not be read again.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
+    /// Whether a record has no key.
     pub has_null_key: bool,
     /// The earliest create time other than `Timestamp::NONE`; `NONE` if there is none.
     pub earliest: Timestamp,
+    /// The latest create time.
     pub latest: Timestamp,
 }
 

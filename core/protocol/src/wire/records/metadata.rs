@@ -35,7 +35,7 @@ macro_rules! metadata_records {
             /// The newest version of this kind of record. The metadata version determines which one
             /// is written.
             #[must_use]
-            pub fn latest_version(&self) -> i16 {
+            fn latest_version(&self) -> i16 {
                 match self {
                     $(Self::$name(_) => $latest,)*
                 }

@@ -19,7 +19,10 @@ macro_rules! records {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum $records {
-            $($name($key, Option<$value>),)*
+            $(
+                /// A key, and its value unless the record is a tombstone.
+                $name($key, Option<$value>),
+            )*
         }
 
         impl $records {
@@ -36,6 +39,7 @@ macro_rules! records {
                 }
             }
 
+            /// Writes the record's key and value.
             pub fn encode(&self) -> Payload {
                 let (key, value) = match self {
                     $(Self::$name(key, value) => (encode_versioned(key, $kind, i16::MAX), value.as_ref().map(|it| encode_versioned(it, 0, 0))),)*
