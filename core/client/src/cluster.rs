@@ -81,7 +81,10 @@ impl<P> Cluster<P> {
         // address. The next metadata response decides which address is right.
         let is_new = !self.metadata.brokers().contains_key(&leader.0)
             && !self.links.is_known(Peer::Broker(leader.0));
-        if let Some(address) = address && is_new && leader.0.0 >= 0 {
+        if let Some(address) = address
+            && is_new
+            && leader.0.0 >= 0
+        {
             self.links.address(Peer::Broker(leader.0), &address);
             self.metadata.add_broker(leader.0, address);
         }
@@ -121,8 +124,12 @@ impl<P> Cluster<P> {
             Outcome::Response { context: CallContext::Parent(context), response } => {
                 vec![Outcome::Response { context, response }]
             }
-            Outcome::Written { context: CallContext::Parent(context) } => vec![Outcome::Written { context }],
-            Outcome::Written { context: CallContext::Metadata } => unreachable!("a metadata request has a response"),
+            Outcome::Written { context: CallContext::Parent(context) } => {
+                vec![Outcome::Written { context }]
+            }
+            Outcome::Written { context: CallContext::Metadata } => {
+                unreachable!("a metadata request has a response")
+            }
             Outcome::Lost { context: CallContext::Parent(context) } => {
                 self.metadata.invalidate();
                 vec![Outcome::Lost { context }]
@@ -222,7 +229,13 @@ impl<P> Cluster<P> {
         context: P,
     ) {
         let until = now.after(self.common.request_timeout);
-        self.links.send_without_response(peer, version, request, until, CallContext::Parent(context));
+        self.links.send_without_response(
+            peer,
+            version,
+            request,
+            until,
+            CallContext::Parent(context),
+        );
     }
 
     /// Whether a peer is in reconnect backoff.

@@ -328,7 +328,9 @@ impl<P> Links<P> {
         call: CallId,
         response: Box<Response>,
     ) -> Vec<Outcome<P>> {
-        let Some(Call { peer, conn, context, .. }) = self.calls.remove(&call) else { return Vec::new() };
+        let Some(Call { peer, conn, context, .. }) = self.calls.remove(&call) else {
+            return Vec::new();
+        };
         match context {
             Some(context) => {
                 if let Some(Link::Up { calls, .. }) = self.links.get_mut(&peer) {

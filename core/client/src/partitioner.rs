@@ -191,16 +191,15 @@ impl BuiltIn {
         let longest = queues.iter().map(|(_, queue)| *queue).max();
         let all_equal = queues.iter().all(|(_, queue)| Some(*queue) == longest);
         let is_uneven = excluded || (queues.len() >= 2 && !all_equal);
-        let (Some(longest), true) = (longest, is_uneven)
-        else {
+        let (Some(longest), true) = (longest, is_uneven) else {
             self.load = None;
             return;
         };
         let mut sum = 0;
         let mut sums = Vec::with_capacity(queues.len());
         for (partition, queue) in queues {
-        sum += longest + 1 - queue;
-        sums.push((sum, *partition));
+            sum += longest + 1 - queue;
+            sums.push((sum, *partition));
         }
         self.load = Some(Load { sums });
     }

@@ -2,7 +2,6 @@
 //!
 //! The table of properties is in `broker_keys.rs`.
 
-
 use super::{ConsumerGroups, Layers, Properties, TopicConfig, topic};
 use klamm_protocol::id::{BrokerId, DirId, ListenerId, Uuid};
 use std::collections::BTreeSet;
@@ -215,10 +214,10 @@ impl BrokerConfig {
         };
         config.validate()?;
         Ok(config)
-        }
+    }
 
-        /// Checks the rules that involve several properties.
-        fn validate(&self) -> Result<(), String> {
+    /// Checks the rules that involve several properties.
+    fn validate(&self) -> Result<(), String> {
         if i64::from(self.replica_fetch_wait_max_ms) > self.replica_lag_max_ms {
             let message = "replica.fetch.wait.max.ms should always be <= replica.lag.time.max.ms \
                            to prevent frequent changes in ISR";
@@ -229,7 +228,7 @@ impl BrokerConfig {
         let key = topic::key("retention.ms").expect("the key is in the table");
         let (retention, _) = key.effective(&none, self.static_layers());
         topic::validate_retention(retention.map(|ms| ms.to_string()).as_deref())
-        }
+    }
 
     /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
     pub fn listener_name(&self, listener: ListenerId) -> &str {
@@ -254,8 +253,7 @@ impl BrokerConfig {
     #[must_use]
     pub fn endpoint(&self, listener: ListenerId) -> &Endpoint {
         let mut all = self.endpoints.iter().chain(&self.controllers);
-        all.nth(usize::from(listener.0))
-            .expect("the listener is configured")
+        all.nth(usize::from(listener.0)).expect("the listener is configured")
     }
 
     /// The endpoints that are advertised to clients and brokers.

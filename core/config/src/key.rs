@@ -212,14 +212,15 @@ impl Key {
             (Valid::Words(words), Value::List(items)) => {
                 items.iter().try_for_each(|item| self.word(words, item))
             }
-            (Valid::Throttled, Value::List(items)) if !is_throttled(items) => Err(self.invalid_value(
-                format!("[{}]", items.join(", ")),
-                &format!(
-                    "{} must be the literal '*' or a list of replicas in the following format: \
+            (Valid::Throttled, Value::List(items)) if !is_throttled(items) => Err(self
+                .invalid_value(
+                    format!("[{}]", items.join(", ")),
+                    &format!(
+                        "{} must be the literal '*' or a list of replicas in the following format: \
                      [partitionId]:[brokerId],[partitionId]:[brokerId],...",
-                    self.name
-                ),
-            )),
+                        self.name
+                    ),
+                )),
             (_, _) => Ok(()),
         }
     }

@@ -89,8 +89,7 @@ impl<'a> Layers<'a> {
             }
         }
         (
-            self.memory_default(key)
-                .or_else(|| key.default_value().map(|value| value.to_string())),
+            self.memory_default(key).or_else(|| key.default_value().map(|value| value.to_string())),
             Source::Default,
         )
     }
@@ -126,8 +125,7 @@ impl<'a> Layers<'a> {
             }
         }
         for key in family {
-            if let Some(value) =
-                self.memory_default(key).or_else(|| key.default.map(str::to_owned))
+            if let Some(value) = self.memory_default(key).or_else(|| key.default.map(str::to_owned))
             {
                 found.push(synonym(key, Some(value), Source::Default));
             }

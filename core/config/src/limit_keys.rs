@@ -7,7 +7,6 @@
 /// The key with which an operator states the node's memory.
 pub const MEMORY: &str = "node.memory.bytes";
 
-
 /// The memory that the table of keys assumes.
 pub(super) const BASE_MEMORY: i64 = 1 << 30;
 /// For requests, responses, recent batches and the cleaner.

@@ -2,7 +2,7 @@
 
 use super::Layers;
 
-pub use super::limit_keys::{ Limit, MEMORY};
+pub use super::limit_keys::{Limit, MEMORY};
 
 /// How much of a limit is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,11 +27,11 @@ impl Limits {
     /// From the dynamic and static properties.
     #[must_use]
     pub fn new(layers: Layers<'_>) -> Self {
-        let size = |name| usize::try_from(layers.number( name)).unwrap_or(usize::MAX);
+        let size = |name| usize::try_from(layers.number(name)).unwrap_or(usize::MAX);
         Self {
             memory: size(MEMORY),
             values: Limit::ALL.map(|limit| size(limit.key())),
-            producer_expiration_ms: layers.number( "producer.id.expiration.ms"),
+            producer_expiration_ms: layers.number("producer.id.expiration.ms"),
         }
     }
 

@@ -95,10 +95,9 @@ impl Setting {
             );
         };
         let none = Properties::new();
-        let (value, source) =
-            key.effective(&none, Layers::of_static(properties));
+        let (value, source) = key.effective(&none, Layers::of_static(properties));
         if source == Source::Default {
-        return None;
+            return None;
         }
         value.map(|value| self.canonical(value))
     }

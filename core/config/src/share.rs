@@ -138,7 +138,7 @@ fn duration_ms(text: &str) -> Option<i64> {
             let is_number =
                 amount.bytes().all(|byte| byte.is_ascii_digit() || (byte == b'.' && *unit == 'S'));
             if !is_number {
-            return None;
+                return None;
             }
             total += amount.parse::<f64>().ok()? * seconds;
             rest = after;

@@ -27,7 +27,8 @@ pub const PENDING_MOVES_FILE: &str = "pending-moves";
 
 /// The small files that a broker keeps in its log directories, besides those of the metadata log,
 /// the scrubber's position, [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
-pub const FILES: [&str; 5] = [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE];
+pub const FILES: [&str; 5] =
+    [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE];
 
 /// The content of [`EPOCH_FILE`].
 #[must_use]

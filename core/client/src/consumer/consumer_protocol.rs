@@ -192,7 +192,8 @@ impl Member {
     /// Handles a leave request without a response. A dynamic member takes a new id, so that a
     /// delayed request cannot remove it after it rejoins.
     pub(super) fn on_leave_unconfirmed(&mut self) {
-        if let Some(consumer_protocol) = &mut self.consumer_protocol && self.config.instance.is_none()
+        if let Some(consumer_protocol) = &mut self.consumer_protocol
+            && self.config.instance.is_none()
         {
             probe!("member: rejoins with a new id after an unconfirmed leave");
             self.id = consumer_protocol.new_id();

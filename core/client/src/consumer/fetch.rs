@@ -98,7 +98,8 @@ impl Consumer {
             ..Default::default()
         };
         self.fetching.insert(replica);
-        let requested = requested.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
+        let requested =
+            requested.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
         self.cluster.send(
             now,
             peer,
@@ -167,7 +168,8 @@ impl Consumer {
         }
         let is_bounded = self.config.isolation == Isolation::ReadCommitted
             && data.last_stable_offset >= Offset::ZERO;
-        state.high_watermark = Some(if is_bounded { data.last_stable_offset } else { data.high_watermark });
+        state.high_watermark =
+            Some(if is_bounded { data.last_stable_offset } else { data.high_watermark });
         let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let aborted = data
             .aborted_transactions

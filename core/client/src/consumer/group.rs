@@ -17,11 +17,11 @@ use crate::versions::{Api, Versions};
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
+use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::{Request, Response};
-use klamm_protocol::probe;
 
 /// The context of a request to the coordinator.
 #[derive(Clone, Debug)]
@@ -137,7 +137,9 @@ impl Group {
     fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
         let fetches_offsets =
             parts.values().any(|part| matches!(part.position, Position::Committed { .. }));
-        fetches_offsets || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Unsubscribed)
+        fetches_offsets
+            || !self.commits.is_empty()
+            || !matches!(self.member.phase, Phase::Unsubscribed)
     }
 }
 

@@ -486,8 +486,11 @@ impl Member {
         self.generation = -1;
         self.sticky = None;
         self.owned.clear();
-        self.phase =
-            if self.topics.is_empty() { Phase::Unsubscribed } else { Phase::Unjoined { from: now } };
+        self.phase = if self.topics.is_empty() {
+            Phase::Unsubscribed
+        } else {
+            Phase::Unjoined { from: now }
+        };
     }
 }
 

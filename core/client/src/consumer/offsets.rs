@@ -205,10 +205,14 @@ impl Consumer {
         }
     }
 
-    pub(super) fn on_commit_response(&mut self, now: Instant, response: Option<&OffsetCommitResponse>) {
+    pub(super) fn on_commit_response(
+        &mut self,
+        now: Instant,
+        response: Option<&OffsetCommitResponse>,
+    ) {
         let Some(group) = &mut self.group else { return };
         if !group.committing {
-        return;
+            return;
         }
         let Some(commit) = group.commits.front_mut() else { return };
         group.committing = false;

@@ -356,22 +356,14 @@ fn manual_commits_report_their_outcome() {
     world.run(100);
     assert!(world.events.contains(&(0, Event::Committed { token: Token(1), outcome: Ok(()) })));
     assert!(world.events.contains(&(0, Event::Committed { token: Token(2), outcome: Ok(()) })));
-    assert_eq!(
-        world.cluster.group.offsets[&part("t", 0)],
-        Offset(1),
-        "in request order"
-    );
+    assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(1), "in request order");
     world.cluster.group.forget();
     world.app(Command::Commit { token: Token(3), offsets: None });
     world.run(100);
     let refused = Event::Committed { token: Token(3), outcome: Err(ErrorCode::UNKNOWN_MEMBER_ID) };
     assert!(world.events.contains(&(0, refused)));
     poll_all_for(&mut world, 2000);
-    assert_eq!(
-        owned(&world, 0).len(),
-        1,
-        "it detected its removal at once and rejoined"
-    );
+    assert_eq!(owned(&world, 0).len(), 1, "it detected its removal at once and rejoined");
 }
 
 #[test]
@@ -563,10 +555,7 @@ fn partitions_stay_while_the_application_is_busy_with_their_records() {
     world.app_of(0, POLL);
     world.run(5000);
     assert_eq!((owned(&world, 0).len(), owned(&world, 1).len()), (1, 1));
-    assert!(
-        read(&world, 1).is_empty(),
-        "processed records were committed before revocation"
-    );
+    assert!(read(&world, 1).is_empty(), "processed records were committed before revocation");
 }
 
 /// Returns a member that has read a record and gets no more responses, and its timeout in
@@ -643,7 +632,11 @@ fn leaving_and_manual_assignment() {
     world.app(assign(&[("t", 0)]));
     world.cluster.write("t", 0, 1, &["b"]);
     poll_all_for(&mut world, 1000);
-    assert_eq!(values(&world, "t", 0), ["a", "b"], "manual assignment resumes at the committed offsets");
+    assert_eq!(
+        values(&world, "t", 0),
+        ["a", "b"],
+        "manual assignment resumes at the committed offsets"
+    );
     poll_all_for(&mut world, 6000);
     assert_eq!(world.cluster.group.offsets[&part("t", 0)], Offset(2), "and commits for it");
 }
@@ -775,11 +768,7 @@ fn out_of_range_on_a_follower_falls_back_to_the_leader() {
     world.cluster.logs.get_mut(&part("t", 0)).unwrap().near = None;
     world.cluster.write("t", 0, 1, &["c"]);
     drain(&mut world, 0);
-    assert_eq!(
-        values(&world, "t", 0),
-        ["a", "b", "c"],
-        "no record is duplicated or skipped"
-    );
+    assert_eq!(values(&world, "t", 0), ["a", "b", "c"], "no record is duplicated or skipped");
 }
 
 #[test]
@@ -1021,11 +1010,7 @@ mod consumer_protocol {
         world.run(10_000);
         assert!(owned(&world, 0).is_empty());
         poll_all_for(&mut world, 1000);
-        assert_eq!(
-            values(&world, "t", 0),
-            ["a", "a"],
-            "unprocessed records were not committed"
-        );
+        assert_eq!(values(&world, "t", 0), ["a", "a"], "unprocessed records were not committed");
     }
 
     #[test]

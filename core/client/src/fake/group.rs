@@ -256,7 +256,13 @@ impl Group {
             .cloned();
         let protocol = protocol.expect("the tests' members have a protocol in common");
         let metadata = |member: &Member| {
-            member.protocols.iter().find(|(p, _)| *p == protocol).expect("all members support it").1.clone()
+            member
+                .protocols
+                .iter()
+                .find(|(p, _)| *p == protocol)
+                .expect("all members support it")
+                .1
+                .clone()
         };
         let all: Vec<JoinGroupResponseMember> = self
             .members

@@ -75,8 +75,8 @@ impl Curve {
             i128::from(whole) * i128::from(committed.since(before.end))
                 / i128::from(after.end.since(before.end))
         };
-        let written =
-            before.at.0 + i64::try_from(share(after.at.0 - before.at.0)).expect("a fraction of an i64");
+        let written = before.at.0
+            + i64::try_from(share(after.at.0 - before.at.0)).expect("a fraction of an i64");
         Some(TimeLag::About(since(now, Timestamp(written))))
     }
 

@@ -102,11 +102,7 @@ mod tests {
     #[test]
     fn stopped_when_the_last_commit_is_older_than_the_window_span() {
         let window = [(10, Some(5)), (20, Some(0)), (30, Some(0))];
-        assert_eq!(
-            evaluated(&window, &[40], 500, 0),
-            Status::Ok,
-            "exactly the window span ago"
-        );
+        assert_eq!(evaluated(&window, &[40], 500, 0), Status::Ok, "exactly the window span ago");
         assert_eq!(
             evaluated(&window, &[40], 501, 0),
             Status::Stop,

@@ -10,11 +10,11 @@ mod curve;
 mod evaluate;
 mod history;
 pub mod notify;
-mod saved_history;
 mod polled;
 #[cfg(test)]
 mod recorded;
 mod report;
+mod saved_history;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -22,9 +22,9 @@ mod window;
 pub use cluster::{Cluster, Owner, Settings};
 pub use curve::TimeLag;
 pub use history::Point;
-pub use saved_history::SavedHistory;
 pub use polled::{GroupObservation, Observation};
 pub use report::{GroupReport, PartitionReport};
+pub use saved_history::SavedHistory;
 pub use window::Commit;
 
 use klamm_protocol::id::Offset;

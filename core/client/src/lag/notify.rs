@@ -90,7 +90,12 @@ impl Notifier {
     }
 
     /// Records a group's status. Returns the notification that is due, if any.
-    pub fn on_status(&mut self, now: Timestamp, group: &str, status: Status) -> Option<Notification> {
+    pub fn on_status(
+        &mut self,
+        now: Timestamp,
+        group: &str,
+        status: Status,
+    ) -> Option<Notification> {
         let state = self.groups.entry(group.to_owned()).or_default();
         if status > Status::Ok && state.incident.is_none() {
             state.incident = Some(Incident { id: self.next, start: now, notifications: 0 });
@@ -114,7 +119,11 @@ impl Notifier {
             if is_due {
                 state.notified_at = None;
             }
-            return is_due.then_some(Notification { id: ended.id, start: ended.start, is_close: true });
+            return is_due.then_some(Notification {
+                id: ended.id,
+                start: ended.start,
+                is_close: true,
+            });
         }
         let incident = state.incident.as_mut()?;
         let is_repeated = self.rules.send_once && incident.notifications > 0;
@@ -220,7 +229,8 @@ mod tests {
     fn an_undelivered_close_is_retried() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         notifier.on_status(Timestamp(1), "g", Status::Err);
-        let close = notifier.on_status(Timestamp(2), "g", Status::Ok).expect("the incident is over");
+        let close =
+            notifier.on_status(Timestamp(2), "g", Status::Ok).expect("the incident is over");
         notifier.on_undelivered("g", &close);
         assert_eq!(notifier.on_status(Timestamp(3), "g", Status::Ok), Some(close));
         assert_eq!(notifier.on_status(Timestamp(4), "g", Status::Ok), None);
@@ -230,8 +240,9 @@ mod tests {
     fn an_undelivered_reminder_does_not_cancel_the_close() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         notifier.on_status(Timestamp(0), "g", Status::Err);
-        let reminder =
-            notifier.on_status(Timestamp(60_000), "g", Status::Err).expect("the interval has passed");
+        let reminder = notifier
+            .on_status(Timestamp(60_000), "g", Status::Err)
+            .expect("the interval has passed");
         notifier.on_undelivered("g", &reminder);
         assert!(
             notifier
@@ -251,7 +262,8 @@ mod tests {
     fn incidents_have_distinct_ids_and_a_start_time() {
         let mut notifier = Notifier::new(Rules { send_close: true, ..Rules::default() }, 7);
         let at = |second: i64| Timestamp(second * 1000);
-        let notification = |id, start, is_close| Some(Notification { id, start: at(start), is_close });
+        let notification =
+            |id, start, is_close| Some(Notification { id, start: at(start), is_close });
         assert_eq!(notifier.on_status(at(1), "a", Status::Err), notification(7, 1, false));
         assert_eq!(notifier.on_status(at(2), "b", Status::Err), notification(8, 2, false));
         assert_eq!(notifier.on_status(at(70), "a", Status::Err), notification(7, 1, false));

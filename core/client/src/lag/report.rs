@@ -123,8 +123,9 @@ impl Cluster {
     /// notifiers cover only these groups.
     #[must_use]
     pub fn established_report(&self, name: &str, now: Timestamp) -> Option<GroupReport> {
-        self.report(name, now)
-            .or_else(|| self.uncommitted_report(name, now).filter(|report| report.status == Status::Err))
+        self.report(name, now).or_else(|| {
+            self.uncommitted_report(name, now).filter(|report| report.status == Status::Err)
+        })
     }
 
     /// How many records of a partition were deleted, by retention or DeleteRecords, before the

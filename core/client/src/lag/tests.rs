@@ -1,7 +1,8 @@
 //! Tests that feed log end offsets, commits and members into a cluster and check its reports.
 
 use super::window::NewCommit;
-use super::{Cluster, GroupObservation, Observation, Owner, PartitionReport, Settings, Status, TimeLag,
+use super::{
+    Cluster, GroupObservation, Observation, Owner, PartitionReport, Settings, Status, TimeLag,
 };
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -240,7 +241,8 @@ fn all_parts_of_a_poll_are_applied() {
         "a member owns it, so it was committed again"
     );
     assert!(seen.owner.is_some());
-    let hidden = Observation { topics: Some([("words".into(), None)].into()), ..Observation::default() };
+    let hidden =
+        Observation { topics: Some([("words".into(), None)].into()), ..Observation::default() };
     cluster.observe(at(30), &hidden);
     assert_eq!(only(&cluster, 30).current_lag, 60, "data missing from a poll is kept");
 }

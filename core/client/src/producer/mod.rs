@@ -32,7 +32,7 @@ pub mod transactional;
 
 use partitioning::TopicPartitioner;
 pub use queue::Token;
-use queue::{BatchNo, Linger, Pending, Queue, BatchOptions};
+use queue::{BatchNo, BatchOptions, Linger, Pending, Queue};
 
 /// The limit of requests in flight to one broker (`max.in.flight.requests.per.connection`). It also
 /// limits a partition's batches from the oldest incomplete one to the newest sent one, to as many

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::queue::{BatchNo, Queue, BatchOptions};
+use super::queue::{BatchNo, BatchOptions, Queue};
 use super::{NewRecord, Partitioner, Producer, Token, Why};
 use crate::partitioner::{BuiltIn, Partitions, RoundRobin, UniformSticky, by_crc32, by_key};
 use klamm_protocol::id::PartitionIndex;
@@ -217,7 +217,12 @@ impl Producer {
     }
 
     /// The record's partition, if the topic is known and the partition exists.
-    fn choose(&mut self, topic: &Topic, record: &Waiting, batch_options: BatchOptions) -> Option<PartitionIndex> {
+    fn choose(
+        &mut self,
+        topic: &Topic,
+        record: &Waiting,
+        batch_options: BatchOptions,
+    ) -> Option<PartitionIndex> {
         let topic_partitioner = self.topics.entry(Topic::clone(topic)).or_insert_with(|| {
             TopicPartitioner::new(self.config.partitioner, self.config.batch_size)
         });
@@ -234,10 +239,9 @@ impl Producer {
         let Rule::UniformSticky(rule) = &mut topic_partitioner.rule else { return Some(chosen) };
         // KIP-480: switch partitions if this record would open a batch behind another.
         let part = TopicPartition { topic: Topic::clone(topic), partition: chosen };
-        let switches = self
-            .queues
-            .get(&part)
-            .is_some_and(|queue| !queue.is_empty() && !queue.has_room(batch_options, &record.payload));
+        let switches = self.queues.get(&part).is_some_and(|queue| {
+            !queue.is_empty() && !queue.has_room(batch_options, &record.payload)
+        });
         Some(if switches { rule.new_batch(chosen, partitions, rng) } else { chosen })
     }
 

@@ -16,11 +16,11 @@
 use std::collections::VecDeque;
 
 use klamm_protocol::id::{ConnId, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::{guard, probe, required};
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::batch::BATCHES_REMEMBERED;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, reidentify};
+use klamm_protocol::{guard, probe, required};
 
 /// The application's id for a record or a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -193,7 +193,9 @@ impl Queue {
     /// leaving a small batch.
     pub(super) fn is_at_a_boundary(&self, batch_options: BatchOptions) -> bool {
         match self.batches.back() {
-            Some(Pending { body: Body::Open(builder), .. }) => builder.bytes() >= batch_options.batch_size,
+            Some(Pending { body: Body::Open(builder), .. }) => {
+                builder.bytes() >= batch_options.batch_size
+            }
             Some(Pending { body: Body::Closed(_), .. }) | None => true,
         }
     }
@@ -217,9 +219,7 @@ impl Queue {
         let oldest = self.batches[0].ordinal_in_epoch.unwrap_or(self.count);
         let span = self.batches[at].ordinal_in_epoch.unwrap_or(self.count) - oldest;
         if span >= super::IN_FLIGHT_MAX {
-            probe!(
-                "producer: a batch waits for the deduplication window"
-            );
+            probe!("producer: a batch waits for the deduplication window");
         }
         required!(SpanUnbounded, span < super::IN_FLIGHT_MAX)
     }

@@ -89,7 +89,9 @@ impl Aborted {
             if entry.first < until {
                 found.push(*entry);
             }
-            if entry.last_stable_offset >= until || (found.len() >= FETCHED_MAX && entry.last_stable_offset > from) {
+            if entry.last_stable_offset >= until
+                || (found.len() >= FETCHED_MAX && entry.last_stable_offset > from)
+            {
                 return (found, until.min(entry.last_stable_offset));
             }
         }
@@ -107,7 +109,7 @@ impl Aborted {
     pub(super) fn encode_index(&self, base: Offset, end: Offset) -> Bytes {
         let mut bytes = BytesMut::new();
         for entry in self.entries.range(self.position(base)..self.position(end)) {
-        put_entry(&mut bytes, entry);
+            put_entry(&mut bytes, entry);
         }
         bytes.freeze()
     }
@@ -172,20 +174,25 @@ impl Aborted {
         {
             for mut chunk in bytes.chunks(ENTRY_BYTES) {
                 if chunk.len() != ENTRY_BYTES || !chunk.starts_with(&[0, 0]) {
-                return None;
+                    return None;
                 }
                 let entry = get_entry(&mut chunk);
                 let is_in_order =
                     aborted.entries.back().is_none_or(|previous| previous.last < entry.last);
-                if !is_in_order || entry.first >= entry.last || !(*base..*end).contains(&entry.last) {
-                return None;
+                if !is_in_order || entry.first >= entry.last || !(*base..*end).contains(&entry.last)
+                {
+                    return None;
                 }
                 if entry.last < at {
-                aborted.entries.push_back(entry);
+                    aborted.entries.push_back(entry);
                 }
             }
             if *end <= at {
-            aborted.files.push(IndexFile { base: *base, end: *end, crc: crc32c::crc32c(bytes) });
+                aborted.files.push(IndexFile {
+                    base: *base,
+                    end: *end,
+                    crc: crc32c::crc32c(bytes),
+                });
             }
         }
         Some(aborted)
@@ -248,7 +255,7 @@ impl Aborted {
             out.put_u32(file.crc);
         }
         for entry in self.entries.range(self.position(self.sealed_end())..) {
-        put_entry(out, entry);
+            put_entry(out, entry);
         }
     }
 

@@ -196,7 +196,7 @@ impl CleanerState {
     fn needs(&self, header: &BatchHeader, options: &CleanOptions) -> bool {
         mutant!(CleanForgetsProducers, return false);
         if !options.producers.contains(&header.producer_id) {
-        return false;
+            return false;
         }
         self.producers.get(header.producer_id).is_some_and(|producer| {
             producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
@@ -230,7 +230,8 @@ pub enum Retained {
 /// What compaction retains of a batch, given the `state` that it has read.
 #[must_use]
 pub fn filter_batch(batch: &Batch, state: &CleanerState, options: &CleanOptions) -> Retained {
-    filter_batch_within(batch, state, options, &mut Work::unlimited()).expect("the budget is unlimited")
+    filter_batch_within(batch, state, options, &mut Work::unlimited())
+        .expect("the budget is unlimited")
 }
 
 /// As [`filter_batch`], under a CPU budget.
@@ -247,7 +248,7 @@ pub fn filter_batch_within(
     // Beyond the keys that were read, no older record has been removed, so no tombstone may be
     // removed either.
     if header.base_offset >= state.end {
-    return Ok(Retained::Whole);
+        return Ok(Retained::Whole);
     }
     let Some(is_aborted) = state.is_aborted(header) else { return Ok(Retained::Whole) };
     if header.is_control() && !state.is_obsolete(header, options) {
@@ -282,8 +283,8 @@ pub fn filter_batch_within(
     let has_producer_state = state.needs(header, options);
     let needs_horizon =
         has_tombstone && horizon.is_none() && header.next_offset() <= state.peers_cleaned;
-    let new_horizon =
-        needs_horizon.then(|| Timestamp(options.wall.0.saturating_add(options.delete_retention_ms)));
+    let new_horizon = needs_horizon
+        .then(|| Timestamp(options.wall.0.saturating_add(options.delete_retention_ms)));
     // This keeps a committed batch after each gap. Every in-sync replica has that batch's epoch,
     // and so is never asked to truncate within the gap.
     let is_last = header.next_offset() == state.end;
@@ -299,7 +300,8 @@ pub fn filter_batch_within(
     if !kept.contains(&false) && new_horizon.is_none() {
         return Ok(Retained::Whole);
     }
-    let reduced = finished(retain(batch, &kept, latest.filter(|_| !has_producer_state), new_horizon, work))?;
+    let reduced =
+        finished(retain(batch, &kept, latest.filter(|_| !has_producer_state), new_horizon, work))?;
     Ok(Retained::Some(reduced.expect("the batch was just decoded")))
 }
 

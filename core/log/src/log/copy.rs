@@ -7,8 +7,8 @@
 use super::Log;
 use crate::log::store::Ops;
 use klamm_config::TopicConfig;
-use klamm_protocol::id::Offset;
 use klamm_protocol::guard;
+use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 

@@ -24,7 +24,7 @@ pub mod transactions;
 pub use recovered::{FoundDir, FoundLog, Recovered};
 
 use bytes::Bytes;
-use clean::{DirtySection, CleanOptions};
+use clean::{CleanOptions, DirtySection};
 use epochs::Epochs;
 use klamm_config::{Durability, TopicConfig};
 use klamm_protocol::collections::SortedMap;
@@ -188,7 +188,7 @@ impl Log {
     /// been `lag_ms` behind.
     pub fn note_write_times(&mut self, times: &[(Offset, Timestamp)], lag_ms: i64) {
         for (base, time) in times {
-        self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms)));
+            self.segments.note_written(*base, Timestamp(time.0.saturating_add(lag_ms)));
         }
     }
 
@@ -360,7 +360,8 @@ impl Log {
         self.segments.append(&header);
         self.segments.note_append(wall);
         self.bytes_since_snapshot += u64::from(header.bytes);
-        if header.is_control() && let Some((oldest, _)) = self.producers.transactions().oldest()
+        if header.is_control()
+            && let Some((oldest, _)) = self.producers.transactions().oldest()
         {
             self.unreplicated.push_back((header.base_offset, oldest));
         }
@@ -628,7 +629,12 @@ impl Log {
 
     /// The part that may be compacted, if the log is committed below `limit`.
     #[must_use]
-    pub fn dirty_section(&self, limit: Offset, config: &TopicConfig, wall: Timestamp) -> Option<DirtySection> {
+    pub fn dirty_section(
+        &self,
+        limit: Offset,
+        config: &TopicConfig,
+        wall: Timestamp,
+    ) -> Option<DirtySection> {
         DirtySection::of(&self.segments, self.start, self.cleaned, limit, config, wall)
     }
 
@@ -669,8 +675,18 @@ impl Log {
 
     /// Checks the invariants that must hold after every step.
     pub fn check(&self, high_watermark: Offset) {
-        assert!(self.start <= high_watermark, "start {} passed high {high_watermark} of {}", self.start, self.name);
-        assert!(high_watermark <= self.end, "high {high_watermark} passed the end {} of {}", self.end, self.name);
+        assert!(
+            self.start <= high_watermark,
+            "start {} passed high {high_watermark} of {}",
+            self.start,
+            self.name
+        );
+        assert!(
+            high_watermark <= self.end,
+            "high {high_watermark} passed the end {} of {}",
+            self.end,
+            self.name
+        );
         assert!(
             self.written <= self.end,
             "written {} passed end {} of {}",
@@ -735,8 +751,7 @@ mod tests {
     fn rolled() -> Log {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
-        let config =
-            TopicConfig::new(&none, Layers::of_static(&none));
+        let config = TopicConfig::new(&none, Layers::of_static(&none));
         let mut ops = Ops::default();
         log.append_as_leader(&numbered(0), LeaderEpoch(0), &config, Timestamp(1000), &mut ops);
         log.roll_segment(&mut ops);
@@ -752,10 +767,7 @@ mod tests {
         let rolling = |jitter: &str, age: i64| {
             let own = [("segment.ms", "1000"), ("segment.jitter.ms", jitter)]
                 .map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let config = TopicConfig::new(
-                &Properties::from(own),
-                Layers::of_static(&none),
-            );
+            let config = TopicConfig::new(&Properties::from(own), Layers::of_static(&none));
             let rolls = |base: &i64| {
                 let mut segment = Segment::empty(Offset(*base));
                 segment.append(numbered(0).header());
@@ -787,10 +799,7 @@ mod tests {
         let none = Properties::new();
         let own = [("index.interval.bytes", "0"), ("segment.index.bytes", "24")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let config = TopicConfig::new(
-            &Properties::from(own),
-            Layers::of_static(&none),
-        );
+        let config = TopicConfig::new(&Properties::from(own), Layers::of_static(&none));
         let mut segment = Segment::empty(Offset(0));
         let rolls = [0, 1, 2, 3].map(|at| {
             let next = BatchHeader { base_offset: Offset(at), ..*numbered(0).header() };
@@ -806,8 +815,7 @@ mod tests {
     fn a_gap_beyond_32_bits_rolls_a_segment() {
         passes!("a segment is rolled after an offset gap beyond 32 bits");
         let none = Properties::new();
-        let config =
-            TopicConfig::new(&none, Layers::of_static(&none));
+        let config = TopicConfig::new(&none, Layers::of_static(&none));
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         for (base, bases) in
             [(3_000_000_000, vec![0, 3_000_000_000]), (3_000_000_009, vec![0, 3_000_000_000])]
@@ -849,10 +857,7 @@ mod tests {
         let none = Properties::new();
         let own =
             [("retention.ms", "1000")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let config = TopicConfig::new(
-            &Properties::from(own),
-            Layers::of_static(&none),
-        );
+        let config = TopicConfig::new(&Properties::from(own), Layers::of_static(&none));
         let segment = |base: i64, bytes: u64, time: i64| Segment {
             bytes,
             first_timestamp: Timestamp(time),
@@ -891,8 +896,7 @@ mod tests {
     #[test]
     fn a_snapshot_within_a_segment_is_removed_only_when_a_later_one_is_committed() {
         let (mut log, none) = (rolled(), Properties::new());
-        let config =
-            TopicConfig::new(&none, Layers::of_static(&none));
+        let config = TopicConfig::new(&none, Layers::of_static(&none));
         let interval = 2 * u64::from(numbered(0).header().bytes);
         // Appends and syncs a batch. Returns whether a snapshot is taken, and those that are
         // removed.
@@ -994,7 +998,8 @@ mod tests {
         log.on_snapshot_saved(Offset(1), false);
         let again = discard(&mut log, 1);
         assert!(again.writes.is_empty(), "{again:?}");
-        let [SmallFile { name, kind: FileKind::Producers(Offset(1)), .. }] = &again.saves[..] else {
+        let [SmallFile { name, kind: FileKind::Producers(Offset(1)), .. }] = &again.saves[..]
+        else {
             panic!("{again:?}")
         };
         assert_eq!(name, "t-0/00000000000000000001.snapshot");

@@ -301,7 +301,7 @@ impl Producers {
             producer.batches.front().is_none_or(|oldest| oldest.last_offset < offset)
         });
         for producer in by_id.values_mut() {
-        producer.batches.retain(|batch| batch.last_offset < offset);
+            producer.batches.retain(|batch| batch.last_offset < offset);
         }
         let mut transactions = self.transactions.before(offset);
         transactions.retain(|id| by_id.contains_key(&id));

@@ -326,7 +326,7 @@ impl Segments {
         // The records of one segment may now be in several.
         for (segment, time) in cleaned.iter().filter(|segment| segment.base < until).zip(times) {
             if let Some(time) = time {
-            self.note_written(segment.base, time);
+                self.note_written(segment.base, time);
             }
         }
         self.discard(self.discarded);

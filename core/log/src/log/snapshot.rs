@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn a_replica_below_the_log_start_gets_the_latest_snapshot() {
-        let (log, entries, snapshots) = ((100, 200), [(5, 100), (7, 150)], [id(100, 5), id(180, 7)]);
+        let (log, entries, snapshots) =
+            ((100, 200), [(5, 100), (7, 150)], [id(100, 5), id(180, 7)]);
         let latest = PositionCheck::Behind(id(180, 7));
         for behind in [(0, -1), (50, 4), (99, 5), (100, 4), (120, 4)] {
             assert_eq!(told(log, &entries, &snapshots, behind), latest, "{behind:?}");

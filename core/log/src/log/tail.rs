@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LogId, Offset};
-use klamm_protocol::{guard, required};
 use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{guard, required};
 use std::collections::{VecDeque, vec_deque};
 
 /// This many batches at a log's end are checked before all are searched.

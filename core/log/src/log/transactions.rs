@@ -4,8 +4,8 @@
 use super::aborted::{Aborted, AbortedTxn};
 use bytes::{Buf, BufMut, BytesMut};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{Offset, ProducerId};
 use klamm_protocol::guard;
+use klamm_protocol::id::{Offset, ProducerId};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_protocol::wire::records::marker::Marker;
@@ -133,10 +133,12 @@ impl Transactions {
         let is_new =
             self.producers.insert(producer, Entry { open, coordinator_epoch, since }).is_none();
         if !is_new {
-        return None;
+            return None;
         }
-        if let Some(first) = open && self.open.insert(first, producer).is_some() {
-        return None;
+        if let Some(first) = open
+            && self.open.insert(first, producer).is_some()
+        {
+            return None;
         }
         Some(())
     }

@@ -42,7 +42,12 @@ impl Follower {
     /// Creates the follower state for `log`, in which everything below `high_watermark` is known to be
     /// committed.
     #[must_use]
-    pub fn new(epoch: LeaderEpoch, leader: Option<BrokerId>, log: Log, high_watermark: Offset) -> Self {
+    pub fn new(
+        epoch: LeaderEpoch,
+        leader: Option<BrokerId>,
+        log: Log,
+        high_watermark: Offset,
+    ) -> Self {
         let high_watermark = high_watermark.clamp(log.start(), log.end());
         let leader_start = log.start();
         Self { epoch, leader, log, fetches: BTreeSet::new(), high_watermark, leader_start }
@@ -120,8 +125,7 @@ mod tests {
     fn the_log_start_offset_does_not_pass_the_durable_end() {
         let mut log = Log::new(LogId(1), "t-0".to_owned(), Durability::Fsync, Recovered::empty());
         let none = Properties::new();
-        let config =
-            TopicConfig::new(&none, Layers::of_static(&none));
+        let config = TopicConfig::new(&none, Layers::of_static(&none));
         log.append_as_leader(
             &numbered(0),
             LeaderEpoch(1),

@@ -5,8 +5,8 @@
 
 use super::isr::Isr;
 use super::leader::Leader;
-use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::guard;
+use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
 
 /// The state of a leader that is about to be replaced.
@@ -41,8 +41,9 @@ impl Leader {
         let Some(handover) = guard!(HandoverAcksAlone, self.handover.as_ref()) else {
             return written;
         };
-        let replicated =
-            |isr: &Isr| isr.replicated(written, &handover.candidates).max(self.high_watermark()).min(written);
+        let replicated = |isr: &Isr| {
+            isr.replicated(written, &handover.candidates).max(self.high_watermark()).min(written)
+        };
         self.isr().map_or(written, replicated)
     }
 

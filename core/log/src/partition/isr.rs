@@ -235,7 +235,11 @@ impl Isr {
     /// `offset` or ends there: the highest end offset wins, then the latest caught-up time.
     /// Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
-    pub fn preferred_read_replica(&self, offset: Offset, is_eligible: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    pub fn preferred_read_replica(
+        &self,
+        offset: Offset,
+        is_eligible: impl Fn(BrokerId) -> bool,
+    ) -> Option<BrokerId> {
         let is_member = |id: &BrokerId| required!(PreferredNotInSync, self.confirmed.contains(id));
         let holds = |replica: &Replica| {
             replica.start <= offset && replica.end >= Some(offset) && !replica.is_corrupt
@@ -287,7 +291,7 @@ impl Isr {
         let Some(replica) = self.replicas.get_mut(&id) else { return false };
         let is_caught_up = replica.end == Some(end) && self.confirmed.contains(&id);
         if is_caught_up {
-        replica.caught_up = until;
+            replica.caught_up = until;
         }
         is_caught_up
     }

@@ -9,8 +9,8 @@ use crate::partition::handover::Handover;
 use crate::partition::isr::Isr;
 use crate::partition::wait::Waits;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::required;
 use klamm_protocol::request::Token;
+use klamm_protocol::required;
 use std::collections::BTreeSet;
 
 /// One partition of a produce request that waits for a watermark.

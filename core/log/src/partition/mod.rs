@@ -169,9 +169,11 @@ impl Role {
     pub fn leadership(&self, now: Instant) -> Option<Leadership> {
         mutant!(LedForgotten, return None);
         match self {
-            Self::Leader(leader) => {
-                leader.isr().map(|isr| Leadership { epoch: leader.epoch, isr: isr.clone(), until: now })
-            }
+            Self::Leader(leader) => leader.isr().map(|isr| Leadership {
+                epoch: leader.epoch,
+                isr: isr.clone(),
+                until: now,
+            }),
             Self::Opening | Self::Follower(_) | Self::Offline { .. } => None,
         }
     }
@@ -240,7 +242,9 @@ impl Partition {
     /// Whether the log is open and still contains the corrupt batch that was found in it.
     #[must_use]
     pub fn has_corruption(&self) -> bool {
-        self.corruption.zip(self.open_log()).is_some_and(|(corruption, log)| corruption.at >= log.start())
+        self.corruption
+            .zip(self.open_log())
+            .is_some_and(|(corruption, log)| corruption.at >= log.start())
     }
 
     /// The high watermark.

@@ -36,8 +36,10 @@ impl Inspection {
             batches.push((position, header));
             position += header.bytes as usize;
         }
-        let (Some((_, first)), Some((_, last)), Some(index)) = (batches.first(), batches.last(), object.get(position..)) else {
-        return Err("it is incomplete".to_owned());
+        let (Some((_, first)), Some((_, last)), Some(index)) =
+            (batches.first(), batches.last(), object.get(position..))
+        else {
+            return Err("it is incomplete".to_owned());
         };
         let size = |bytes: usize| u32::try_from(bytes).map_err(|_| "it is too large");
         let mut segment = RemoteSegment {

@@ -331,7 +331,7 @@ impl Manifest {
             self.bytes -= u64::from(segment.bytes);
         }
         if let Some(last) = self.segments.back_mut() {
-        last.end = last.end.min(end);
+            last.end = last.end.min(end);
         }
         // A replica may have deleted its copy of the forgotten records because they were uploaded.
         self.header = Header {
@@ -397,7 +397,7 @@ impl Manifest {
         let from = header.base.map_or(header.start, |base| base.end);
         let new = added.iter().filter(|segment| segment.end > from);
         for segment in self.segments_from(from).chain(new) {
-        segment.encode(&mut out);
+            segment.encode(&mut out);
         }
         Update { header, added, content: seal(out) }
     }
@@ -407,7 +407,7 @@ impl Manifest {
         self.header = update.header;
         self.rebuilt = None;
         for segment in update.added {
-        self.push(segment);
+            self.push(segment);
         }
         let dropped = self.drop_deleted();
         self.offer_as_base(&update.content);

@@ -221,9 +221,9 @@ impl SegmentBuilder {
             index.put_u32(block.crc);
         }
         for txn in self.aborted.values() {
-        index.put_i64(txn.producer.0);
-        index.put_i64(txn.first.0);
-        index.put_i64(txn.last.0);
+            index.put_i64(txn.producer.0);
+            index.put_i64(txn.first.0);
+            index.put_i64(txn.last.0);
         }
         index.put_i64(self.base.0);
         let index = seal(index);

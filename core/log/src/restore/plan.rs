@@ -169,11 +169,12 @@ impl Plan {
                 topic.transactions.iter().enumerate().map(move |(at, it)| (topic, at, it))
             })
         };
-        let cut = all().filter(|(.., it)| it.is_incomplete).map(|(topic, at, _)| topic.partition(at));
+        let cut =
+            all().filter(|(.., it)| it.is_incomplete).map(|(topic, at, _)| topic.partition(at));
         self.splits =
             cut.map(|name| format!("{name}: it ends inside a committed transaction")).collect();
         if all().count() <= 1 {
-        return;
+            return;
         }
         let Some(last_commit) = all().filter_map(|(.., it)| it.last_commit).max() else { return };
         let Some(uploaded) = uploaded else {

@@ -117,7 +117,9 @@ impl Topic {
                     .to_owned(),
             ];
         };
-        if let Some(why) = source.rebuilt() && source.segments().is_empty() && lost.is_empty()
+        if let Some(why) = source.rebuilt()
+            && source.segments().is_empty()
+            && lost.is_empty()
         {
             return vec![format!(
                 "it has no records, and the offset at which it continues is lost: {why}"
@@ -219,7 +221,7 @@ impl Topic {
         now: Timestamp,
     ) -> Option<String> {
         if !effective.get("cleanup.policy")?.contains("delete") {
-        return None;
+            return None;
         }
         let limit = |name: &str| effective.get(name)?.parse::<u64>().ok();
         let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));

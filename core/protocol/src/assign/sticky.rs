@@ -86,7 +86,8 @@ fn have_same_subscriptions(members: &BTreeMap<MemberId, Member>) -> bool {
 
 impl Problem {
     fn new(subscribed: &[(&Topic, u32)], members: &BTreeMap<MemberId, Member>) -> Self {
-        let position = |topic: &Topic| subscribed.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
+        let position =
+            |topic: &Topic| subscribed.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
         let subscriptions = members
             .values()
             .map(|member| member.topics.iter().filter_map(position).collect())

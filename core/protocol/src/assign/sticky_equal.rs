@@ -96,7 +96,12 @@ impl Builder<'_> {
             }
         }
         let fair = |parts: &Vec<Part>| (self.min_quota..=self.max_quota).contains(&parts.len());
-        assert!(self.parts.iter().all(fair), "a share is outside {}..={}", self.min_quota, self.max_quota);
+        assert!(
+            self.parts.iter().all(fair),
+            "a share is outside {}..={}",
+            self.min_quota,
+            self.max_quota
+        );
     }
 
     fn give(&mut self, part: Part, member_index: MemberIndex) {

@@ -83,9 +83,8 @@ impl<'a> Builder<'a> {
     /// Assigns each partition to the least loaded subscriber of its topic.
     fn fill(&mut self, rest: &[Part]) {
         for part in rest {
-            let member_index = self
-                .least_loaded_subscriber(part.0)
-                .expect("every topic has a subscriber");
+            let member_index =
+                self.least_loaded_subscriber(part.0).expect("every topic has a subscriber");
             self.by_load.remove(&(self.parts[member_index].len(), member_index));
             self.parts[member_index].push(*part);
             self.owner.insert(*part, member_index);

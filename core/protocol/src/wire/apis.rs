@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::api;
 use super::frame::Writer;
-use super::primitive::{Malformed, Reader, Encoding};
+use super::primitive::{Encoding, Malformed, Reader};
 use super::value::Wire;
 
 /// The type of a variant. A large, rare request is boxed, so that it does not enlarge all others.

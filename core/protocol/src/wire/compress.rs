@@ -417,7 +417,11 @@ mod tests {
         for codec in PACKED {
             for bytes in [0, 1, 100, XERIAL_BLOCK, XERIAL_BLOCK + 1, 300_000] {
                 let compressed = compress(codec, None, &text(bytes));
-                assert_eq!(decompress(codec, &compressed, bytes), Ok(text(bytes)), "{codec:?} {bytes}");
+                assert_eq!(
+                    decompress(codec, &compressed, bytes),
+                    Ok(text(bytes)),
+                    "{codec:?} {bytes}"
+                );
                 assert!(bytes < 100 || compressed.len() < bytes, "{codec:?} {bytes}");
             }
         }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::apis::{ApiKey, Request, Response};
 use super::frame::{Frame, Writer};
 use super::limits::Limits;
-use super::primitive::{Malformed, Reader, Encoding};
+use super::primitive::{Encoding, Malformed, Reader};
 use super::value::Wire;
 use crate::id::CorrelationId;
 
@@ -382,7 +382,10 @@ mod tests {
         let bytes = encode_body(&all, ApiKey::Metadata.encoding(0));
         assert_eq!(bytes[..], [0; 4]);
         assert_eq!(encode_body(&all, ApiKey::Metadata.encoding(1))[..], [0xff; 4]);
-        assert_eq!(decode_body(bytes, ApiKey::Metadata.encoding(0)), Ok(MetadataRequest::default()));
+        assert_eq!(
+            decode_body(bytes, ApiKey::Metadata.encoding(0)),
+            Ok(MetadataRequest::default())
+        );
         let null = decode_body::<MetadataRequest>(
             Bytes::from_static(&[0xff; 4]),
             ApiKey::Metadata.encoding(0),

@@ -496,11 +496,7 @@ mod tests {
         );
         let mut boast = vec![22, 0, 0, 0, 1, 1];
         boast.extend([0xfe, 0xff, 0xff, 0xff, 0x0f, 0]);
-        assert_eq!(
-            read(&batch_of(boast, 1)),
-            Err(BadRecords::Malformed),
-            "two billion headers"
-        );
+        assert_eq!(read(&batch_of(boast, 1)), Err(BadRecords::Malformed), "two billion headers");
         assert_eq!(read(&batch_of(vec![], i32::MAX)), Err(BadRecords::Malformed));
     }
 

@@ -36,8 +36,8 @@ pub fn retain(
     horizon: Option<Timestamp>,
     work: &mut Work,
 ) -> Result<Batch, ScanError> {
-    let records =
-        i32::try_from(kept.iter().filter(|kept| **kept).count()).expect("at most the original record count");
+    let records = i32::try_from(kept.iter().filter(|kept| **kept).count())
+        .expect("at most the original record count");
     let header = reduced_header(batch.header(), records, latest, horizon);
     if records == 0 {
         return Ok(batch::build(header, &[]));

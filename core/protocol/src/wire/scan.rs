@@ -12,8 +12,8 @@ use super::record::{BadRecords, put_varint};
 use super::structure::PLAIN_BYTES_MAX;
 use super::work::{self, OverBudget, Work};
 use crate::id::Offset;
-use crate::{guard, required};
 use crate::time::Timestamp;
+use crate::{guard, required};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use std::borrow::Cow;
 use std::io::Read;
@@ -32,8 +32,8 @@ pub enum Origin {
     /// A produce request: it must be readable by Kafka's Java client, and decompress to at most
     /// `limit` bytes.
     Producer {
-    /// The maximum size of the decompressed records, in bytes.
-    limit: usize,
+        /// The maximum size of the decompressed records, in bytes.
+        limit: usize,
     },
     /// A log: encodings that earlier versions accepted stay readable.
     Log,

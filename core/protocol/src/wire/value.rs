@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::frame::{Chunk, Records, Writer};
-use super::primitive::{Malformed, Reader, STRING_MAX, Encoding};
+use super::primitive::{Encoding, Malformed, Reader, STRING_MAX};
 use crate::error::ErrorCode;
 use crate::id::{
     BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId,

@@ -37,8 +37,10 @@ impl Outcomes {
         let header = batch.header();
         self.end = header.next_offset();
         if let Some(marker) = Marker::of(batch) {
-            if let Some(first) = self.open.remove(&marker.producer) && !marker.is_commit {
-            self.aborted.insert((marker.producer, header.base_offset), first);
+            if let Some(first) = self.open.remove(&marker.producer)
+                && !marker.is_commit
+            {
+                self.aborted.insert((marker.producer, header.base_offset), first);
             }
         } else if header.is_transactional() && header.base_offset < self.until {
             self.open.entry(header.producer_id).or_insert(header.base_offset);

@@ -129,9 +129,11 @@ fn a_tombstone_stays_until_the_horizon_that_the_first_cleaning_sets() {
 
 #[test]
 fn a_tombstone_beyond_the_offset_map_is_kept() {
-    let Retained::Some(stamped) =
-        filter_batch(&plain(5, &[("a", None)]), &newest(&[plain(5, &[("a", None)])]), &options(0, &[]))
-    else {
+    let Retained::Some(stamped) = filter_batch(
+        &plain(5, &[("a", None)]),
+        &newest(&[plain(5, &[("a", None)])]),
+        &options(0, &[]),
+    ) else {
         panic!("it is stamped");
     };
     let keys = newest(&[plain(0, &[("b", Some("1"))])]);
@@ -169,15 +171,22 @@ fn an_empty_batch_is_kept_for_producer_state() {
     let mut later = newest(std::slice::from_ref(&old));
     for sequence in 2..7 {
         assert_eq!(filter_batch(&empty, &later, &options(0, &[4])), Retained::Whole);
-        later.skip_header(batch(i64::from(sequence) * 10, &[("b", None)], producer(sequence)).header());
+        later.skip_header(
+            batch(i64::from(sequence) * 10, &[("b", None)], producer(sequence)).header(),
+        );
     }
-    assert_eq!(filter_batch(&empty, &later, &options(0, &[4])), Retained::Nothing, "or has gone on");
+    assert_eq!(
+        filter_batch(&empty, &later, &options(0, &[4])),
+        Retained::Nothing,
+        "or has gone on"
+    );
 }
 
 #[test]
 fn an_empty_last_batch_is_kept_until_the_next_compaction() {
     let last = plain(0, &[("", Some("no key"))]);
-    let Retained::Some(empty) = filter_batch(&last, &newest(std::slice::from_ref(&last)), &options(0, &[]))
+    let Retained::Some(empty) =
+        filter_batch(&last, &newest(std::slice::from_ref(&last)), &options(0, &[]))
     else {
         panic!("it ends the gap")
     };
@@ -185,7 +194,10 @@ fn an_empty_last_batch_is_kept_until_the_next_compaction() {
         (empty.header().records, empty.header().next_offset(), empty.header().leader_epoch),
         (0, Offset(1), LeaderEpoch(1))
     );
-    assert_eq!(filter_batch(&empty, &newest(std::slice::from_ref(&empty)), &options(0, &[])), Retained::Whole);
+    assert_eq!(
+        filter_batch(&empty, &newest(std::slice::from_ref(&empty)), &options(0, &[])),
+        Retained::Whole
+    );
     assert_eq!(
         filter_batch(&empty, &newest(&[empty.clone(), plain(1, &[("a", None)])]), &options(0, &[])),
         Retained::Nothing
@@ -243,7 +255,14 @@ fn config(own: &[(&str, &str)]) -> TopicConfig {
 }
 
 fn section(cleaned: i64, limit: i64, wall: i64, own: &[(&str, &str)]) -> Option<DirtySection> {
-    DirtySection::of(&log(5), Offset(0), Offset(cleaned), Offset(limit), &config(own), Timestamp(wall))
+    DirtySection::of(
+        &log(5),
+        Offset(0),
+        Offset(cleaned),
+        Offset(limit),
+        &config(own),
+        Timestamp(wall),
+    )
 }
 
 #[test]
@@ -259,7 +278,14 @@ fn active_and_uncommitted_segments_are_not_cleaned() {
 fn the_last_batch_is_not_cleaned_where_the_active_segment_is_empty() {
     let mut segments = log(3);
     segments.roll(Offset(30));
-    let section = DirtySection::of(&segments, Offset(0), Offset(0), Offset(100), &config(&[]), Timestamp(100));
+    let section = DirtySection::of(
+        &segments,
+        Offset(0),
+        Offset(0),
+        Offset(100),
+        &config(&[]),
+        Timestamp(100),
+    );
     assert_eq!(section.map(|section| section.until), Some(Offset(20)));
 }
 
@@ -274,13 +300,16 @@ fn records_within_the_min_compaction_lag_are_not_cleaned() {
 #[test]
 fn compaction_is_due_by_dirty_ratio_or_max_lag() {
     assert_eq!(section(40, 1000, 100, &[]), None);
-    let shares =
-        [0, 10, 20, 30].map(|cleaned| section(cleaned, 1000, 100, &[]).map(|section| section.dirty_ppm()));
+    let shares = [0, 10, 20, 30]
+        .map(|cleaned| section(cleaned, 1000, 100, &[]).map(|section| section.dirty_ppm()));
     assert_eq!(shares, [1_000_000, 750_000, 500_000, 250_000].map(Some));
     let is_due = |cleaned, wall, own: &[(&str, &str)]| {
         section(cleaned, 1000, wall, own).is_some_and(|section| section.is_due(&config(own)))
     };
-    assert!(is_due(10, 100, &[]) && !is_due(20, 100, &[]), "the ratio must be exceeded, as in Kafka");
+    assert!(
+        is_due(10, 100, &[]) && !is_due(20, 100, &[]),
+        "the ratio must be exceeded, as in Kafka"
+    );
     assert!(is_due(20, 100, &[("min.cleanable.dirty.ratio", "0.4")]));
     let lag = &[("max.compaction.lag.ms", "70")];
     assert!(!is_due(30, 100, lag) && is_due(30, 101, lag));
@@ -288,8 +317,15 @@ fn compaction_is_due_by_dirty_ratio_or_max_lag() {
 
 #[test]
 fn records_below_the_log_start_are_not_dirty() {
-    let section = DirtySection::of(&log(5), Offset(20), Offset(0), Offset(1000), &config(&[]), Timestamp(100))
-        .expect("two segments");
+    let section = DirtySection::of(
+        &log(5),
+        Offset(20),
+        Offset(0),
+        Offset(1000),
+        &config(&[]),
+        Timestamp(100),
+    )
+    .expect("two segments");
     assert_eq!(
         (section.from, section.until, section.clean_bytes, section.dirty_bytes),
         (Offset(20), Offset(40), 200, 200)
@@ -306,7 +342,11 @@ fn an_expired_tombstone_is_kept_until_replicas_fetch_it() {
         panic!("it gets a horizon")
     };
     assert_eq!(
-        filter_batch(&dated, &newest, &CleanOptions { keeps_tombstones: true, ..clean_options(RETENTION, &[]) }),
+        filter_batch(
+            &dated,
+            &newest,
+            &CleanOptions { keeps_tombstones: true, ..clean_options(RETENTION, &[]) }
+        ),
         Retained::Whole
     );
     assert_eq!(filter_batch(&dated, &newest, &options(RETENTION, &[])), Retained::Nothing);
@@ -368,7 +408,10 @@ fn only_committed_records_supersede_others() {
     ];
     let log = compacted(&log, 0, &options(0, &[]));
     assert_eq!(bases(&log), [0, 3, 5, 6, 7]);
-    assert_eq!(left(&Retained::Whole, &log[0]), Some(vec![(1, "b".to_owned()), (2, "c".to_owned())]));
+    assert_eq!(
+        left(&Retained::Whole, &log[0]),
+        Some(vec![(1, "b".to_owned()), (2, "c".to_owned())])
+    );
 }
 
 #[test]
@@ -398,6 +441,9 @@ fn a_tombstone_gets_its_horizon_only_when_the_other_replicas_have_compacted_it()
         let mut newest = newest(&batches);
         newest.set_peers_cleaned(Offset(peers_cleaned));
         assert_eq!(filter_batch(&batches[0], &newest, &options(0, &[])), Retained::Nothing);
-        assert_eq!(filter_batch(&batches[1], &newest, &options(0, &[])) != Retained::Whole, is_dated);
+        assert_eq!(
+            filter_batch(&batches[1], &newest, &options(0, &[])) != Retained::Whole,
+            is_dated
+        );
     }
 }

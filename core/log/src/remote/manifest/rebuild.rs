@@ -160,7 +160,7 @@ impl Rebuilder {
             Ok(LoadStep::Done(manifest)) => {
                 self.damage = None;
                 if let Some(manifest) = manifest {
-                self.adopt(manifest);
+                    self.adopt(manifest);
                 }
                 self.request(Step::ListSegments)
             }
@@ -234,7 +234,7 @@ impl Rebuilder {
         for segment in self.segments.values().rev() {
             let end = chain.last().map_or(segment.end, |next| next.base.min(segment.end));
             if segment.base < end {
-            chain.push(RemoteSegment { end, ..*segment });
+                chain.push(RemoteSegment { end, ..*segment });
             }
         }
         chain.reverse();
@@ -251,11 +251,11 @@ impl Rebuilder {
             let mut end = loaded.end();
             let mut reached = 0;
             for segment in &chain {
-            if segment.base > end.max(loaded.end()).max(self.local_start) {
-            break;
-            }
-            end = segment.end;
-            reached += 1;
+                if segment.base > end.max(loaded.end()).max(self.local_start) {
+                    break;
+                }
+                end = segment.end;
+                reached += 1;
             }
             chain.truncate(reached);
             if chain.last().is_none_or(|last| last.end <= loaded.end()) {
@@ -285,7 +285,7 @@ impl Rebuilder {
         );
         let mut manifest = Manifest { header, rebuilt: Some(why), ..Manifest::empty(header.start) };
         for segment in chain.into_iter().filter(|it| it.end > header.start) {
-        manifest.push(segment);
+            manifest.push(segment);
         }
         manifest
     }

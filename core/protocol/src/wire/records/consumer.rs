@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::id::PartitionIndex;
 use crate::wire::macros::message;
 use crate::wire::message::encode_versioned;
-use crate::wire::primitive::{Malformed, Reader, Encoding};
+use crate::wire::primitive::{Encoding, Malformed, Reader};
 use crate::wire::value::Wire;
 
 /// The newest version of both; a newer one is read as this one, since later versions only append.

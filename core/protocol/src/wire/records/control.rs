@@ -14,7 +14,7 @@ use crate::id::{LeaderEpoch, Offset};
 use crate::time::Timestamp;
 use crate::wire::batch::{BadBatch, Batch, Compression};
 use crate::wire::message::{decode_body, encode_body};
-use crate::wire::primitive::{Malformed, Encoding};
+use crate::wire::primitive::{Encoding, Malformed};
 use crate::wire::record::{BadRecords, BatchBuilder, Payload, Records};
 
 /// All of these tables are flexible. `LeaderChangeMessage` alone has a version 1, which its first

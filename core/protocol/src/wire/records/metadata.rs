@@ -10,7 +10,7 @@ use crate::id::{BrokerId, LeaderEpoch, PartitionIndex, ProducerId, Uuid};
 use crate::wire::api::broker_heartbeat::{KlammHandover, KlammTieredStart};
 use crate::wire::frame::Writer;
 use crate::wire::macros::message;
-use crate::wire::primitive::{Malformed, Reader, Encoding};
+use crate::wire::primitive::{Encoding, Malformed, Reader};
 use crate::wire::value::Wire;
 
 /// Every record has tagged fields.
