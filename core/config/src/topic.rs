@@ -295,14 +295,14 @@ fn dirty_ppm(own: &Properties, layers: Layers<'_>) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Source, broker};
+    use crate::Source;
 
     fn properties(pairs: &[(&str, &str)]) -> Properties {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
     fn with<T>(fixed: &[(&str, &str)], check: impl FnOnce(Layers<'_>) -> T) -> T {
-        let (none, fixed) = (Properties::new(), properties(fixed));
+        let fixed = properties(fixed);
         check(Layers::of_static(&fixed))
     }
 

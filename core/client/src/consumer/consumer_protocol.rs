@@ -269,7 +269,7 @@ impl Member {
             // On a join, this error means that the group is of another type.
             ErrorCode::GROUP_ID_NOT_FOUND if !was_member => {
                 self.end_membership();
-                self.phase = Phase::Unsubscribed;
+                self.phase = Phase::Out;
                 Verdict::Refused(error)
             }
             ErrorCode::FENCED_MEMBER_EPOCH
@@ -283,7 +283,7 @@ impl Member {
             _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
                 self.end_membership();
-                self.phase = Phase::Unsubscribed;
+                self.phase = Phase::Out;
                 Verdict::Refused(error)
             }
         }
@@ -381,7 +381,7 @@ impl Consumer {
                     && (member.heartbeat_at <= now
                         || (member.failures() == 0 && member.has_changes(is_settled)))
             }
-            Phase::Unsubscribed
+            Phase::Out
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing

@@ -84,12 +84,12 @@ impl Group {
 
     /// Whether partitions are assigned manually. False for a subscriber that the group rejected.
     pub(super) fn is_manual(&self) -> bool {
-        matches!(self.member.phase, Phase::Unsubscribed) && self.member.topics.is_empty()
+        matches!(self.member.phase, Phase::Out) && self.member.topics.is_empty()
     }
 
     /// Whether the member has left and no commit is pending.
     pub(super) fn has_left(&self) -> bool {
-        matches!(self.member.phase, Phase::Unsubscribed) && self.commits.is_empty()
+        matches!(self.member.phase, Phase::Out) && self.commits.is_empty()
     }
 
     pub(super) fn deadlines(
@@ -101,7 +101,7 @@ impl Group {
             Phase::Unjoined { from } => Some((*from, "join the group again")),
             Phase::Leaving { until, .. } => Some((*until, "leave without an answer")),
             Phase::Stable => self.member.rejoin_at.map(|at| (at, "ask for what was withheld")),
-            Phase::Unsubscribed
+            Phase::Out
             | Phase::Joining
             | Phase::Leading { .. }
             | Phase::Syncing
@@ -137,9 +137,7 @@ impl Group {
     fn needs_coordinator(&self, parts: &SortedMap<TopicPartition, Part>) -> bool {
         let fetches_offsets =
             parts.values().any(|part| matches!(part.position, Position::Committed { .. }));
-        fetches_offsets
-            || !self.commits.is_empty()
-            || !matches!(self.member.phase, Phase::Unsubscribed)
+        fetches_offsets || !self.commits.is_empty() || !matches!(self.member.phase, Phase::Out)
     }
 }
 
@@ -158,7 +156,7 @@ impl Consumer {
             return self.leave(now);
         }
         group.member.topics.clone_from(&topics);
-        if matches!(group.member.phase, Phase::Unsubscribed | Phase::Leaving { .. }) {
+        if matches!(group.member.phase, Phase::Out | Phase::Leaving { .. }) {
             // Drop manually assigned partitions, even if the previous membership is still ending.
             self.parts.clear();
         }
@@ -169,7 +167,7 @@ impl Consumer {
     /// Switches to manual assignment.
     pub(super) fn forget_subscription(&mut self, now: Instant) {
         let Some(group) = &mut self.group else { return };
-        if !matches!(group.member.phase, Phase::Unsubscribed) {
+        if !matches!(group.member.phase, Phase::Out) {
             self.leave(now);
         }
     }
@@ -187,7 +185,7 @@ impl Consumer {
         let until = now.after(self.config.common.request_timeout);
         self.auto_commit(now);
         let Some(group) = &mut self.group else { return };
-        if matches!(group.member.phase, Phase::Unsubscribed) {
+        if matches!(group.member.phase, Phase::Out) {
             return;
         }
         group.member.phase = Phase::Leaving { until, requested: false };
@@ -219,7 +217,7 @@ impl Consumer {
         }
         let Some(group) = &mut self.group else { return };
         if group.auto_at <= now
-            && matches!(group.member.phase, Phase::Unsubscribed | Phase::Stable)
+            && matches!(group.member.phase, Phase::Out | Phase::Stable)
             && !self.parts.is_empty()
         {
             self.auto_commit(now);
@@ -393,7 +391,7 @@ impl Consumer {
                     self.join(now, peer);
                 }
             }
-            Phase::Unsubscribed
+            Phase::Out
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
@@ -597,7 +595,7 @@ impl Consumer {
                     failures,
                 };
                 group.member.end_membership();
-                group.member.phase = Phase::Unsubscribed;
+                group.member.phase = Phase::Out;
                 self.apply_verdict(now, Verdict::Refused(error));
             }
             Some(_) | None => {

@@ -41,7 +41,7 @@ const CONSUMER: &str = "consumer";
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
     /// Not a member, and not joining.
-    Unsubscribed,
+    Out,
     /// Joins or rejoins at `from` or later.
     Unjoined {
         from: Instant,
@@ -124,7 +124,7 @@ impl Member {
         assert!(!config.assignors.is_empty(), "a member needs an assignor");
         Self {
             config,
-            phase: Phase::Unsubscribed,
+            phase: Phase::Out,
             topics: BTreeSet::new(),
             id: consumer_protocol.as_mut().map_or_else(MemberId::new, ConsumerProtocol::new_id),
             generation: -1,
@@ -239,7 +239,7 @@ impl Member {
             Phase::Leading { members, .. } => {
                 members.values().flat_map(|member| member.topics.iter().cloned()).collect()
             }
-            Phase::Unsubscribed
+            Phase::Out
             | Phase::Unjoined { .. }
             | Phase::Joining
             | Phase::Syncing
@@ -338,11 +338,11 @@ impl Member {
     /// Handles a change of subscription.
     pub(super) fn subscribed(&mut self, now: Instant) {
         // The next heartbeat carries the change.
-        if self.consumer_protocol.is_some() && !matches!(self.phase, Phase::Unsubscribed) {
+        if self.consumer_protocol.is_some() && !matches!(self.phase, Phase::Out) {
             return;
         }
         match self.phase {
-            Phase::Unsubscribed | Phase::Stable | Phase::Unjoined { .. } => {
+            Phase::Out | Phase::Stable | Phase::Unjoined { .. } => {
                 self.phase = Phase::Unjoined { from: now }
             }
             Phase::Joining | Phase::Leading { .. } | Phase::Syncing | Phase::Assigned { .. } => {
@@ -363,7 +363,7 @@ impl Member {
 
     /// Schedules a rejoin at `from` or later.
     pub(super) fn rejoin(&mut self, from: Instant) {
-        if !matches!(self.phase, Phase::Unsubscribed | Phase::Leaving { .. }) {
+        if !matches!(self.phase, Phase::Out | Phase::Leaving { .. }) {
             self.phase = Phase::Unjoined { from };
         }
     }
@@ -436,7 +436,7 @@ impl Member {
             _ if error.is_retriable() => Verdict::FindCoordinator,
             _ => {
                 self.fence();
-                self.phase = Phase::Unsubscribed;
+                self.phase = Phase::Out;
                 Verdict::Refused(error)
             }
         }
@@ -486,11 +486,8 @@ impl Member {
         self.generation = -1;
         self.sticky = None;
         self.owned.clear();
-        self.phase = if self.topics.is_empty() {
-            Phase::Unsubscribed
-        } else {
-            Phase::Unjoined { from: now }
-        };
+        self.phase =
+            if self.topics.is_empty() { Phase::Out } else { Phase::Unjoined { from: now } };
     }
 }
 

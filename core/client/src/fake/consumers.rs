@@ -78,7 +78,7 @@ impl Consumers {
 
     pub(super) fn tick(&mut self, now: u64, logs: &SortedMap<TopicPartition, Log>) {
         self.coordinator.tick(at(now), &Catalog::of(logs));
-        assert_eq!(self.perform(), None, "nobody waits");
+        assert_eq!(self.perform(), None, "no request is pending");
     }
 
     pub(super) fn serve(
@@ -100,7 +100,7 @@ impl Consumers {
             Request::OffsetFetch(body) => self.coordinator.fetch(now, &caller, body, &topics),
             other => panic!("{} is not expected here", other.api().name()),
         }
-        self.perform().expect("an answer")
+        self.perform().expect("a response")
     }
 
     /// Notifies the coordinator that topics have changed.

@@ -30,7 +30,7 @@ fn plain(base: i64, records: &[(&str, Option<&str>)]) -> Batch {
     batch(base, records, Identity::NONE)
 }
 
-fn clean_options(wall: i64, producers: &[i64]) -> CleanOptions {
+fn options(wall: i64, producers: &[i64]) -> CleanOptions {
     let producers = producers.iter().copied().map(ProducerId).collect();
     CleanOptions {
         wall: Timestamp(wall),
@@ -345,7 +345,7 @@ fn an_expired_tombstone_is_kept_until_replicas_fetch_it() {
         filter_batch(
             &dated,
             &newest,
-            &CleanOptions { keeps_tombstones: true, ..clean_options(RETENTION, &[]) }
+            &CleanOptions { keeps_tombstones: true, ..options(RETENTION, &[]) }
         ),
         Retained::Whole
     );
