@@ -9,7 +9,7 @@ use crate::security::{ALLOW_EVERYONE, AUTHORIZER, Authorizer, Policy, SUPER_USER
 use klamm_config::protective::{SETTINGS, Setting};
 use klamm_config::{BrokerConfig, Properties};
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::mutant;
+use klamm_protocol::{guard, mutant};
 use std::collections::BTreeMap;
 
 /// The maximum number of nodes that a message lists for one value.
@@ -135,7 +135,7 @@ impl<'a> Agreement<'a> {
                 overrides.insert(setting.name.to_owned(), applied);
             }
         }
-        (overrides != *dynamic && !mutant!(OwnRetentionApplies)).then_some(overrides)
+        guard!(OwnRetentionApplies, overrides != *dynamic).then_some(overrides)
     }
 
     /// The largest `min.insync.replicas` in the nodes' files. A broker that does not set it counts
@@ -150,9 +150,7 @@ impl<'a> Agreement<'a> {
     }
 
     pub fn authorizer(&self) -> Authorizer {
-        if mutant!(OwnAuthorizerApplies) {
-            return Authorizer::new(&self.config.fixed);
-        }
+        mutant!(OwnAuthorizerApplies, return Authorizer::new(&self.config.fixed));
         let policy = |group: &Group<'_>| {
             let others = group.nodes.iter().filter(|id| **id != self.config.id).count();
             (Policy::new(&group.settings.values), others)

@@ -17,8 +17,8 @@ use klamm_config::{
 };
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::guard;
 use klamm_protocol::id::BrokerId;
-use klamm_protocol::mutant;
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::api::{alter_configs as whole, incremental_alter_configs as incremental};
 use klamm_protocol::wire::primitive::STRING_MAX;
@@ -216,7 +216,7 @@ impl Planner<'_> {
             self.check_subscription_count(earlier)?;
         }
         let mut records = difference(resource, before, after);
-        records.extend(self.clear_elr_record(resource, after));
+        records.extend(guard!(ElrOutlivesMinimum, self.clear_elr_record(resource, after)));
         if resource.kind == ResourceKind::Topic {
             records.extend(self.tiering_records(
                 &resource.name,
@@ -276,8 +276,7 @@ impl Planner<'_> {
     /// still need them to elect a leader. Which case applies is decided at replay, because another
     /// part of the same request may also change the minimum.
     fn clear_elr_record(&self, resource: &Resource, after: &Properties) -> Option<Record> {
-        if mutant!(ElrOutlivesMinimum)
-            || !self.image.has_elr()
+        if !self.image.has_elr()
             || self.image.properties(resource).get(MIN_ISR) == after.get(MIN_ISR)
         {
             return None;

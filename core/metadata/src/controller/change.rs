@@ -17,7 +17,7 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 
 /// The kind of leader election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ pub(super) fn change_with(
     let emptied = target.emptied;
     let compares_logs = compares_logs && rules.has_elr;
     let target = complete(target);
-    let keeps_last = !rules.has_elr || mutant!(LastReplicaStanding);
+    let keeps_last = !guard!(LastReplicaStanding, rules.has_elr);
     let election = target.election;
     let is_touched = target.is_touched;
     let crashed = target.crashed;
@@ -180,11 +180,9 @@ pub(super) fn change_with(
     //   that the log is given up, which may be out of date by then. Nothing that it fetched in such
     //   an epoch may bring it into the ISR.
     let toggles_lost = |replica: &BrokerId| {
-        (next.directory(*replica) == Some(LOST)) != (partition.directory(*replica) == Some(LOST))
-    };
-    let toggles_lost = |replica: &BrokerId| {
-        toggles_lost(replica)
-            && !(mutant!(GivenUpFollows) && partition.directory(*replica) == Some(LOST))
+        let was_lost = partition.directory(*replica) == Some(LOST);
+        let is_lost = next.directory(*replica) == Some(LOST);
+        (is_lost && !was_lost) || guard!(GivenUpFollows, was_lost && !is_lost)
     };
     let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
     let bumps_leader_epoch =
@@ -220,11 +218,11 @@ fn complete(mut target: Target) -> Target {
     };
     let isr = stays(&target.isr);
     let replicas = stays(&target.replicas);
-    let isr = if mutant!(PreferredNotInIsr) { replicas.clone() } else { isr };
+    mutant!(PreferredNotInIsr, let isr = replicas.clone());
     let is_less = target.adding.len() < target.removing.len();
     let is_in_sync = target.adding.iter().all(|id| isr.contains(id))
         && (!is_less || replicas.iter().all(|id| isr.contains(id)));
-    if isr.is_empty() || replicas.is_empty() || (!is_in_sync && !mutant!(MoveEndsEarly)) {
+    if isr.is_empty() || replicas.is_empty() || !required!(MoveEndsEarly, is_in_sync) {
         return target;
     }
     target.isr = isr;
@@ -261,30 +259,24 @@ fn elect(
     rules: &Rules<'_>,
     excluded: &[BrokerId],
 ) -> bool {
+    let is_preferred = election == Election::Preferred;
+    let preferred =
+        next.replicas.first().copied().filter(|id| is_preferred && (rules.may_lead)(*id));
+    mutant!(PreferredNotInIsr, next.isr.extend(preferred.filter(|id| !next.isr.contains(id))));
     let is_eligible = |id: &BrokerId| {
         next.isr.contains(id)
             || (next.isr.is_empty() && next.elr.contains(id) && !excluded.contains(id))
     };
-    let is_valid = |id: &&BrokerId| is_eligible(id) && (rules.may_lead)(**id);
-    let preferred = next.replicas.first().filter(|_| election == Election::Preferred);
-    if mutant!(PreferredNotInIsr)
-        && let Some(preferred) = preferred.copied().filter(|id| (rules.may_lead)(*id))
-    {
-        next.leader = Some(preferred);
-        if !next.isr.contains(&preferred) {
-            next.isr.push(preferred);
-        }
-        return false;
-    }
-    let stays = partition.leader.as_ref().filter(is_valid);
-    let another = || next.replicas.iter().find(|id| is_valid(id) && Some(**id) != partition.leader);
+    let is_valid = |id: &BrokerId| is_eligible(id) && (rules.may_lead)(*id);
+    let current = partition.leader.filter(is_valid);
+    let another =
+        || next.replicas.iter().copied().find(|id| is_valid(id) && Some(*id) != partition.leader);
     let clean = match election {
-        Election::Another => another().or(stays),
+        Election::Another => another().or(current),
         Election::Preferred | Election::Online | Election::Unclean => {
-            preferred.filter(is_valid).or(stays).or_else(another)
+            preferred.filter(is_eligible).or(current).or_else(another)
         }
     };
-    let clean = clean.copied();
     if let Some(leader) = clean {
         if next.isr.is_empty() {
             probe!("a leader is elected from the ELR");

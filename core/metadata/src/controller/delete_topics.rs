@@ -90,6 +90,7 @@ impl Planner<'_> {
     /// When Kafka replays a topic's creation and deletion together, it keeps the configs, and gives
     /// them to the next topic of that name.
     pub(super) fn unset_configs(&self, topic: &str) -> Vec<Record> {
+        mutant!(SettingsOutlive, return Vec::new());
         let resource = Resource::topic(topic);
         let unset = |name: &String| ConfigRecord {
             resource_type: resource.kind.wire(),
@@ -97,13 +98,7 @@ impl Planner<'_> {
             name: name.clone(),
             value: None,
         };
-        self.image
-            .properties(&resource)
-            .keys()
-            .filter(|_| !mutant!(SettingsOutlive))
-            .map(unset)
-            .map(Record::Config)
-            .collect()
+        self.image.properties(&resource).keys().map(unset).map(Record::Config).collect()
     }
 
     fn find_deletable(

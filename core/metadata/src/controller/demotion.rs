@@ -13,8 +13,8 @@ use super::plan::{Plan, Planner};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
+use klamm_protocol::{mutant, required};
 use std::time::Duration;
 
 /// How many times as long as its peers a directory must wait to be demoted.
@@ -155,11 +155,8 @@ impl Demotions {
             }
             let healthier = self.healthier(&draft, partition, &partition.isr, broker);
             let successor = healthier.first().copied().filter(|_| partition.leader == Some(broker));
-            let leaves = is_enough(
-                &healthier,
-                partition,
-                if mutant!(DemotionBelowMin) { 1 } else { min_isr },
-            );
+            mutant!(DemotionBelowMin, let min_isr = 1);
+            let leaves = is_enough(&healthier, partition, min_isr);
             // A stalled leader that min.insync.replicas needs still hands over: no other replica
             // could catch up from it.
             demoted.apply(&mut draft, (id, partition), leaves.then_some(broker), successor);
@@ -239,7 +236,7 @@ impl Demotions {
             };
             may_lead
                 && !self.is_unreachable(draft, *other)
-                && ((dir.condition <= worst && is_faster) || mutant!(DemotionNeedless))
+                && required!(DemotionNeedless, dir.condition <= worst && is_faster)
         };
         partition
             .replicas

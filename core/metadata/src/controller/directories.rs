@@ -13,7 +13,7 @@ use klamm_protocol::wire::api::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, DirectoryData, DirectoryResult,
     PartitionData, PartitionResult, TopicData, TopicResult,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 use std::collections::BTreeSet;
 
 /// The broker that reports its replicas' directories.
@@ -138,13 +138,11 @@ fn assign(
         // As a follower it still counts towards the minimum, and its corrupt records are read from
         // another replica. The broker makes this choice itself: it gives up a log that it cannot
         // even open.
-        let is_needed = partition.leader == Some(broker)
-            && partition.needs(broker, min)
-            && !mutant!(GivenUpInNeed);
+        let is_needed =
+            partition.leader == Some(broker) && guard!(GivenUpInNeed, partition.needs(broker, min));
         let with_other_leader = Target { election: Election::Another, ..Target::of(partition) };
         // Until it reports a new log, the old one may turn out to be the longest.
-        let emptied =
-            (!reporter.kept.contains(&id) || mutant!(WrittenOffForGood)).then_some(broker);
+        let emptied = required!(WrittenOffForGood, !reporter.kept.contains(&id)).then_some(broker);
         let given_up = Target {
             moved: Some((broker, directory::LOST)),
             lost: Some(broker),
@@ -169,7 +167,7 @@ fn assign(
     };
     let emptied = partition
         .directory(broker)
-        .filter(|former| is_new(*former) && !mutant!(EmptiedLeads))
+        .filter(|former| guard!(EmptiedLeads, is_new(*former)))
         .map(|_| broker);
     let target = Target {
         moved: Some((broker, dir)),

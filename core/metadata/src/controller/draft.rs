@@ -8,9 +8,9 @@ use super::plan::Planner;
 use super::record::Record;
 use klamm_config::{BrokerConfig, Value, topic};
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::records::metadata::PartitionChangeRecord;
 use std::collections::BTreeMap;
 
@@ -237,9 +237,9 @@ impl<'a> Draft<'a> {
             has_elr: self.image.has_elr(),
         };
         // Kafka's controller would not keep the last known ELR up to date, and later elect from it.
-        let compares_logs = self.all_announce(&target.replicas, LOG_END_REPORTS.0)
-            && !self.image.has_kafka_controller()
-            && !mutant!(LastLeaderElected);
+        let reports_log_ends = self.all_announce(&target.replicas, LOG_END_REPORTS.0);
+        let compares_logs =
+            guard!(LastLeaderElected, reports_log_ends) && !self.image.has_kafka_controller();
         change::change_with(id, partition, target.clone(), &rules, compares_logs)
     }
 

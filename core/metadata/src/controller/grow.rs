@@ -133,11 +133,9 @@ fn partitions_to_add(topic: &Topic, count: i32) -> Result<usize, Refusal> {
 }
 
 fn factor(topic: &Topic) -> usize {
-    topic
-        .partitions
-        .values()
-        .next()
-        .map_or(1, |p| if mutant!(GrownWithFewer) { p.isr.len().max(1) } else { p.replicas.len() })
+    let Some(first) = topic.partitions.values().next() else { return 1 };
+    mutant!(GrownWithFewer, return first.isr.len().max(1));
+    first.replicas.len()
 }
 
 fn result(name: &str, grown: Result<(), Refusal>) -> CreatePartitionsTopicResult {

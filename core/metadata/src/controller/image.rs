@@ -10,9 +10,9 @@ use super::record::{Entry, Record};
 use crate::security::Security;
 use klamm_config::{BrokerConfig, Layers, Properties, TopicConfig, remote};
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, PartitionIndex, ProducerId, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::api::broker_heartbeat::KlammHandover;
 use klamm_protocol::wire::records::metadata::{
     BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord, PartitionRecord,
@@ -515,9 +515,7 @@ impl Image {
             self.index.update(PartitionId { topic: id, index: *index }, Some(partition), None);
         }
         self.names.remove(&topic.name);
-        if !mutant!(SettingsOutlive) {
-            self.configs.remove(&Resource::topic(&topic.name));
-        }
+        guard!(SettingsOutlive, self.configs.remove(&Resource::topic(&topic.name)));
         Ok(Change::TopicDeleted { topic: id, name: topic.name.clone() })
     }
 

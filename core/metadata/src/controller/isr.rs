@@ -14,7 +14,7 @@ use klamm_protocol::wire::api::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, PartitionData, PartitionResult,
     TopicData, TopicResult,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 
 impl Planner<'_> {
     /// Plans the valid ISR changes, and rejects the others individually. The response has each
@@ -165,11 +165,10 @@ fn check_epochs(
     leader: BrokerId,
     requested: &PartitionData,
 ) -> Result<(), ErrorCode> {
-    let compares_epochs = !mutant!(AlterpartNoEpoch);
     // A leader with a newer epoch has it from another controller, so this one has been replaced and
     // has not noticed yet.
     if requested.leader_epoch > partition.leader_epoch
-        || (compares_epochs && requested.partition_epoch > partition.partition_epoch)
+        || guard!(AlterpartNoEpoch, requested.partition_epoch > partition.partition_epoch)
     {
         return Err(ErrorCode::NOT_CONTROLLER);
     }
@@ -179,7 +178,7 @@ fn check_epochs(
     if partition.leader != Some(leader) {
         return Err(ErrorCode::INVALID_REQUEST);
     }
-    if compares_epochs && requested.partition_epoch < partition.partition_epoch {
+    if guard!(AlterpartNoEpoch, requested.partition_epoch < partition.partition_epoch) {
         return Err(ErrorCode::INVALID_UPDATE_VERSION);
     }
     Ok(())
@@ -216,12 +215,12 @@ fn is_eligible(draft: &Draft<'_>, partition: &Partition, member: &BrokerState) -
     let Some(broker) = draft.broker(member.broker_id) else { return false };
     // KIP-841: a broker that is fenced or shutting down would be removed again immediately, and
     // cannot lead.
-    let counts = broker.is_active() || mutant!(FencedInIsr);
+    let is_active = required!(FencedInIsr, broker.is_active());
     // KIP-903: a broker that restarted with an empty disk must not join because of what its
     // previous incarnation fetched.
     let is_same =
-        member.broker_epoch == -1 || member.broker_epoch == broker.epoch || mutant!(IsrStaleBroker);
+        member.broker_epoch == -1 || required!(IsrStaleBroker, member.broker_epoch == broker.epoch);
     let has_replica =
         partition.directory(member.broker_id).is_none_or(|dir| broker.has_directory(dir));
-    counts && has_replica && is_same
+    is_active && has_replica && is_same
 }

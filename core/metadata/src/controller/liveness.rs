@@ -25,7 +25,7 @@ use klamm_protocol::wire::api::broker_heartbeat::{
 use klamm_protocol::wire::api::broker_registration::{
     BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 use std::time::Duration;
 
 /// How long a broker stays fenced when it is suspected a second time. It doubles with each further
@@ -167,7 +167,7 @@ impl Liveness {
             .image
             .brokers()
             .get(&id)
-            .filter(|b| b.epoch == request.broker_epoch || mutant!(StaleHeartbeatAccepted))
+            .filter(|b| required!(StaleHeartbeatAccepted, b.epoch == request.broker_epoch))
         else {
             let error_code = ErrorCode::STALE_BROKER_EPOCH;
             return Plan {

@@ -58,8 +58,6 @@ pub struct Controller {
     applied: Offset,
     /// The timestamp of the last replayed batch.
     applied_time: Timestamp,
-    /// Whether that was a control batch.
-    applied_control: bool,
     /// The changes from a restored snapshot, to be reported by the next `commit`.
     unreported_changes: Vec<Change>,
     /// The log end offset.
@@ -121,10 +119,10 @@ impl Controller {
     /// The image for a snapshot, and the snapshot's end offset.
     #[must_use]
     pub fn snapshot(&self) -> (&Image, Offset) {
-        match &self.active {
-            Some(active) if mutant!(SnapshotAboveHigh) => (&active.planned, self.end),
-            _ => (&self.committed, self.applied),
-        }
+        let end = self.applied;
+        mutant!(SnapshotAboveHigh, let end = if self.is_active() { self.end } else { end });
+        mutant!(SnapshotAboveHigh, return (self.planned(), end));
+        (&self.committed, end)
     }
 
     /// Whether a transaction is open. No snapshot can be taken then, and a new active controller
@@ -203,8 +201,10 @@ impl Controller {
         self.unreported_changes.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
         self.transaction = None;
-        (self.committed, self.applied, self.end) = (image, end, end);
-        (self.applied_time, self.applied_control) = (time, false);
+        self.committed = image;
+        self.applied = end;
+        self.applied_time = time;
+        self.end = end;
         std::mem::take(&mut self.waiting).into_iter().map(|(id, _)| id).collect()
     }
 
@@ -218,10 +218,8 @@ impl Controller {
     /// Reports that this node is no longer the leader. The pending proposals are resolved when the
     /// next leader commits or truncates them.
     pub fn deactivate(&mut self) {
-        let Some(active) = self.active.take() else { return };
-        if mutant!(RenounceNoSnapshot) && self.applied_control {
-            self.committed = active.planned;
-        }
+        mutant!(RenounceNoSnapshot, self.committed = self.planned().clone());
+        self.active = None;
     }
 
     /// Applies a plan's records to the planned image. Returns the id to wait for, and the batch to
@@ -277,13 +275,12 @@ impl Controller {
         };
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
             let first = self.uncommitted.pop_front().expect("looked at above");
-            let is_control = first.records.is_empty();
             for (at, record) in (first.base.0..).zip(first.records) {
                 self.replay(at, record, &mut committed.changes)?;
             }
             committed.bytes += u64::from(first.size.bytes);
-            (self.applied, self.applied_time, self.applied_control) =
-                (first.end, first.size.time, is_control);
+            self.applied = first.end;
+            self.applied_time = first.size.time;
         }
         while self.waiting.front().is_some_and(|(_, end)| *end <= self.applied) {
             committed.done.extend(self.waiting.pop_front().map(|(id, _)| id));

@@ -36,8 +36,9 @@ pub fn place(
     let active = alternate_racks(image, |b| b.is_active());
     // A broker that is fenced or shutting down is expected back. Its replicas start outside the
     // ISR.
-    let fenced = alternate_racks(image, |b| {
-        !(b.is_active() || (b.is_stopping && mutant!(StoppedBrokerUnusable)))
+    let fenced = alternate_racks(image, |broker| {
+        mutant!(StoppedBrokerUnusable, return broker.is_fenced && !broker.is_stopping);
+        !broker.is_active()
     });
     if active.is_empty() {
         return Err("All brokers are currently fenced or have all their log directories cordoned."

@@ -21,7 +21,7 @@ use klamm_protocol::wire::records::metadata::{
     BrokerEndpoint, BrokerFeature, ControllerEndpoint, ControllerFeature, RegisterBrokerRecord,
     RegisterControllerRecord, UnregisterBrokerRecord,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 
 impl Planner<'_> {
     /// Plans a registration. `at` is the offset of the first record, because a new registration's
@@ -212,17 +212,16 @@ impl Draft<'_> {
         if let Some(former) = former {
             self.set_broker(id, Registration { is_fenced: true, ..former.clone() });
         }
-        let is_clean = former
-            .is_some_and(|former| former.is_continued_by(request.previous_broker_epoch))
-            || mutant!(UncleanKeepsIsr);
-        if is_clean {
+        let is_clean =
+            former.is_some_and(|former| former.is_continued_by(request.previous_broker_epoch));
+        if required!(UncleanKeepsIsr, is_clean) {
             let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<SortedSet<Uuid>>();
             if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs))
             {
                 probe!("a broker registers with other directories than before");
                 self.remove_unplaced_replicas(id);
             }
-            if request.klamm_has_crashed && !mutant!(OldCopyElected) {
+            if guard!(OldCopyElected, request.klamm_has_crashed) {
                 self.leave_isrs_after_crash(id);
             } else {
                 self.leave_isrs(id);

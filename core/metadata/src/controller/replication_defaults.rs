@@ -26,11 +26,8 @@ impl Planner<'_> {
     /// the nodes' files. As a topic config it affects no existing topic, and Kafka and older
     /// releases obey it.
     pub(super) fn add_default_min_isr(&self, own: &mut Properties, replicas: usize) {
-        if replicas == 1
-            || own.contains_key(MIN_ISR)
-            || !self.is_min_isr_unset()
-            || mutant!(DefaultMinIsrOne)
-        {
+        mutant!(DefaultMinIsrOne, return);
+        if replicas == 1 || own.contains_key(MIN_ISR) || !self.is_min_isr_unset() {
             return;
         }
         let majority =

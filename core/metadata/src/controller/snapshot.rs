@@ -8,8 +8,8 @@ use super::record::{self, Entry, Record};
 use super::registration::ControllerRegistration;
 use bytes::Bytes;
 use klamm_protocol::collections::SharedSort as _;
+use klamm_protocol::guard;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::control::{self, ControlRecord, QuorumOf};
@@ -36,10 +36,7 @@ pub struct Contents {
 /// Encodes a snapshot. `epoch` is that of the last record that it includes.
 #[must_use]
 pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timestamp) -> Bytes {
-    let mut records = image.records();
-    if mutant!(SnapshotForgetsIds) {
-        records.retain(|record| !matches!(record, Record::ProducerIds(_)));
-    }
+    let records = image.records();
     let others = image
         .security()
         .records()
@@ -102,7 +99,8 @@ impl Image {
         let configs = self.configured().flat_map(|resource| self.config_records(resource));
         let next_producer_id = self.next_producer_id();
         let ids = ProducerIdsRecord { broker_id: BrokerId(-1), broker_epoch: -1, next_producer_id };
-        let ids = (next_producer_id.0 > 0).then_some(Record::ProducerIds(ids));
+        let ids =
+            guard!(SnapshotForgetsIds, next_producer_id.0 > 0).then_some(Record::ProducerIds(ids));
         features.chain(brokers).chain(controllers).chain(topics).chain(configs).chain(ids).collect()
     }
 

@@ -7,8 +7,8 @@ use super::voter_change::Change;
 use super::voters::{Replica, Voter, Voters};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::{mutant, required};
 use std::time::Duration;
 
 /// The maximum number of replicas that a leader tracks. Any beyond this are long inactive or bogus.
@@ -99,11 +99,9 @@ impl Leader {
                 self.progress(voter).map_or(Offset::ZERO, |progress| progress.end)
             }
         };
-        let mut ends: Vec<Offset> = if mutant!(HwNotVoters) {
-            self.replicas.values().map(|progress| progress.end).chain([tail.durable]).collect()
-        } else {
-            voters.iter().map(end).collect()
-        };
+        let mut ends: Vec<Offset> = voters.iter().map(end).collect();
+        mutant!(HwNotVoters, ends = self.replicas.values().map(|progress| progress.end).collect());
+        mutant!(HwNotVoters, ends.push(tail.durable));
         ends.shared_sort_by(|a, b| b.cmp(a));
         ends.get(voters.majority() - 1).copied()
     }
@@ -114,7 +112,7 @@ impl Leader {
         let end = self.majority_end(me, voters, tail)?;
         // KIP-595, Raft 5.4.2: another leader may still replace records of older epochs, even on a
         // majority, until a record of this epoch is committed.
-        let is_epoch_committed = end > start || mutant!(CommitOldEpoch);
+        let is_epoch_committed = required!(CommitOldEpoch, end > start);
         // Only a replica of a different log can fetch beyond the end of this one. Such a fetch gets
         // an error, and is not reported here.
         let high = end.min(tail.end);

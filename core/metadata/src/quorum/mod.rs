@@ -62,9 +62,9 @@ use calls::{FetchBackoff, InFlightCall};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset};
-use klamm_protocol::mutant;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
+use klamm_protocol::{guard, mutant};
 use rand::RngExt as _;
 use role::{Follower, KnownLeader, Role, Unattached};
 use std::collections::{BTreeSet, VecDeque};
@@ -169,11 +169,8 @@ impl Quorum {
         if leader == self.config.me {
             // KAFKA-10527: the log may have lost records that this node acknowledged as leader of
             // this epoch, so it must not lead the epoch again.
-            self.role = if mutant!(SameEpochLeader) {
-                self.resume_leadership(now)
-            } else {
-                self.resigned(now, Vec::new(), until)
-            };
+            mutant!(SameEpochLeader, return self.start_leading(now, Vec::new()));
+            self.role = self.resigned(now, Vec::new(), until);
         } else if let Some(voter) = self.voters().get(leader) {
             let known = KnownLeader { id: leader, address: voter.address.clone() };
             self.role = Role::Follower(Follower {
@@ -189,9 +186,7 @@ impl Quorum {
     /// that long again, this node starts no election and votes only for candidates with at least
     /// that log, because a leader may have counted those records towards a majority.
     pub fn set_floor(&mut self, epoch: LeaderEpoch, end: Offset) {
-        if !mutant!(RecoveringVoterVotes) {
-            self.floor = (epoch, end);
-        }
+        guard!(RecoveringVoterVotes, self.floor = (epoch, end));
     }
 
     /// When `tick` is due.
@@ -380,7 +375,15 @@ impl Quorum {
         if self.saved < self.last_save {
             self.held.push_back((self.last_save, action))
         } else {
-            self.actions.push_back(action)
+            self.release(action)
         }
+    }
+
+    /// Passes an action to the broker. A leader's epoch starts at the log end as of that moment.
+    fn release(&mut self, action: io::Action) {
+        if let (io::Action::Lead { .. }, Role::Leader(leader)) = (&action, &mut self.role) {
+            leader.start = Some(self.tail.end);
+        }
+        self.actions.push_back(action);
     }
 }

@@ -2,7 +2,6 @@
 
 use super::role::{Follower, KnownLeader, Role, Unattached};
 use super::{Election, MAX_EPOCH, Quorum, Replica, Tail, Voters};
-use crate::quorum::io::Action;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
@@ -29,10 +28,7 @@ impl Quorum {
         self.extend_fetch_timeout(now);
         self.saved = self.saved.max(number);
         while let Some((_, action)) = self.held.pop_front_if(|(needs, _)| *needs <= self.saved) {
-            if let (Action::Lead { .. }, Role::Leader(leader)) = (&action, &mut self.role) {
-                leader.start = Some(self.tail.end);
-            }
-            self.actions.push_back(action);
+            self.release(action);
         }
         self.advance(now);
     }

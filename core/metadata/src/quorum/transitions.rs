@@ -4,12 +4,12 @@ use super::calls::CallKind;
 use super::leader::Leader;
 use super::role::{Candidate, Follower, KnownLeader, Prospective, Resigned, Role, Unattached};
 use super::round::{RequestState, Round};
-use super::{ELECTION_JITTER, Election, Quorum, Replica};
+use super::{ELECTION_JITTER, Election, Quorum, Replica, Voter};
 use crate::quorum::io::Action;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use rand::RngExt as _;
 use std::time::Duration;
 
@@ -162,18 +162,15 @@ impl Quorum {
         // Saved before the first record is written, so that after a restart this node knows that it
         // led this epoch (KAFKA-10527).
         self.save(Election { leader: Some(self.config.me), ..self.election });
-        let leader = Leader::new(self.me(), self.voters(), now);
-        self.transition_to(Role::Leader(Box::new(leader)));
-        self.emit(Action::Lead { epoch: self.election.epoch, granting });
+        self.start_leading(now, granting);
         true
     }
 
-    /// Only for a mutant: resumes the leadership as if the node had not restarted.
-    pub(super) fn resume_leadership(&mut self, now: Instant) -> Role {
-        let mut leader = Leader::new(self.me(), self.voters(), now);
-        leader.start = Some(self.tail.end);
-        self.actions.push_back(Action::Lead { epoch: self.election.epoch, granting: Vec::new() });
-        Role::Leader(Box::new(leader))
+    /// Enters the leader role in the current epoch, and notifies the broker.
+    pub(super) fn start_leading(&mut self, now: Instant, granting: Vec<Voter>) {
+        let leader = Leader::new(self.me(), self.voters(), now);
+        self.transition_to(Role::Leader(Box::new(leader)));
+        self.emit(Action::Lead { epoch: self.election.epoch, granting });
     }
 
     fn poll_leader(&mut self, now: Instant) -> bool {
@@ -222,10 +219,8 @@ impl Quorum {
     /// leader.
     pub(super) fn quorum_deadline(&self) -> Option<Instant> {
         let Role::Leader(leader) = &self.role else { return None };
-        let postponed = leader
-            .last_majority_contact(self.me(), self.voters())
-            .filter(|_| !mutant!(NoCheckQuorum))?;
-        Some(postponed.after(self.config.fetch_timeout + self.config.fetch_timeout / 2))
+        let contact = guard!(NoCheckQuorum, leader.last_majority_contact(self.me(), self.voters()));
+        Some(contact?.after(self.config.fetch_timeout + self.config.fetch_timeout / 2))
     }
 
     pub(super) fn step_down(&mut self, now: Instant) -> bool {

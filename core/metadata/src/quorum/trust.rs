@@ -9,7 +9,7 @@ use super::{Election, Quorum};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 /// A restarted majority waits this many fetch timeouts for the other voters.
@@ -87,8 +87,8 @@ impl Quorum {
     pub fn distrust_log(&mut self) {
         if self.tail.end.max(self.floor.1) > Offset::ZERO && !self.election.is_catching_up {
             self.trusts.own = Trust::Restarted;
-        } else if !mutant!(EmptyVotersElect) {
-            self.trusts.own = Trust::Empty;
+        } else {
+            guard!(EmptyVotersElect, self.trusts.own = Trust::Empty);
         }
     }
 

@@ -11,11 +11,11 @@ use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::address::Unreachable;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch};
+use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::vote::{PartitionData, VoteRequest};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 use std::cmp::Reverse;
 
 /// The number of candidates that get a turn within one election timeout. Each needs a round trip, a
@@ -35,19 +35,20 @@ impl Quorum {
     /// Handles a vote or pre-vote request.
     pub fn vote(&mut self, now: Instant, token: Token, body: VoteRequest, tail: Tail) {
         self.update_tail(now, tail);
-        let (body, granted) = self.handle_vote(now, &body);
-        let reply = Action::Reply { token, body };
-        if granted && mutant!(VoteForgotten) {
-            self.actions.push_back(reply)
-        } else {
-            self.emit(reply)
+        match self.validate_vote_request(&body) {
+            Ok(request) => self.handle_vote(now, token, body.voter_id, request),
+            Err(error) => self.emit(Action::Reply { token, body: responses::vote_error(error) }),
         }
         self.advance(now);
     }
 
-    fn handle_vote(&mut self, now: Instant, body: &VoteRequest) -> (Response, bool) {
+    /// Checks the request as a whole, and returns its only partition.
+    fn validate_vote_request<'a>(
+        &self,
+        body: &'a VoteRequest,
+    ) -> Result<&'a PartitionData, ErrorCode> {
         if !self.is_my_cluster(body.cluster_id.as_deref()) {
-            return (responses::vote_error(ErrorCode::INCONSISTENT_CLUSTER_ID), false);
+            return Err(ErrorCode::INCONSISTENT_CLUSTER_ID);
         }
         let partition = responses::single_partition(
             &body.topics,
@@ -55,17 +56,23 @@ impl Quorum {
             |topic| &topic.partitions,
             |partition| partition.partition_index,
         );
-        let Some(request) = partition else {
-            return (responses::vote_error(ErrorCode::INVALID_REQUEST), false);
+        partition.ok_or(ErrorCode::INVALID_REQUEST)
+    }
+
+    fn handle_vote(
+        &mut self,
+        now: Instant,
+        token: Token,
+        voter: BrokerId,
+        request: &PartitionData,
+    ) {
+        let (error, granted) = match self.check_candidate(now, voter, request) {
+            Ok(granted) => (ErrorCode::NONE, granted),
+            Err(error) => (error, false),
         };
-        let verdict = self.check_candidate(now, body.voter_id, request);
-        let current = self.leader_and_epoch();
-        match verdict {
-            Ok(granted) => {
-                (responses::vote(&current, ErrorCode::NONE, granted, self.trusts.own()), granted)
-            }
-            Err(error) => (responses::vote(&current, error, false, self.trusts.own()), false),
-        }
+        let body = responses::vote(&self.leader_and_epoch(), error, granted, self.trusts.own());
+        self.emit(Action::Reply { token, body });
+        mutant!(VoteForgotten, self.actions.extend(self.held.pop_back_if(|_| granted).unzip().1));
     }
 
     fn check_candidate(
@@ -192,7 +199,7 @@ impl Quorum {
             }
             match outcome.ok().as_ref().and_then(parse_response) {
                 Some(response) => self.handle_response(now, call, in_flight, response),
-                None if lacks_pre_vote && !mutant!(OldVoterRefuses) => {
+                None if guard!(OldVoterRefuses, lacks_pre_vote) => {
                     self.on_pre_vote_unsupported(now, call, in_flight.to)
                 }
                 None => self.schedule_retry(now, call, in_flight.to),
@@ -255,9 +262,9 @@ impl Quorum {
 
     /// Whether a request is addressed to this node id and directory id (KIP-853). Older request
     /// versions have neither.
-    pub(super) fn is_me(&self, voter: BrokerId, directory: klamm_protocol::id::Uuid) -> bool {
-        let wildcard = directory == klamm_protocol::id::Uuid::ZERO || mutant!(WipedVotesTwice);
-        voter.0 < 0 || (voter == self.config.me && (wildcard || directory == self.config.directory))
+    pub(super) fn is_me(&self, voter: BrokerId, directory: Uuid) -> bool {
+        let is_my_directory = directory == Uuid::ZERO || directory == self.config.directory;
+        voter.0 < 0 || (voter == self.config.me && required!(WipedVotesTwice, is_my_directory))
     }
 }
 

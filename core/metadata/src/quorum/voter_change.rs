@@ -17,7 +17,7 @@ use klamm_protocol::wire::api::remove_raft_voter::{
 use klamm_protocol::wire::api::update_raft_voter::{
     CurrentLeader, UpdateRaftVoterRequest, UpdateRaftVoterResponse,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 use std::time::Duration;
 
 /// A replica may become a voter if it was caught up within this time, as in Kafka.
@@ -293,7 +293,7 @@ impl Quorum {
         // first.
         let busy = !matches!(leader.change, Change::None);
         let may_change = !busy && leader.high.is_some_and(|high| self.voters_at() < high);
-        if !may_change && !mutant!(TwoChangesAtOnce) {
+        if !required!(TwoChangesAtOnce, may_change) {
             probe!("voters are asked to change while they do");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }

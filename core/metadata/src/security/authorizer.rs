@@ -133,11 +133,11 @@ impl Authorizer {
         for entries in acls.applying_to(resource, name) {
             has_acls = true;
             for acl in of_identity(entries, identity).filter(|acl| covers(acl, operation)) {
-                if acl.permission == Permission::ALLOW {
-                    is_allowed = true;
-                } else if !mutant!(DenyIgnored) {
+                if acl.permission != Permission::ALLOW {
+                    mutant!(DenyIgnored, continue);
                     return false;
                 }
+                is_allowed = true;
             }
         }
         if has_acls { is_allowed } else { policy.allows_by_default() }

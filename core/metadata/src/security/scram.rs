@@ -3,6 +3,7 @@
 
 use super::Secret;
 use bytes::Bytes;
+use klamm_protocol::mutant;
 use klamm_protocol::wire::records::security::UserScramCredentialRecord;
 use ring::{digest, hmac, pbkdf2};
 use std::num::NonZeroU32;
@@ -161,7 +162,11 @@ impl Credential {
         let signature = self.scram.hmac(&self.stored_key, transcript);
         let is_right = proof.len() == signature.expose().len()
             && self.scram.hash(&xor(proof, signature.expose())) == self.stored_key;
-        is_right.then(|| self.scram.hmac(&self.server_key, transcript))
+        if !is_right {
+            mutant!(ProofUnchecked, return Some(Secret::default()));
+            return None;
+        }
+        Some(self.scram.hmac(&self.server_key, transcript))
     }
 }
 

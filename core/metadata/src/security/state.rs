@@ -4,7 +4,7 @@ use super::acl::{Acl, Acls};
 use super::quota::{Entity, Quotas};
 use super::scram::{Credential, Scram};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::ClientQuotaRecord;
 
@@ -120,11 +120,9 @@ impl Security {
                 remove: false,
             })
         });
-        let acls = self
-            .acls
-            .iter()
-            .filter(|_| !mutant!(SnapshotForgetsAcls))
-            .map(|(id, acl)| SecurityRecord::AccessControlEntry(acl.record(id)));
+        let acls =
+            self.acls.iter().map(|(id, acl)| SecurityRecord::AccessControlEntry(acl.record(id)));
+        let acls: Vec<_> = guard!(SnapshotForgetsAcls, acls.collect());
         let credentials = self
             .credentials()
             .map(|(user, credential)| SecurityRecord::UserScramCredential(credential.record(user)));

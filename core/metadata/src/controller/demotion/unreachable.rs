@@ -8,7 +8,7 @@ use crate::controller::draft::Draft;
 use crate::controller::image::Partition;
 use crate::controller::plan::{Plan, Planner};
 use klamm_protocol::id::BrokerId;
-use klamm_protocol::mutant;
+use klamm_protocol::{mutant, required};
 
 impl Demotions {
     /// Demotes `broker` in the partitions that it cannot replicate.
@@ -44,9 +44,12 @@ impl Demotions {
             };
             let successor = if partition.leader == Some(broker) {
                 let is_cut_off =
-                    others.iter().all(|other| self.cannot_reach(&draft, *other, broker))
-                        || mutant!(OneReportDemotes);
-                let Some(successor) = usable.iter().copied().find(is_better).filter(|_| is_cut_off)
+                    others.iter().all(|other| self.cannot_reach(&draft, *other, broker));
+                let Some(successor) = usable
+                    .iter()
+                    .copied()
+                    .find(is_better)
+                    .filter(|_| required!(OneReportDemotes, is_cut_off))
                 else {
                     continue;
                 };
@@ -69,7 +72,9 @@ impl Demotions {
         draft: &Draft<'_>,
         broker: BrokerId,
     ) -> bool {
-        self.reporters(draft, broker) >= if mutant!(OneReportDemotes) { 1 } else { 2 }
+        let reporters = self.reporters(draft, broker);
+        mutant!(OneReportDemotes, return reporters >= 1);
+        reporters >= 2
     }
 
     fn is_usable(&self, draft: &Draft<'_>, partition: &Partition, broker: BrokerId) -> bool {

@@ -6,7 +6,6 @@ use crate::security::scram::Scram;
 use crate::security::{Secret, Security};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -129,9 +128,7 @@ impl Exchange {
                 // The credential may have changed since the first message.
                 let signature = scram_proof(text, &header, &nonce).and_then(|(proof, signed)| {
                     let credential = security.credential(&user, scram)?;
-                    credential
-                        .verify(&proof, &format!("{transcript},{signed}"))
-                        .or_else(|| mutant!(ProofUnchecked).then(Secret::default))
+                    credential.verify(&proof, &format!("{transcript},{signed}"))
                 });
                 match signature {
                     Some(signature) => Step::Accepted {
