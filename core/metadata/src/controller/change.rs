@@ -42,6 +42,9 @@ pub struct Rules<'a> {
     pub min_isr: usize,
     /// Whether the cluster keeps eligible leader replicas (KIP-966).
     pub has_elr: bool,
+    /// Whether replicas report their log ends (`log_ends.rs`). The last known ELR then holds all
+    /// formerly eligible replicas, not only the last leader.
+    pub compares_logs: bool,
 }
 
 /// The requested state of a partition.
@@ -103,34 +106,16 @@ impl Target {
 
 /// The record that brings `partition` as close to its target as the rules allow. `None` if nothing
 /// changes.
-#[must_use]
-pub fn change(
+pub(super) fn change(
     id: PartitionId,
     partition: &Partition,
     target: Target,
     rules: &Rules<'_>,
 ) -> Option<PartitionChangeRecord> {
-    change_with(id, partition, target, rules, false)
-}
-
-/// With `compares_logs`, the last known ELR holds all formerly eligible replicas, not only the last
-/// leader (`log_ends.rs`).
-pub(super) fn change_with(
-    id: PartitionId,
-    partition: &Partition,
-    target: Target,
-    rules: &Rules<'_>,
-    compares_logs: bool,
-) -> Option<PartitionChangeRecord> {
-    let lost = target.lost;
-    let emptied = target.emptied;
-    let compares_logs = compares_logs && rules.has_elr;
     let target = complete(target);
+    let Target { lost, crashed, is_compared, emptied, election, is_touched, .. } = target;
+    let compares_logs = rules.compares_logs && rules.has_elr;
     let keeps_last = !guard!(LastReplicaStanding, rules.has_elr);
-    let election = target.election;
-    let is_touched = target.is_touched;
-    let crashed = target.crashed;
-    let is_compared = target.is_compared;
     let mut next = Partition {
         directories: directories(partition, &target, rules),
         is_recovering: target.is_recovering,
@@ -171,22 +156,7 @@ pub(super) fn change_with(
         last_known(partition, &next, rules)
     };
     next.last_known_elr.retain(|id| Some(*id) != emptied);
-    // The leader epoch is bumped in three cases even if the leader stays:
-    //
-    // - A replica is removed, and must learn of it (KIP-455).
-    // - A replica gives up its log. Its fetches in the older epoch report records that it no longer
-    //   has, so they must be rejected.
-    // - A log that was given up is reinstated. A broker empties a corrupt log as soon as it reads
-    //   that the log is given up, which may be out of date by then. Nothing that it fetched in such
-    //   an epoch may bring it into the ISR.
-    let toggles_lost = |replica: &BrokerId| {
-        let was_lost = partition.directory(*replica) == Some(LOST);
-        let is_lost = next.directory(*replica) == Some(LOST);
-        (is_lost && !was_lost) || guard!(GivenUpFollows, was_lost && !is_lost)
-    };
-    let leaves = |replica: &BrokerId| !next.replicas.contains(replica);
-    let bumps_leader_epoch =
-        partition.replicas.iter().any(|replica| leaves(replica) || toggles_lost(replica));
+    let bumps_leader_epoch = needs_leader_epoch_bump(partition, &next);
     let touch = PartitionChangeRecord {
         partition_id: id.index,
         topic_id: id.topic,
@@ -196,6 +166,24 @@ pub(super) fn change_with(
     let record = difference(id, partition, &next, bumps_leader_epoch || is_forced)
         .or(is_touched.then_some(touch))?;
     Some(PartitionChangeRecord { klamm_is_forced: is_forced, ..record })
+}
+
+/// Whether the leader epoch must be bumped even if the leader stays. There are three cases:
+///
+/// - A replica is removed, and must learn of it (KIP-455).
+/// - A replica gives up its log. Its fetches in the older epoch report records that it no longer
+///   has, so they must be rejected.
+/// - A log that was given up is reinstated. A broker empties a corrupt log as soon as it reads that
+///   the log is given up, which may be out of date by then. Nothing that it fetched in such an
+///   epoch may bring it into the ISR.
+fn needs_leader_epoch_bump(partition: &Partition, next: &Partition) -> bool {
+    partition.replicas.iter().any(|replica| {
+        let was_lost = partition.directory(*replica) == Some(LOST);
+        let is_lost = next.directory(*replica) == Some(LOST);
+        !next.replicas.contains(replica)
+            || (is_lost && !was_lost)
+            || guard!(GivenUpFollows, was_lost && !is_lost)
+    })
 }
 
 /// The only replica of a partition has nothing to be compared with.

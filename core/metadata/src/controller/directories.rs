@@ -106,7 +106,6 @@ fn assign(
 ) -> Result<(), ErrorCode> {
     let broker = reporter.broker;
     let election = draft.election(id.topic);
-    let min = draft.min_isr(id.topic);
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if !partition.replicas.contains(&broker) {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -114,61 +113,15 @@ fn assign(
     if dir == directory::KEPT {
         return Ok(());
     }
-    let is_online = draft.broker(broker).is_some_and(|b| b.has_directory(dir));
     if dir == directory::LOST || dir == directory::UNOPENED {
-        // The broker gives up this log, so another replica must have all committed records and be
-        // able to lead.
-        let may_lead = |other: &BrokerId| {
-            *other != broker
-                && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)))
-        };
-        let is_unopened_leader = dir == directory::UNOPENED && partition.leader == Some(broker);
-        let allows_unclean = election == Election::Unclean
-            && is_unopened_leader
-            && partition.replicas.iter().any(may_lead);
-        // A replica without a log must not block the election by log length.
-        let yields_to_former =
-            !reporter.kept.contains(&id) && partition.has_only_former_members(broker);
-        if !partition.can_spare(broker, draft.image().brokers())
-            && !allows_unclean
-            && !yields_to_former
-        {
-            return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
-        }
-        // As a follower it still counts towards the minimum, and its corrupt records are read from
-        // another replica. The broker makes this choice itself: it gives up a log that it cannot
-        // even open.
-        let is_needed =
-            partition.leader == Some(broker) && guard!(GivenUpInNeed, partition.needs(broker, min));
-        let with_other_leader = Target { election: Election::Another, ..Target::of(partition) };
-        // Until it reports a new log, the old one may turn out to be the longest.
-        let emptied = required!(WrittenOffForGood, !reporter.kept.contains(&id)).then_some(broker);
-        let given_up = Target {
-            moved: Some((broker, directory::LOST)),
-            lost: Some(broker),
-            emptied,
-            election,
-            ..Target::of(partition)
-        };
-        let given_up = given_up.without(broker);
-        if is_needed && draft.change(id, with_other_leader) {
-            probe!("a damaged log that the minimum needs is led by another replica");
-            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
-        }
-        draft.change(id, given_up);
-        return Ok(());
+        return give_up_log(draft, reporter, dir, id);
     }
+    let is_online = |dir| draft.broker(broker).is_some_and(|b| b.has_directory(dir));
     // If the log is on another disk because the former disk is gone, it is a new log. The former
     // disk may reappear with the old log, which is then ignored.
-    let is_new = |former| {
-        former != dir
-            && !reporter.kept.contains(&id)
-            && !draft.broker(broker).is_some_and(|b| b.has_directory(former))
-    };
-    let emptied = partition
-        .directory(broker)
-        .filter(|former| guard!(EmptiedLeads, is_new(*former)))
-        .map(|_| broker);
+    let is_new_log = !reporter.kept.contains(&id)
+        && partition.directory(broker).is_some_and(|former| former != dir && !is_online(former));
+    let emptied = guard!(EmptiedLeads, is_new_log).then_some(broker);
     let target = Target {
         moved: Some((broker, dir)),
         lost: emptied,
@@ -176,6 +129,56 @@ fn assign(
         election,
         ..Target::of(partition)
     };
-    draft.change(id, if is_online { target } else { target.without(broker) });
+    let target = if is_online(dir) { target } else { target.without(broker) };
+    draft.change(id, target);
+    Ok(())
+}
+
+/// Marks the reporter's replica as lost. Another replica must have all committed records, and be
+/// able to lead. `dir` is `LOST` or `UNOPENED`.
+fn give_up_log(
+    draft: &mut Draft<'_>,
+    reporter: &Reporter,
+    dir: Uuid,
+    id: PartitionId,
+) -> Result<(), ErrorCode> {
+    let broker = reporter.broker;
+    let election = draft.election(id.topic);
+    let min = draft.min_isr(id.topic);
+    let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let is_leader = partition.leader == Some(broker);
+    let has_log = reporter.kept.contains(&id);
+    let may_lead = |other: &BrokerId| {
+        *other != broker
+            && draft.broker(*other).is_some_and(|b| b.may_lead(partition.directory(*other)))
+    };
+    let allows_unclean = election == Election::Unclean
+        && dir == directory::UNOPENED
+        && is_leader
+        && partition.replicas.iter().any(may_lead);
+    // A replica without a log must not block the election by log length.
+    let yields_to_former = !has_log && partition.has_only_former_members(broker);
+    if !partition.can_spare(broker, draft.image().brokers()) && !allows_unclean && !yields_to_former
+    {
+        return Err(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE);
+    }
+    // As a follower it still counts towards the minimum, and its corrupt records are read from
+    // another replica. The broker makes this choice itself: it gives up a log that it cannot even
+    // open.
+    let is_needed = is_leader && guard!(GivenUpInNeed, partition.needs(broker, min));
+    let with_other_leader = Target { election: Election::Another, ..Target::of(partition) };
+    let given_up = Target {
+        moved: Some((broker, directory::LOST)),
+        lost: Some(broker),
+        // Until it reports a new log, the old one may turn out to be the longest.
+        emptied: required!(WrittenOffForGood, !has_log).then_some(broker),
+        election,
+        ..Target::of(partition)
+    };
+    if is_needed && draft.change(id, with_other_leader) {
+        probe!("a damaged log that the minimum needs is led by another replica");
+        return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+    }
+    draft.change(id, given_up.without(broker));
     Ok(())
 }

@@ -230,17 +230,18 @@ impl<'a> Draft<'a> {
                 && self.may_lead(partition, &target, broker)
         };
         let directory = |broker| self.directory(broker);
+        let reports_log_ends = self.all_announce(&target.replicas, LOG_END_REPORTS.0);
         let rules = Rules {
             may_lead: &may_lead,
             directory: &directory,
             min_isr,
             has_elr: self.image.has_elr(),
+            // Kafka's controller would not keep the last known ELR up to date, and later elect from
+            // it.
+            compares_logs: guard!(LastLeaderElected, reports_log_ends)
+                && !self.image.has_kafka_controller(),
         };
-        // Kafka's controller would not keep the last known ELR up to date, and later elect from it.
-        let reports_log_ends = self.all_announce(&target.replicas, LOG_END_REPORTS.0);
-        let compares_logs =
-            guard!(LastLeaderElected, reports_log_ends) && !self.image.has_kafka_controller();
-        change::change_with(id, partition, target.clone(), &rules, compares_logs)
+        change::change(id, partition, target.clone(), &rules)
     }
 
     fn push_change(&mut self, id: PartitionId, record: PartitionChangeRecord) {
