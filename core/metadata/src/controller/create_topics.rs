@@ -8,7 +8,7 @@ use super::draft::new_directory;
 use super::image::{Image, Resource};
 use super::plan::{Plan, Planner, Refusal};
 use super::record::Record;
-use super::{internal_topics, place, tiering};
+use super::{internal_topics, placement, tiering};
 use klamm_config::limits::{Limit, Limits};
 use klamm_config::remote::Origin;
 use klamm_config::topic::{self, TopicKey};
@@ -236,7 +236,7 @@ impl Planner<'_> {
             requested.replication_factor
         };
         let partitions = usize::try_from(partitions).expect("positive");
-        place::place(self.image, partitions, factor, self.rng).map_err(|why| {
+        placement::place(self.image, partitions, factor, self.rng).map_err(|why| {
             let mut message = format!("Unable to replicate the partition {factor} time(s): {why}");
             if requested.replication_factor == -1 && factor > 1 {
                 message.push_str(
@@ -273,7 +273,7 @@ impl Planner<'_> {
                     format!("Found multiple manual partition assignments for partition {index}");
                 return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
-            place::judge(self.image, &assignment.broker_ids, factor)?;
+            placement::judge(self.image, &assignment.broker_ids, factor)?;
             check_any_active(self.image, index, &assignment.broker_ids)?;
             factor = Some(assignment.broker_ids.len());
             assigned.insert(index, assignment.broker_ids.clone());

@@ -12,7 +12,7 @@
 use super::change::{Election, Target};
 use super::draft::Draft;
 use super::image::Partition;
-use super::place;
+use super::placement;
 use super::plan::{Plan, Planner, Refusal, outcome};
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
@@ -84,7 +84,7 @@ fn reassign(
     })?;
     let target = match &requested.replicas {
         Some(replicas) => {
-            place::judge(draft.image(), replicas, None)?;
+            placement::judge(draft.image(), replicas, None)?;
             if keeps_factor {
                 check_factor_unchanged(partition, replicas.len())?;
             }

@@ -3,7 +3,7 @@
 
 use super::create_topics::{PARTITIONS_MAX, PartitionBudget, check_any_active, partition_record};
 use super::image::Topic;
-use super::place;
+use super::placement;
 use super::plan::{Plan, Planner, Refusal, outcome};
 use super::record::Record;
 use klamm_protocol::collections::SortedSet;
@@ -102,7 +102,7 @@ impl Planner<'_> {
             return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         for (at, replicas) in assigned.iter().enumerate() {
-            place::judge(self.image, replicas, Some(factor(topic)))?;
+            placement::judge(self.image, replicas, Some(factor(topic)))?;
             let index = i32::try_from(topic.partitions.len() + at).expect("bounded by the request");
             check_any_active(self.image, PartitionIndex(index), replicas)?;
         }
@@ -111,7 +111,7 @@ impl Planner<'_> {
 
     fn place_more(&mut self, topic: &Topic, more: usize) -> Result<Vec<Vec<BrokerId>>, Refusal> {
         let factor = i16::try_from(factor(topic)).expect("bounded at its creation");
-        place::place(self.image, more, factor, self.rng).map_err(|why| {
+        placement::place(self.image, more, factor, self.rng).map_err(|why| {
             let message = format!("Unable to replicate the partition {factor} time(s): {why}");
             Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })
