@@ -56,12 +56,12 @@ fn describe(p: &Partition) -> String {
 /// Tracks assignments that must never change: leaders by epoch, votes by voter and epoch, producer
 /// ids.
 #[derive(Clone, Debug, Hash)]
-pub struct Given<K, V> {
+pub struct Assignments<K, V> {
     what: &'static str,
     all: SortedMap<K, V>,
 }
 
-impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
+impl<K: Ord + Debug, V: PartialEq + Debug> Assignments<K, V> {
     /// Creates an empty tracker. `what` names the values in error messages.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
@@ -72,7 +72,7 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     ///
     /// # Errors
     /// It was assigned to a different value before.
-    pub fn give(&mut self, key: K, to: V) -> Verdict {
+    pub fn assign(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
             Some(before) if *before != to => {
                 Err(format!("{} {key:?} was assigned to {before:?}, then to {to:?}", self.what))
@@ -100,13 +100,13 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
     ///
     /// # Errors
     /// It was assigned before, even to the same value.
-    pub fn give_once(&mut self, key: K, to: V) -> Verdict {
+    pub fn assign_once(&mut self, key: K, to: V) -> Verdict {
         match self.all.get(&key) {
             Some(before) => Err(format!(
                 "{} {key:?} was assigned twice: to {before:?}, then to {to:?}",
                 self.what
             )),
-            None => self.give(key, to),
+            None => self.assign(key, to),
         }
     }
 }
@@ -114,12 +114,12 @@ impl<K: Ord + Debug, V: PartialEq + Debug> Given<K, V> {
 /// Tracks values that must never decrease, by key: epochs by voter, the high watermark by
 /// leadership.
 #[derive(Clone, Debug)]
-pub struct Rising<K, V> {
+pub struct Monotonic<K, V> {
     what: &'static str,
     all: SortedMap<K, V>,
 }
 
-impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
+impl<K: Ord + Debug, V: PartialOrd + Debug> Monotonic<K, V> {
     /// Creates an empty tracker. `what` names the values in error messages.
     #[must_use]
     pub fn new(what: &'static str) -> Self {
@@ -132,7 +132,7 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     }
 
     /// Allows `key` to restart at any value.
-    pub fn forget(&mut self, key: &K) {
+    pub fn reset(&mut self, key: &K) {
         self.all.remove(key);
     }
 
@@ -140,7 +140,7 @@ impl<K: Ord + Debug, V: PartialOrd + Debug> Rising<K, V> {
     ///
     /// # Errors
     /// The value has decreased.
-    pub fn reach(&mut self, key: K, value: V) -> Verdict {
+    pub fn advance(&mut self, key: K, value: V) -> Verdict {
         if let Some(before) = self.all.get(&key).filter(|before| **before > value) {
             return Err(format!("{} of {key:?} decreased from {before:?} to {value:?}", self.what));
         }
@@ -197,7 +197,7 @@ pub fn partition(
 /// # Errors
 /// It holds committed records but has no assigned directory, so the controller could not tell if
 /// they were lost with a disk.
-pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
+pub fn has_assigned_directory(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
     let is_assigned = p.directory(member) != Some(directory::UNASSIGNED);
     ensure(is_assigned || high == Offset::ZERO, || {
         format!("the replica has no assigned log directory, but the high watermark is {high}")
@@ -208,7 +208,7 @@ pub fn placed(p: &Partition, member: BrokerId, high: Offset) -> Verdict {
 ///
 /// # Errors
 /// An epoch decreased, or was not bumped by a change that requires it.
-pub fn succession(before: &Partition, after: &Partition) -> Verdict {
+pub fn partition_change(before: &Partition, after: &Partition) -> Verdict {
     let message =
         |what: &str| format!("{what}: from ({}) to ({})", describe(before), describe(after));
     ensure(before.partition_epoch <= after.partition_epoch, || {
@@ -257,13 +257,13 @@ pub fn committed_by_all(
 ///
 /// # Errors
 /// The leader does not wait for some ISR member.
-pub fn counts_for_leader(isr: &[BrokerId], counts: &BTreeSet<BrokerId>) -> Verdict {
-    let unknown = isr.iter().find(|member| !counts.contains(member));
+pub fn leader_waits_for_isr(isr: &[BrokerId], maximal_isr: &BTreeSet<BrokerId>) -> Verdict {
+    let unknown = isr.iter().find(|member| !maximal_isr.contains(member));
     ensure(unknown.is_none(), || {
         format!(
             "the controller's ISR is {}, but the leader waits only for {}",
             list(isr),
-            list(counts)
+            list(maximal_isr)
         )
     })
 }
@@ -382,16 +382,16 @@ mod tests {
             directories: vec![Uuid([7; 16]), directory::UNASSIGNED, directory::UNASSIGNED],
             ..good()
         };
-        placed(&p, BrokerId(1), Offset(1)).unwrap();
-        placed(&p, BrokerId(2), Offset::ZERO).unwrap();
-        placed(&p, BrokerId(2), Offset(1)).unwrap_err();
+        has_assigned_directory(&p, BrokerId(1), Offset(1)).unwrap();
+        has_assigned_directory(&p, BrokerId(2), Offset::ZERO).unwrap();
+        has_assigned_directory(&p, BrokerId(2), Offset(1)).unwrap_err();
     }
 
     #[test]
     fn leader_waits_for_every_isr_member() {
-        let counts = [1, 2].map(BrokerId).into();
-        counts_for_leader(&ids(&[2]), &counts).unwrap();
-        counts_for_leader(&ids(&[2, 3]), &counts).unwrap_err();
+        let maximal_isr = [1, 2].map(BrokerId).into();
+        leader_waits_for_isr(&ids(&[2]), &maximal_isr).unwrap();
+        leader_waits_for_isr(&ids(&[2, 3]), &maximal_isr).unwrap_err();
     }
 
     #[test]
@@ -413,14 +413,15 @@ mod tests {
     #[test]
     fn partition_changes_must_bump_epochs() {
         let next = Partition { partition_epoch: 8, isr: ids(&[1]), ..good() };
-        succession(&good(), &good()).unwrap();
-        succession(&good(), &next).unwrap();
-        succession(&next, &good()).unwrap_err();
-        succession(&good(), &Partition { leader_epoch: LeaderEpoch(3), ..next.clone() })
+        partition_change(&good(), &good()).unwrap();
+        partition_change(&good(), &next).unwrap();
+        partition_change(&next, &good()).unwrap_err();
+        partition_change(&good(), &Partition { leader_epoch: LeaderEpoch(3), ..next.clone() })
             .unwrap_err();
-        succession(&good(), &Partition { isr: ids(&[1]), ..good() }).unwrap_err();
-        succession(&good(), &Partition { leader: Some(BrokerId(2)), ..next.clone() }).unwrap_err();
-        succession(
+        partition_change(&good(), &Partition { isr: ids(&[1]), ..good() }).unwrap_err();
+        partition_change(&good(), &Partition { leader: Some(BrokerId(2)), ..next.clone() })
+            .unwrap_err();
+        partition_change(
             &good(),
             &Partition { leader: Some(BrokerId(2)), leader_epoch: LeaderEpoch(5), ..next },
         )
@@ -429,22 +430,22 @@ mod tests {
 
     #[test]
     fn assignments_never_change() {
-        let mut leaders = Given::new("leadership");
-        leaders.give(1, "a").unwrap();
-        leaders.give(1, "a").unwrap();
-        leaders.give(2, "b").unwrap();
-        leaders.give(1, "b").unwrap_err();
-        leaders.give_once(3, "a").unwrap();
-        leaders.give_once(3, "a").unwrap_err();
+        let mut leaders = Assignments::new("leadership");
+        leaders.assign(1, "a").unwrap();
+        leaders.assign(1, "a").unwrap();
+        leaders.assign(2, "b").unwrap();
+        leaders.assign(1, "b").unwrap_err();
+        leaders.assign_once(3, "a").unwrap();
+        leaders.assign_once(3, "a").unwrap_err();
     }
 
     #[test]
-    fn rising_values_never_decrease() {
-        let mut high = Rising::new("high watermark");
-        high.reach("p", 3).unwrap();
-        high.reach("p", 3).unwrap();
-        high.reach("q", 1).unwrap();
-        high.reach("p", 2).unwrap_err();
+    fn monotonic_values_never_decrease() {
+        let mut high = Monotonic::new("high watermark");
+        high.advance("p", 3).unwrap();
+        high.advance("p", 3).unwrap();
+        high.advance("q", 1).unwrap();
+        high.advance("p", 2).unwrap_err();
     }
 
     #[test]
@@ -494,8 +495,8 @@ mod tests {
     fn reassignment_completes_only_with_adding_replicas_in_sync() {
         let moving = Partition { adding: ids(&[3]), ..good() };
         let ended = Partition { partition_epoch: 8, ..good() };
-        succession(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();
-        let what = succession(&moving, &ended).unwrap_err();
+        partition_change(&moving, &Partition { isr: ids(&[1, 2, 3]), ..ended.clone() }).unwrap();
+        let what = partition_change(&moving, &ended).unwrap_err();
         assert!(
             what.starts_with("a reassignment completed before all adding replicas were in sync"),
             "{what}"

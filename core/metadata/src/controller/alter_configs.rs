@@ -5,7 +5,7 @@
 
 use super::features::{METADATA_FEATURE, MIN_ISR, SECURITY_CONFIGS};
 use super::image::{Resource, ResourceKind};
-use super::plan::{Plan, Planner, Refusal};
+use super::plan::{ApiError, Plan, Planner};
 use super::record::Record;
 use super::{clear_elr, is_kafka};
 use klamm_config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
@@ -122,7 +122,7 @@ impl Planner<'_> {
         kind: i8,
         name: &str,
         is_duplicate: bool,
-    ) -> Result<Resource, Refusal> {
+    ) -> Result<Resource, ApiError> {
         if is_duplicate {
             return Err(invalid("Each resource must appear at most once."));
         }
@@ -161,7 +161,7 @@ impl Planner<'_> {
         Ok(Resource { kind, name: name.to_owned() })
     }
 
-    fn check_broker_id(&self, name: &str) -> Result<(), Refusal> {
+    fn check_broker_id(&self, name: &str) -> Result<(), ApiError> {
         match name.parse::<i32>() {
             Err(_) => Err(invalid(format!("Node id must be an integer, but it is: {name}"))),
             // In a cluster, each broker validates its own configs before forwarding them. So any
@@ -185,7 +185,7 @@ impl Planner<'_> {
         resource: &Resource,
         after: &Properties,
         earlier: &[Record],
-    ) -> Result<Vec<Record>, Refusal> {
+    ) -> Result<Vec<Record>, ApiError> {
         let current = self.image.properties(resource);
         if *resource == Resource::all_brokers()
             && after.get(remote::GENERATIONS).is_some_and(|value| value == remote::TAKE_OVER)
@@ -196,7 +196,7 @@ impl Planner<'_> {
             .iter()
             .find(|(name, value)| remote::is_hidden(name) && current.get(*name) != Some(value))
         {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_CONFIG,
                 format!("Only the controller sets {name}."),
             ));
@@ -208,7 +208,7 @@ impl Planner<'_> {
                 "The configuration value cannot be added because it exceeds the maximum value \
                  size of {STRING_MAX} bytes."
             );
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         }
         self.check_min_isr(resource, before, after)?;
         self.validate_configs(resource, before, after)?;
@@ -229,7 +229,7 @@ impl Planner<'_> {
         Ok(records)
     }
 
-    fn check_subscription_count(&self, earlier: &[Record]) -> Result<(), Refusal> {
+    fn check_subscription_count(&self, earlier: &[Record]) -> Result<(), ApiError> {
         let configs = earlier.iter().filter_map(|record| {
             if let Record::Config(config) = record { Some(config) } else { None }
         });
@@ -245,7 +245,7 @@ impl Planner<'_> {
             "A cluster can have at most {SUBSCRIPTIONS_MAX} client metrics subscriptions. Delete \
              one first."
         );
-        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
+        Err(ApiError::new(ErrorCode::POLICY_VIOLATION, why))
     }
 
     /// With ELR, all brokers must use the same minimum. See `features.rs`.
@@ -254,7 +254,7 @@ impl Planner<'_> {
         resource: &Resource,
         before: &Properties,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if !self.image.has_elr()
             || resource.kind != ResourceKind::Broker
             || before.get(MIN_ISR) == after.get(MIN_ISR)
@@ -268,7 +268,7 @@ impl Planner<'_> {
         } else {
             return Ok(());
         };
-        Err(Refusal::new(ErrorCode::INVALID_CONFIG, message))
+        Err(ApiError::new(ErrorCode::INVALID_CONFIG, message))
     }
 
     /// KIP-966: with a lower minimum, the high watermark advances again without the ELR members, so
@@ -298,7 +298,7 @@ impl Planner<'_> {
         resource: &Resource,
         before: &Properties,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         match resource.kind {
             ResourceKind::Topic => self.validate_topic_configs(&resource.name, before, after),
             ResourceKind::Broker => self.validate_broker_configs(resource, after),
@@ -307,7 +307,7 @@ impl Planner<'_> {
                 group::validate(&affected, &self.config.consumer_groups)
                     .and_then(|()| ShareConfig::new(&self.config.fixed).validate(&affected))
                     .and_then(|()| StreamsConfig::new(&self.config.fixed).validate(&affected))
-                    .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+                    .map_err(|why| ApiError::new(ErrorCode::INVALID_CONFIG, why))
             }
             ResourceKind::ClientMetrics => {
                 let affected = if Subscription::parse(before).is_ok() {
@@ -317,7 +317,7 @@ impl Planner<'_> {
                 };
                 Subscription::parse(affected)
                     .map(drop)
-                    .map_err(|(code, why)| Refusal::new(code, why))
+                    .map_err(|(code, why)| ApiError::new(code, why))
             }
             ResourceKind::BrokerLogger => Ok(()),
         }
@@ -328,14 +328,14 @@ impl Planner<'_> {
         topic: &str,
         before: &Properties,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if topic.is_empty() {
             return Err(invalid("Default topic resources are not allowed."));
         }
         name::validate(topic)
-            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+            .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
         let layers = self.image.layers(self.config);
-        let invalid_config = |why| Refusal::new(ErrorCode::INVALID_CONFIG, why);
+        let invalid_config = |why| ApiError::new(ErrorCode::INVALID_CONFIG, why);
         topic::validate_keys(&changed(before, after)).map_err(invalid_config)?;
         if topic::lags(before, layers) != topic::lags(after, layers) {
             topic::validate_lags(after, layers).map_err(invalid_config)?;
@@ -344,7 +344,7 @@ impl Planner<'_> {
         self.check_flush_interval(before, after).map_err(invalid_config)?;
         if self.image.topic(topic).is_none() {
             let message = format!("The topic '{topic}' does not exist.");
-            return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
+            return Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
         }
         self.check_internal_configs(topic, after)
     }
@@ -358,12 +358,12 @@ impl Planner<'_> {
         // A time-based interval is allowed: it promises nothing about acknowledged records, and
         // tools set it.
         const FLUSHES: [&str; 2] = ["flush.messages", "log.flush.interval.messages"];
-        let asks = |name: &&str| {
+        let is_newly_set = |name: &&str| {
             after.get(*name).is_some_and(|value| {
                 value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value)
             })
         };
-        match FLUSHES.iter().find(|name| asks(name)) {
+        match FLUSHES.iter().find(|name| is_newly_set(name)) {
             Some(name) if self.config.durability == Durability::PageCache => Err(format!(
                 "{name} has no effect with log.durability=page-cache, which never syncs; brokers \
                  with log.durability=fsync sync every append"
@@ -376,7 +376,7 @@ impl Planner<'_> {
         &self,
         resource: &Resource,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let before = self.image.properties(resource);
         dynamic::validate_change(before, after, !resource.name.is_empty()).map_err(invalid)?;
         if after
@@ -415,7 +415,7 @@ impl Planner<'_> {
 
     /// A node of an earlier release would forward a security config without validating it, and then
     /// ignore it.
-    fn check_security_support(&self) -> Result<(), Refusal> {
+    fn check_security_support(&self) -> Result<(), ApiError> {
         let brokers = self.image.brokers().iter().map(|(id, broker)| (id, &broker.features));
         let mut nodes = brokers.chain(
             self.image.controllers().iter().map(|(id, controller)| (id, &controller.features)),
@@ -437,7 +437,7 @@ pub fn altered(
     resource: &Resource,
     before: &Properties,
     changes: &[incremental::AlterableConfig],
-) -> Result<Properties, Refusal> {
+) -> Result<Properties, ApiError> {
     let mut after = before.clone();
     for (name, op) in read_ops(changes)? {
         let value = match op {
@@ -459,7 +459,7 @@ pub fn altered(
 }
 
 /// The configs of a resource after an `AlterConfigs` request.
-pub fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, Refusal> {
+pub fn replaced(configs: &[whole::AlterableConfig]) -> Result<Properties, ApiError> {
     check_unique_names(configs.iter().map(|c| c.name.as_str()))?;
     check_no_null_values(configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_str()))?;
     Ok(configs.iter().filter_map(|c| Some((c.name.clone(), c.value.clone()?))).collect())
@@ -473,12 +473,12 @@ fn without_hidden(configs: &Properties) -> Properties {
         .collect()
 }
 
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::INVALID_REQUEST, message)
+fn invalid(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::INVALID_REQUEST, message)
 }
 
 fn collect_result(
-    planned: Result<Vec<Record>, Refusal>,
+    planned: Result<Vec<Record>, ApiError>,
     records: &mut Vec<Record>,
 ) -> (ErrorCode, Option<String>) {
     match planned {
@@ -486,7 +486,7 @@ fn collect_result(
             records.extend(more);
             (ErrorCode::NONE, None)
         }
-        Err(refusal) => (refusal.code, refusal.message),
+        Err(error) => (error.code, error.message),
     }
 }
 
@@ -497,7 +497,7 @@ fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
     named.iter().map(|one| counts[one] > 1).collect()
 }
 
-fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
+fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, ApiError> {
     check_unique_names(configs.iter().map(|c| c.name.as_str()))?;
     check_no_null_values(
         configs
@@ -520,7 +520,7 @@ fn read_ops(configs: &[incremental::AlterableConfig]) -> Result<Ops, Refusal> {
     Ok(ops)
 }
 
-fn check_unique_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+fn check_unique_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
     let mut seen = SortedSet::new();
     for name in names {
         if !seen.insert(name) {
@@ -530,7 +530,7 @@ fn check_unique_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Re
     Ok(())
 }
 
-fn check_no_null_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), Refusal> {
+fn check_no_null_values<'a>(null: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
     let null: Vec<&str> = null.collect();
     if null.is_empty() {
         Ok(())
@@ -545,7 +545,7 @@ fn current_list(
     name: &str,
     before: &Properties,
     op: &str,
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<String>, ApiError> {
     let (key, message): (Option<&Key>, String) = match resource.kind {
         ResourceKind::Broker => {
             let known = broker::key(name)
@@ -568,22 +568,23 @@ fn current_list(
         ),
     };
     let Some(key) = key.filter(|key| key.kind == Kind::List) else {
-        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+        return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
     };
     let text = before.get(name).map_or(key.default.unwrap_or_default(), String::as_str);
     Ok(text.split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
-fn append(now: &[String], items: &str) -> String {
-    let mut seen: SortedSet<&str> = now.iter().map(String::as_str).collect();
+fn append(current: &[String], items: &str) -> String {
+    let mut seen: SortedSet<&str> = current.iter().map(String::as_str).collect();
     let added = items.split(',').filter(|item| seen.insert(item));
-    now.iter().map(String::as_str).chain(added).collect::<Vec<_>>().join(",")
+    current.iter().map(String::as_str).chain(added).collect::<Vec<_>>().join(",")
 }
 
-fn subtract(now: &[String], items: &str) -> String {
-    let gone: SortedSet<&str> = items.split(',').collect();
-    now.iter()
-        .filter(|item| !gone.contains(item.as_str()))
+fn subtract(current: &[String], items: &str) -> String {
+    let removed: SortedSet<&str> = items.split(',').collect();
+    current
+        .iter()
+        .filter(|item| !removed.contains(item.as_str()))
         .map(String::as_str)
         .collect::<Vec<_>>()
         .join(",")

@@ -73,7 +73,7 @@ pub struct Target {
     /// The kind of election allowed.
     pub election: Election,
     /// Bumps the partition epoch even if nothing else changes.
-    pub is_touched: bool,
+    pub bumps_partition_epoch: bool,
 }
 
 impl Target {
@@ -92,7 +92,7 @@ impl Target {
             emptied: None,
             moved: None,
             election: Election::Online,
-            is_touched: false,
+            bumps_partition_epoch: false,
         }
     }
 
@@ -112,8 +112,9 @@ pub(super) fn change(
     target: Target,
     rules: &Rules<'_>,
 ) -> Option<PartitionChangeRecord> {
-    let target = complete(target);
-    let Target { lost, crashed, is_compared, emptied, election, is_touched, .. } = target;
+    let target = complete_reassignment(target);
+    let Target { lost, crashed, is_compared, emptied, election, bumps_partition_epoch, .. } =
+        target;
     let compares_logs = rules.compares_logs && rules.has_elr;
     let keeps_last = !guard!(LastReplicaStanding, rules.has_elr);
     let mut next = Partition {
@@ -132,11 +133,16 @@ pub(super) fn change(
     next.last_known_elr.retain(|id| Some(*id) != emptied);
     next.unverified = unverified(&next, crashed.filter(|_| compares_logs));
     // Without reports of log ends, the replicas would wait for a comparison forever.
-    let is_waived = !compares_logs || is_compared || election == Election::Unclean;
+    let skips_comparison = !compares_logs || is_compared || election == Election::Unclean;
     let uncompared: Vec<BrokerId> =
         next.elr.iter().copied().filter(|id| compares_logs && next.needs_comparison(*id)).collect();
-    let is_unclean =
-        elect(partition, &mut next, election, rules, if is_waived { &[] } else { &uncompared });
+    let is_unclean = elect(
+        partition,
+        &mut next,
+        election,
+        rules,
+        if skips_comparison { &[] } else { &uncompared },
+    );
     let may_lose_records =
         is_unclean || next.leader.is_some_and(|leader| uncompared.contains(&leader));
     let is_forced = may_lose_records && election == Election::Unclean && !is_compared;
@@ -153,18 +159,18 @@ pub(super) fn change(
     next.last_known_elr = if compares_logs && !is_outsider {
         formerly_eligible(partition, &next, rules)
     } else {
-        last_known(partition, &next, rules)
+        last_known_leader(partition, &next, rules)
     };
     next.last_known_elr.retain(|id| Some(*id) != emptied);
     let bumps_leader_epoch = needs_leader_epoch_bump(partition, &next);
-    let touch = PartitionChangeRecord {
+    let epoch_bump = PartitionChangeRecord {
         partition_id: id.index,
         topic_id: id.topic,
         isr: Some(next.isr.clone()),
         ..Default::default()
     };
     let record = difference(id, partition, &next, bumps_leader_epoch || is_forced)
-        .or(is_touched.then_some(touch))?;
+        .or(bumps_partition_epoch.then_some(epoch_bump))?;
     Some(PartitionChangeRecord { klamm_is_forced: is_forced, ..record })
 }
 
@@ -197,19 +203,19 @@ fn unverified(next: &Partition, crashed: Option<BrokerId>) -> Vec<BrokerId> {
 /// A reassignment is complete when all adding replicas are in sync. If it lowers the replication
 /// factor, all remaining replicas must be in sync, because the ISR could otherwise shrink (Kafka's
 /// `PartitionReassignmentReplicas`).
-fn complete(mut target: Target) -> Target {
+fn complete_reassignment(mut target: Target) -> Target {
     if target.removing.is_empty() && target.adding.is_empty() {
         return target;
     }
-    let stays = |all: &[BrokerId]| -> Vec<BrokerId> {
+    let remaining = |all: &[BrokerId]| -> Vec<BrokerId> {
         all.iter().copied().filter(|id| !target.removing.contains(id)).collect()
     };
-    let isr = stays(&target.isr);
-    let replicas = stays(&target.replicas);
+    let isr = remaining(&target.isr);
+    let replicas = remaining(&target.replicas);
     mutant!(PreferredNotInIsr, let isr = replicas.clone());
-    let is_less = target.adding.len() < target.removing.len();
+    let lowers_factor = target.adding.len() < target.removing.len();
     let is_in_sync = target.adding.iter().all(|id| isr.contains(id))
-        && (!is_less || replicas.iter().all(|id| isr.contains(id)));
+        && (!lowers_factor || replicas.iter().all(|id| isr.contains(id)));
     if isr.is_empty() || replicas.is_empty() || !required!(MoveEndsEarly, is_in_sync) {
         return target;
     }
@@ -279,7 +285,7 @@ fn elect(
         next.leader = Some(leader);
         return false;
     }
-    let unclean = last_leader(next, rules)
+    let unclean = electable_last_known_leader(next, rules)
         .or_else(|| if election == Election::Unclean { any_alive(next, rules) } else { None });
     next.leader = unclean;
     if let Some(leader) = unclean {
@@ -294,7 +300,7 @@ fn elect(
 
 /// If no replica is eligible and the last known ELR has one member, that one has lost the least
 /// (KIP-966). A replica on a new disk is never a member.
-fn last_leader(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
+fn electable_last_known_leader(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
     match next.last_known_elr.as_slice() {
         [last] if next.isr.is_empty() && next.elr.is_empty() && next.replicas.contains(last) => {
             Some(*last).filter(|id| (rules.may_lead)(*id))
@@ -332,7 +338,7 @@ fn any_alive(next: &Partition, rules: &Rules<'_>) -> Option<BrokerId> {
 }
 
 /// The last leader, while there is no leader and the ISR is empty.
-fn last_known(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec<BrokerId> {
+fn last_known_leader(partition: &Partition, next: &Partition, rules: &Rules<'_>) -> Vec<BrokerId> {
     match (next.leader, partition.leader) {
         _ if !rules.has_elr => Vec::new(),
         (Some(_), _) => Vec::new(),
@@ -365,7 +371,7 @@ fn difference(
     bumps_leader_epoch: bool,
 ) -> Option<PartitionChangeRecord> {
     let list = |was: &[BrokerId], is: &[BrokerId]| (was != is).then(|| is.to_vec());
-    let nothing =
+    let unchanged =
         PartitionChangeRecord { partition_id: id.index, topic_id: id.topic, ..Default::default() };
     let mut record = PartitionChangeRecord {
         isr: list(&before.isr, &next.isr),
@@ -381,7 +387,7 @@ fn difference(
             .iter()
             .any(|id| !before.unverified.contains(id))
             .then(|| next.unverified.clone()),
-        ..nothing.clone()
+        ..unchanged.clone()
     };
     if before.leader != next.leader || bumps_leader_epoch {
         record.leader = next.leader.unwrap_or(BrokerId(-1));
@@ -389,5 +395,5 @@ fn difference(
     if before.is_recovering != next.is_recovering {
         record.leader_recovery_state = i8::from(next.is_recovering);
     }
-    (record != nothing).then_some(record)
+    (record != unchanged).then_some(record)
 }

@@ -6,7 +6,7 @@
 
 use super::draft::new_directory;
 use super::image::{Image, Resource};
-use super::plan::{Plan, Planner, Refusal};
+use super::plan::{ApiError, Plan, Planner};
 use super::record::Record;
 use super::{internal_topics, placement, tiering};
 use klamm_config::limits::{Limit, Limits};
@@ -44,7 +44,7 @@ impl PartitionBudget {
         }
     }
 
-    pub(super) fn check(&self, partitions: usize) -> Result<(), Refusal> {
+    pub(super) fn check(&self, partitions: usize) -> Result<(), ApiError> {
         if partitions <= self.left {
             return Ok(());
         }
@@ -53,10 +53,10 @@ impl PartitionBudget {
              ({}).",
             self.limit
         );
-        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
+        Err(ApiError::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
-    pub(super) fn take(&mut self, partitions: usize) -> Result<(), Refusal> {
+    pub(super) fn take(&mut self, partitions: usize) -> Result<(), ApiError> {
         self.check(partitions)?;
         self.left -= partitions;
         Ok(())
@@ -84,19 +84,19 @@ impl Planner<'_> {
         let mut budget = PartitionBudget::of(self);
         for requested in unique {
             let result = if too_many {
-                Err(Refusal::new(
+                Err(ApiError::new(
                     ErrorCode::POLICY_VIOLATION,
                     "Excessively large number of partitions per request.",
                 ))
             } else {
                 self.create_topic(requested, brokers, &mut taken, &mut budget, &mut records)
             };
-            topics.push(result.unwrap_or_else(|refusal| refused(&requested.name, refusal)));
+            topics.push(result.unwrap_or_else(|error| error_result(&requested.name, error)));
         }
         for name in duplicates {
-            topics.push(refused(
+            topics.push(error_result(
                 name,
-                Refusal::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."),
+                ApiError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."),
             ));
         }
         if request.validate_only {
@@ -112,7 +112,7 @@ impl Planner<'_> {
         taken: &mut BTreeMap<String, String>,
         budget: &mut PartitionBudget,
         records: &mut Vec<Record>,
-    ) -> Result<CreatableTopicResult, Refusal> {
+    ) -> Result<CreatableTopicResult, ApiError> {
         self.validate_name(&requested.name, taken)?;
         let (mut own, origin) = self.validate_new_configs(requested)?;
         let replicas = if requested.assignments.is_empty() {
@@ -150,15 +150,15 @@ impl Planner<'_> {
         })
     }
 
-    fn validate_name(&self, name: &str, taken: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    fn validate_name(&self, name: &str, taken: &BTreeMap<String, String>) -> Result<(), ApiError> {
         if name == name::CLUSTER_METADATA {
             let message = format!("Creation of internal topic {name} is prohibited.");
-            return Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+            return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         }
         name::validate(name)
-            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+            .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
         if self.image.topic(name).is_some() {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::TOPIC_ALREADY_EXISTS,
                 format!("Topic '{name}' already exists."),
             ));
@@ -166,7 +166,7 @@ impl Planner<'_> {
         match taken.get(&name::unified(name)) {
             Some(other) if name.contains(['.', '_']) => {
                 let message = format!("Topic '{name}' collides with existing topic: {other}");
-                Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
+                Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
             }
             Some(_) | None => Ok(()),
         }
@@ -175,7 +175,7 @@ impl Planner<'_> {
     fn validate_new_configs(
         &self,
         requested: &CreatableTopic,
-    ) -> Result<(Properties, Origin), Refusal> {
+    ) -> Result<(Properties, Origin), ApiError> {
         let null: Vec<&str> = requested
             .configs
             .iter()
@@ -184,7 +184,7 @@ impl Planner<'_> {
             .collect();
         if !null.is_empty() {
             let message = format!("Null value not supported for topic configs: {}", null.join(","));
-            return Err(Refusal::new(ErrorCode::INVALID_CONFIG, message));
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
         }
         let mut own: Properties = requested
             .configs
@@ -198,7 +198,7 @@ impl Planner<'_> {
         for (key, value) in internal_topics::required_configs(&requested.name) {
             own.entry((*key).to_owned()).or_insert((*value).to_owned());
         }
-        let invalid = |why| Refusal::new(ErrorCode::INVALID_CONFIG, why);
+        let invalid = |why| ApiError::new(ErrorCode::INVALID_CONFIG, why);
         topic::validate_keys(&own).map_err(invalid)?;
         if !is_restored {
             topic::validate_lags(&own, self.image.layers(self.config)).map_err(invalid)?;
@@ -213,14 +213,14 @@ impl Planner<'_> {
         &mut self,
         requested: &CreatableTopic,
         brokers: usize,
-    ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
+    ) -> Result<Vec<Vec<BrokerId>>, ApiError> {
         if requested.replication_factor < -1 || requested.replication_factor == 0 {
             let message =
                 "Replication factor must be larger than 0, or -1 to use the default value.";
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
         }
         if requested.num_partitions < -1 || requested.num_partitions == 0 {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_PARTITIONS,
                 "Number of partitions was set to an invalid non-positive value.",
             ));
@@ -244,25 +244,25 @@ impl Planner<'_> {
                      controllers.",
                 );
             }
-            Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
+            ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
         })
     }
 
     fn validate_assignments(
         &self,
         requested: &CreatableTopic,
-    ) -> Result<Vec<Vec<BrokerId>>, Refusal> {
-        let no = |what: &str| {
+    ) -> Result<Vec<Vec<BrokerId>>, ApiError> {
+        let reject = |what: &str| {
             let message = format!(
                 "A manual partition assignment was specified, but {what} was not set to -1."
             );
-            Err(Refusal::new(ErrorCode::INVALID_REQUEST, message))
+            Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
         };
         if requested.replication_factor != -1 {
-            return no("replication factor");
+            return reject("replication factor");
         }
         if requested.num_partitions != -1 {
-            return no("numPartitions");
+            return reject("numPartitions");
         }
         let mut assigned: SortedMap<PartitionIndex, Vec<BrokerId>> = SortedMap::new();
         let mut factor = None;
@@ -271,16 +271,16 @@ impl Planner<'_> {
             if assigned.contains_key(&index) {
                 let message =
                     format!("Found multiple manual partition assignments for partition {index}");
-                return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+                return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
             }
-            placement::judge(self.image, &assignment.broker_ids, factor)?;
+            placement::validate_assignment(self.image, &assignment.broker_ids, factor)?;
             check_any_active(self.image, index, &assignment.broker_ids)?;
             factor = Some(assignment.broker_ids.len());
             assigned.insert(index, assignment.broker_ids.clone());
         }
         if assigned.keys().enumerate().any(|(at, index)| i32::try_from(at) != Ok(index.0)) {
             let message = "partitions should be a consecutive 0-based integer sequence";
-            return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+            return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         Ok(assigned.into_values().collect())
     }
@@ -316,7 +316,7 @@ pub(super) fn check_any_active(
     image: &Image,
     index: PartitionIndex,
     replicas: &[BrokerId],
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     if replicas.iter().any(|id| image.is_active(*id)) {
         return Ok(());
     }
@@ -324,7 +324,7 @@ pub(super) fn check_any_active(
         "All brokers specified in the manual partition assignment for partition {index} are \
          fenced or in controlled shutdown."
     );
-    Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
+    Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
 }
 
 /// The record of a new partition. Its ISR is the active replicas, and the first of them is the
@@ -341,7 +341,7 @@ pub(super) fn partition_record(
         partition_id: PartitionIndex(i32::try_from(index).expect("bounded by the request")),
         topic_id: topic,
         replicas: replicas.to_vec(),
-        leader: *isr.first().expect("an active replica was asked for"),
+        leader: *isr.first().expect("the assignment has an active replica"),
         isr,
         leader_epoch: LeaderEpoch(0),
         partition_epoch: 0,
@@ -360,11 +360,11 @@ fn config_record(topic: &str, key: &str, value: &str) -> Record {
     })
 }
 
-fn refused(name: &str, refusal: Refusal) -> CreatableTopicResult {
+fn error_result(name: &str, error: ApiError) -> CreatableTopicResult {
     CreatableTopicResult {
         name: name.to_owned(),
-        error_code: refusal.code,
-        error_message: refusal.message,
+        error_code: error.code,
+        error_message: error.message,
         configs: Some(Vec::new()),
         ..Default::default()
     }

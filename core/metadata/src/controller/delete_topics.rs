@@ -2,7 +2,7 @@
 //! confirmed on 4.3.1.
 
 use super::image::Resource;
-use super::plan::{Plan, Planner, Refusal};
+use super::plan::{ApiError, Plan, Planner};
 use super::record::Record;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -106,23 +106,25 @@ impl Planner<'_> {
         version: i16,
         requested: &TopicRef,
         is_duplicate: bool,
-    ) -> Result<(String, Uuid), Refusal> {
+    ) -> Result<(String, Uuid), ApiError> {
         let key =
             klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
         if self.image.layers(self.config).of(key).0.as_deref() != Some("true") {
             return Err(match version {
-                ..3 => Refusal::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
+                ..3 => ApiError::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
                 _ => {
-                    Refusal::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled.")
+                    ApiError::new(ErrorCode::TOPIC_DELETION_DISABLED, "Topic deletion is disabled.")
                 }
             });
         }
-        let no = |message: &str| Err(Refusal::new(ErrorCode::INVALID_REQUEST, message));
+        let reject = |message: &str| Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
         let (topic, unknown) = match requested {
-            TopicRef::Neither => return no("Neither topic name nor id were specified."),
-            TopicRef::Both(..) => return no("You may not specify both topic name and topic id."),
-            TopicRef::Name(_) if is_duplicate => return no("Duplicate topic name."),
-            TopicRef::Id(_) if is_duplicate => return no("Duplicate topic id."),
+            TopicRef::Neither => return reject("Neither topic name nor id were specified."),
+            TopicRef::Both(..) => {
+                return reject("You may not specify both topic name and topic id.");
+            }
+            TopicRef::Name(_) if is_duplicate => return reject("Duplicate topic name."),
+            TopicRef::Id(_) if is_duplicate => return reject("Duplicate topic id."),
             TopicRef::Name(name) => (self.image.topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
             TopicRef::Id(id) => (self.image.topic_by_id(*id), ErrorCode::UNKNOWN_TOPIC_ID),
         };
@@ -135,9 +137,9 @@ impl Planner<'_> {
                 Ok((topic.name.to_string(), topic.id))
             }
             None if unknown == ErrorCode::UNKNOWN_TOPIC_ID => {
-                Err(Refusal::new(unknown, "This server does not host this topic ID."))
+                Err(ApiError::new(unknown, "This server does not host this topic ID."))
             }
-            None => Err(Refusal::new(unknown, "This server does not host this topic-partition.")),
+            None => Err(ApiError::new(unknown, "This server does not host this topic-partition.")),
         }
     }
 }
@@ -160,7 +162,7 @@ fn named_twice(name: &str, topic_id: Uuid) -> DeletableTopicResult {
     DeletableTopicResult { name: Some(name.to_owned()), topic_id, error_code, error_message }
 }
 
-fn result(requested: &TopicRef, found: Result<(String, Uuid), Refusal>) -> DeletableTopicResult {
+fn result(requested: &TopicRef, found: Result<(String, Uuid), ApiError>) -> DeletableTopicResult {
     let (name, topic_id) = match requested {
         TopicRef::Name(name) => (Some(name.clone()), Uuid::ZERO),
         TopicRef::Id(id) => (None, *id),
@@ -174,11 +176,11 @@ fn result(requested: &TopicRef, found: Result<(String, Uuid), Refusal>) -> Delet
             error_code: ErrorCode::NONE,
             error_message: None,
         },
-        Err(refusal) => DeletableTopicResult {
+        Err(error) => DeletableTopicResult {
             name,
             topic_id,
-            error_code: refusal.code,
-            error_message: refusal.message,
+            error_code: error.code,
+            error_message: error.message,
         },
     }
 }

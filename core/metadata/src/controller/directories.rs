@@ -165,7 +165,8 @@ fn give_up_log(
     // As a follower it still counts towards the minimum, and its corrupt records are read from
     // another replica. The broker makes this choice itself: it gives up a log that it cannot even
     // open.
-    let is_needed = is_leader && guard!(GivenUpInNeed, partition.needs(broker, min));
+    let is_needed =
+        is_leader && guard!(GivenUpInNeed, partition.is_needed_for_min_isr(broker, min));
     let with_other_leader = Target { election: Election::Another, ..Target::of(partition) };
     let given_up = Target {
         moved: Some((broker, directory::LOST)),
@@ -176,7 +177,7 @@ fn give_up_log(
         ..Target::of(partition)
     };
     if is_needed && draft.change(id, with_other_leader) {
-        probe!("a damaged log that the minimum needs is led by another replica");
+        probe!("a corrupt leader that min ISR needs hands over its leadership");
         return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
     }
     draft.change(id, given_up.without(broker));

@@ -187,10 +187,10 @@ impl<'a> Draft<'a> {
     }
 
     fn least_min_isr(&self, target: &Target) -> usize {
-        if self.all_announce(&target.replicas, ISR_CONFIRMATION.0) { usize::MAX } else { 1 }
+        if self.all_support(&target.replicas, ISR_CONFIRMATION.0) { usize::MAX } else { 1 }
     }
 
-    fn all_announce(&self, brokers: &[BrokerId], feature: &str) -> bool {
+    fn all_support(&self, brokers: &[BrokerId], feature: &str) -> bool {
         brokers
             .iter()
             .all(|id| self.broker(*id).is_none_or(|broker| broker.features.contains_key(feature)))
@@ -230,7 +230,7 @@ impl<'a> Draft<'a> {
                 && self.may_lead(partition, &target, broker)
         };
         let directory = |broker| self.directory(broker);
-        let reports_log_ends = self.all_announce(&target.replicas, LOG_END_REPORTS.0);
+        let reports_log_ends = self.all_support(&target.replicas, LOG_END_REPORTS.0);
         let rules = Rules {
             may_lead: &may_lead,
             directory: &directory,

@@ -4,7 +4,7 @@
 use super::change::{Election, Target};
 use super::draft::Draft;
 use super::log_ends::LogEnds;
-use super::plan::{Plan, Planner, Refusal, outcome};
+use super::plan::{ApiError, Plan, Planner, outcome};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::PartitionIndex;
@@ -48,7 +48,7 @@ impl Planner<'_> {
                     let outcomes = topic.partitions.keys().map(|index| {
                         (*index, elect(&mut draft, ends, &topic.name, *index, election))
                     });
-                    let reported = outcomes.filter(|(_, o)| !matches!(o, Err(no) if no.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
+                    let reported = outcomes.filter(|(_, o)| !matches!(o, Err(error) if error.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
                     results.push(result(&topic.name, reported));
                 }
             }
@@ -65,9 +65,9 @@ fn elect(
     topic: &str,
     index: PartitionIndex,
     election: Election,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let unknown =
-        |message: String| Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
+        |message: String| Err(ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
     let Some(found) = draft.image().topic(topic) else {
         return unknown(format!("No such topic as {topic}"));
     };
@@ -77,12 +77,13 @@ fn elect(
     };
     let preferred = partition.replicas.first().copied();
     let leader = partition.leader;
-    let (is_needed, refusal) = match election {
-        Election::Preferred => {
-            (leader != preferred, Refusal::plain(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE))
-        }
+    let (is_needed, error) = match election {
+        Election::Preferred => (
+            leader != preferred,
+            ApiError::without_message(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE),
+        ),
         Election::Online | Election::Another | Election::Unclean => {
-            (leader.is_none(), Refusal::plain(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE))
+            (leader.is_none(), ApiError::without_message(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE))
         }
     };
     if let Some(leader) =
@@ -92,7 +93,7 @@ fn elect(
         return Ok(());
     }
     if !is_needed {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             ErrorCode::ELECTION_NOT_NEEDED,
             "Leader election not needed for topic partition.",
         ));
@@ -106,15 +107,15 @@ fn elect(
         Election::Preferred => elected == preferred,
         Election::Online | Election::Another | Election::Unclean => elected.is_some(),
     };
-    if is_done { Ok(()) } else { Err(refusal) }
+    if is_done { Ok(()) } else { Err(error) }
 }
 
 fn unknown_election(kind: i8, request: &ElectLeadersRequest) -> ElectLeadersResponse {
-    let refused =
-        || Err(Refusal::new(ErrorCode::INVALID_REQUEST, format!("Unknown election type {kind}")));
+    let invalid =
+        || Err(ApiError::new(ErrorCode::INVALID_REQUEST, format!("Unknown election type {kind}")));
     let topics = request.topic_partitions.iter().flatten();
     let results = topics
-        .map(|t| result(&t.topic, t.partitions.iter().map(|index| (*index, refused())).collect()));
+        .map(|t| result(&t.topic, t.partitions.iter().map(|index| (*index, invalid())).collect()));
     ElectLeadersResponse {
         error_code: ErrorCode::INVALID_REQUEST,
         replica_election_results: results.collect(),
@@ -124,7 +125,7 @@ fn unknown_election(kind: i8, request: &ElectLeadersRequest) -> ElectLeadersResp
 
 fn result(
     topic: &str,
-    outcomes: Vec<(PartitionIndex, Result<(), Refusal>)>,
+    outcomes: Vec<(PartitionIndex, Result<(), ApiError>)>,
 ) -> ReplicaElectionResult {
     let partition = |(partition_id, elected)| {
         let (error_code, error_message) = outcome(elected);

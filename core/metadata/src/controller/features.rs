@@ -4,7 +4,7 @@
 
 use super::bootstrap::{METADATA_VERSION, METADATA_VERSION_MIN};
 use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE, STREAMS_FEATURE};
-use super::plan::{Plan, Planner, Refusal, outcome};
+use super::plan::{ApiError, Plan, Planner, outcome};
 use super::record::Record;
 use klamm_config::topic;
 use klamm_protocol::error::ErrorCode;
@@ -151,7 +151,7 @@ impl Planner<'_> {
             .map(|r| record(r, None))
             .collect();
         if !self.image.properties(&Resource::all_brokers()).contains_key(MIN_ISR) {
-            let key = topic::key(MIN_ISR).expect("a name of our own table");
+            let key = topic::key(MIN_ISR).expect("the key is in the table");
             let value =
                 key.effective(&klamm_config::Properties::new(), self.image.layers(self.config)).0;
             records.push(record(
@@ -172,13 +172,13 @@ impl Planner<'_> {
         for update in &request.feature_updates {
             match self.update_feature(version, update, &request.feature_updates) {
                 Ok(more) => records.extend(more),
-                Err(refusal) => return Plan { records: Vec::new(), response: refused(refusal) },
+                Err(error) => return Plan { records: Vec::new(), response: error_response(error) },
             }
         }
         if request.validate_only {
             records.clear();
         }
-        Plan { records, response: accepted(version, request) }
+        Plan { records, response: success_response(version, request) }
     }
 
     fn update_feature(
@@ -186,39 +186,39 @@ impl Planner<'_> {
         version: i16,
         update: &FeatureUpdateKey,
         all: &[FeatureUpdateKey],
-    ) -> Result<Vec<Record>, Refusal> {
+    ) -> Result<Vec<Record>, ApiError> {
         let name = update.feature.as_str();
         let wanted = update.max_version_level;
-        let no = |why: String| {
-            Err(Refusal::new(
+        let reject = |why: String| {
+            Err(ApiError::new(
                 ErrorCode::INVALID_UPDATE_VERSION,
                 format!("Invalid update version {wanted} for feature {name}. {why}"),
             ))
         };
         let Some(direction) = Direction::of(version, update) else {
-            return no("The controller does not support the given upgrade type.".to_owned());
+            return reject("The controller does not support the given upgrade type.".to_owned());
         };
         if wanted < 0 {
-            return no("A feature version cannot be less than 0.".to_owned());
+            return reject("A feature version cannot be less than 0.".to_owned());
         }
         if name == KRAFT_FEATURE {
-            return no("It can only be upgraded to 1.".to_owned());
+            return reject("It can only be upgraded to 1.".to_owned());
         }
         if let Some(why) = self.reason_not_supported(name, wanted) {
-            return no(why);
+            return reject(why);
         }
-        let now = self.image.features().get(name).copied().unwrap_or(0);
-        if wanted < now && direction == Direction::Upgrade {
+        let current = self.image.features().get(name).copied().unwrap_or(0);
+        if wanted < current && direction == Direction::Upgrade {
             let why = "Can't downgrade the version of this feature without setting the upgrade \
                        type to either safe or unsafe downgrade.";
-            return no(why.to_owned());
+            return reject(why.to_owned());
         }
-        if wanted > now && direction != Direction::Upgrade {
-            return no("Can't downgrade to a newer version.".to_owned());
+        if wanted > current && direction != Direction::Upgrade {
+            return reject("Can't downgrade to a newer version.".to_owned());
         }
         if name == METADATA_FEATURE {
             return self
-                .check_metadata_version(now, wanted, direction)
+                .check_metadata_version(current, wanted, direction)
                 .map(|()| vec![level(name, wanted)]);
         }
         let metadata =
@@ -226,7 +226,7 @@ impl Planner<'_> {
         let metadata =
             metadata.or_else(|| self.image.features().get(METADATA_FEATURE).copied()).unwrap_or(0);
         if name == ELR_FEATURE && wanted > 0 && metadata < METADATA_VERSION_OF_ELR {
-            return no(format!(
+            return reject(format!(
                 "{name} could not be set to {wanted} because it depends on {METADATA_FEATURE} \
                  level {METADATA_VERSION_OF_ELR}"
             ));
@@ -234,12 +234,12 @@ impl Planner<'_> {
         if let Some(partition) =
             self.partition_awaiting_elr().filter(|_| name == ELR_FEATURE && wanted == 0)
         {
-            return no(format!(
+            return reject(format!(
                 "{partition} has no leader, and this change would discard its eligible leader \
                  replicas. Start its brokers first."
             ));
         }
-        Ok(self.switch(name, now, wanted))
+        Ok(self.level_change_records(name, current, wanted))
     }
 
     /// A partition whose leader can only be elected from its ELR or last known ELR.
@@ -269,18 +269,18 @@ impl Planner<'_> {
         std::iter::once(local)
             .chain(brokers)
             .chain(controllers)
-            .find_map(|(who, range)| lacks(&who, range, level))
+            .find_map(|(node, range)| unsupported_reason(&node, range, level))
     }
 
     /// A downgrade is safe only between versions with the same record formats. klamm writes only
     /// one version, so it rejects all downgrades.
     fn check_metadata_version(
         &self,
-        now: i16,
+        current: i16,
         wanted: i16,
         direction: Direction,
-    ) -> Result<(), Refusal> {
-        if wanted >= now {
+    ) -> Result<(), ApiError> {
+        if wanted >= current {
             return Ok(());
         }
         let why = match direction {
@@ -292,15 +292,15 @@ impl Planner<'_> {
                  information."
             }
         };
-        Err(Refusal::new(
+        Err(ApiError::new(
             ErrorCode::INVALID_UPDATE_VERSION,
             format!("Invalid metadata.version {wanted}. {why}"),
         ))
     }
 
-    fn switch(&self, name: &str, now: i16, wanted: i16) -> Vec<Record> {
+    fn level_change_records(&self, name: &str, current: i16, wanted: i16) -> Vec<Record> {
         let mut records = vec![level(name, wanted)];
-        match (name == ELR_FEATURE, now, wanted) {
+        match (name == ELR_FEATURE, current, wanted) {
             (true, 0, 1..) => records.extend(self.unify_min_isr()),
             // The ELR is no longer maintained, and a stale one would be trusted if the feature is
             // enabled again.
@@ -311,13 +311,17 @@ impl Planner<'_> {
     }
 }
 
-fn lacks(who: &str, range: Option<RangeInclusive<i16>>, level: i16) -> Option<String> {
+fn unsupported_reason(
+    node: &str,
+    range: Option<RangeInclusive<i16>>,
+    level: i16,
+) -> Option<String> {
     match range {
         None if level == 0 => None,
-        None => Some(format!("{who} does not support this feature.")),
+        None => Some(format!("{node} does not support this feature.")),
         Some(range) if range.contains(&level) => None,
         Some(range) => {
-            Some(format!("{who} only supports versions {}-{}", range.start(), range.end()))
+            Some(format!("{node} only supports versions {}-{}", range.start(), range.end()))
         }
     }
 }
@@ -328,7 +332,7 @@ fn level(name: &str, feature_level: i16) -> Record {
 
 /// Plans a request that may also upgrade `kraft.version` to 1. The quorum does that itself, so this
 /// returns whether it must.
-pub fn plan_beside_kraft(
+pub fn plan_with_kraft_upgrade(
     planner: &mut Planner<'_>,
     version: i16,
     request: &UpdateFeaturesRequest,
@@ -345,18 +349,18 @@ pub fn plan_beside_kraft(
     {
         return (plan, false);
     }
-    (Plan { response: accepted(version, request), ..plan }, true)
+    (Plan { response: success_response(version, request), ..plan }, true)
 }
 
 /// The plan for when the quorum cannot upgrade `kraft.version`: no feature changes.
-pub fn kraft_refusal(why: String) -> Plan<UpdateFeaturesResponse> {
+pub fn kraft_upgrade_error(why: String) -> Plan<UpdateFeaturesResponse> {
     Plan {
         records: Vec::new(),
-        response: refused(Refusal::new(ErrorCode::INVALID_UPDATE_VERSION, why)),
+        response: error_response(ApiError::new(ErrorCode::INVALID_UPDATE_VERSION, why)),
     }
 }
 
-fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResponse {
+fn success_response(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResponse {
     let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
         feature: update.feature.clone(),
         error_code: ErrorCode::NONE,
@@ -370,11 +374,11 @@ fn accepted(version: i16, request: &UpdateFeaturesRequest) -> UpdateFeaturesResp
     UpdateFeaturesResponse { error_message: None, results, ..Default::default() }
 }
 
-fn refused(refusal: Refusal) -> UpdateFeaturesResponse {
-    let (error_code, message) = outcome(Err(refusal));
-    let words = message.unwrap_or_default();
+fn error_response(error: ApiError) -> UpdateFeaturesResponse {
+    let (error_code, message) = outcome(Err(error));
+    let why = message.unwrap_or_default();
     let error_message = Some(format!(
-        "The update failed for all features since the following feature had an error: {words}"
+        "The update failed for all features since the following feature had an error: {why}"
     ));
     UpdateFeaturesResponse { error_code, error_message, ..Default::default() }
 }

@@ -30,7 +30,10 @@ impl Draft<'_> {
             let Some(registration) = self.broker(broker).filter(|b| !b.is_fenced).cloned() else {
                 continue;
             };
-            changes.push(BrokerRegistrationChangeRecord { fenced: 1, ..of(broker, &registration) });
+            changes.push(BrokerRegistrationChangeRecord {
+                fenced: 1,
+                ..registration_change(broker, &registration)
+            });
             self.set_broker(broker, Registration { is_fenced: true, ..registration });
         }
         for broker in changes.iter().map(|change| change.broker_id) {
@@ -49,7 +52,10 @@ impl Draft<'_> {
         let Some(registration) = self.broker(broker).filter(|b| b.is_fenced).cloned() else {
             return;
         };
-        let change = BrokerRegistrationChangeRecord { fenced: -1, ..of(broker, &registration) };
+        let change = BrokerRegistrationChangeRecord {
+            fenced: -1,
+            ..registration_change(broker, &registration)
+        };
         self.set_broker(broker, Registration { is_fenced: false, ..registration });
         self.push(Record::BrokerRegistrationChange(change));
         let waiting: Vec<PartitionId> = self.image().leaderless().iter().copied().collect();
@@ -57,13 +63,13 @@ impl Draft<'_> {
     }
 
     /// Starts a broker's controlled shutdown, and moves its leaderships to other replicas.
-    pub(super) fn stop(&mut self, broker: BrokerId) {
+    pub(super) fn start_controlled_shutdown(&mut self, broker: BrokerId) {
         let Some(registration) = self.broker(broker).filter(|b| !b.is_stopping).cloned() else {
             return;
         };
         let change = BrokerRegistrationChangeRecord {
             in_controlled_shutdown: 1,
-            ..of(broker, &registration)
+            ..registration_change(broker, &registration)
         };
         self.set_broker(broker, Registration { is_stopping: true, ..registration });
         self.push(Record::BrokerRegistrationChange(change));
@@ -124,7 +130,7 @@ impl Draft<'_> {
         }
         let change = BrokerRegistrationChangeRecord {
             log_dirs: online.clone(),
-            ..of(broker, &registration)
+            ..registration_change(broker, &registration)
         };
         self.set_broker(broker, Registration { directories: online, ..registration });
         let affected = self.assigned(broker, |partition| {
@@ -146,23 +152,26 @@ impl Draft<'_> {
             .collect()
     }
 
-    /// Changes each partition to the target that `towards` derives from its current state, with the
+    /// Changes each partition to the target that `update_target` derives from its current state, with the
     /// kind of election that its topic allows.
     pub(super) fn update_partitions(
         &mut self,
         ids: Vec<PartitionId>,
-        towards: impl Fn(&Partition, Target) -> Target,
+        update_target: impl Fn(&Partition, Target) -> Target,
     ) {
         for id in ids {
             let election = self.election(id.topic);
             let Some(partition) = self.partition(id) else { continue };
-            let target = towards(partition, Target { election, ..Target::of(partition) });
+            let target = update_target(partition, Target { election, ..Target::of(partition) });
             self.change(id, target);
         }
     }
 }
 
-fn of(broker: BrokerId, registration: &Registration) -> BrokerRegistrationChangeRecord {
+fn registration_change(
+    broker: BrokerId,
+    registration: &Registration,
+) -> BrokerRegistrationChangeRecord {
     BrokerRegistrationChangeRecord {
         broker_id: broker,
         broker_epoch: registration.epoch,

@@ -116,7 +116,7 @@ pub enum Change {
 
 /// A record that is inconsistent with the preceding ones. A controller never writes such a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contradiction(pub String);
+pub struct ReplayError(pub String);
 
 impl Image {
     /// The topic called `name`.
@@ -317,11 +317,11 @@ impl Image {
     ///
     /// # Errors
     /// The record contradicts the image, which is left unchanged.
-    pub fn apply(&mut self, entry: &Entry) -> Result<Change, Contradiction> {
+    pub fn apply(&mut self, entry: &Entry) -> Result<Change, ReplayError> {
         match entry {
             Entry::Cluster(record) => self.replay(record),
             Entry::Security(record) => {
-                self.security.replay(record).map(|()| Change::Other).map_err(Contradiction)
+                self.security.replay(record).map(|()| Change::Other).map_err(ReplayError)
             }
             Entry::Preserved(record) => {
                 self.preserved.replay(record);
@@ -334,7 +334,7 @@ impl Image {
     ///
     /// # Errors
     /// The record contradicts the image, which is left unchanged.
-    pub fn replay(&mut self, record: &Record) -> Result<Change, Contradiction> {
+    pub fn replay(&mut self, record: &Record) -> Result<Change, ReplayError> {
         match record {
             Record::RegisterBroker(record) => Ok(self.register(record)),
             Record::UnregisterBroker(record) => self.unregister(record),
@@ -373,11 +373,12 @@ impl Image {
             .iter()
             .map(|e| (e.name.clone(), e.host.clone(), e.port, e.security_protocol))
             .collect();
-        let former = self.brokers.get(&record.broker_id).and_then(|former| former.last_served);
+        let former =
+            self.brokers.get(&record.broker_id).and_then(|former| former.last_unfenced_epoch);
         let registration = Registration {
             incarnation: record.incarnation_id,
             epoch: record.broker_epoch,
-            last_served: if record.fenced { former } else { Some(record.broker_epoch) },
+            last_unfenced_epoch: if record.fenced { former } else { Some(record.broker_epoch) },
             is_fenced: record.fenced,
             is_stopping: record.in_controlled_shutdown,
             rack: record.rack.clone(),
@@ -393,11 +394,11 @@ impl Image {
         Change::Other
     }
 
-    fn unregister(&mut self, record: &UnregisterBrokerRecord) -> Result<Change, Contradiction> {
+    fn unregister(&mut self, record: &UnregisterBrokerRecord) -> Result<Change, ReplayError> {
         let id = record.broker_id;
         match self.brokers.get(&id).map(|b| b.epoch) {
-            None => refuse(format!("cannot unregister broker {id}: it is not registered")),
-            Some(epoch) if epoch != record.broker_epoch => refuse(format!(
+            None => replay_error(format!("cannot unregister broker {id}: it is not registered")),
+            Some(epoch) if epoch != record.broker_epoch => replay_error(format!(
                 "cannot unregister broker {id}: the record has epoch {}, expected {epoch}",
                 record.broker_epoch
             )),
@@ -429,21 +430,21 @@ impl Image {
     fn change_registration(
         &mut self,
         record: &BrokerRegistrationChangeRecord,
-    ) -> Result<Change, Contradiction> {
+    ) -> Result<Change, ReplayError> {
         let Some(broker) = self.brokers.get_mut(&record.broker_id) else {
-            return refuse(format!(
+            return replay_error(format!(
                 "cannot change broker {}: it is not registered",
                 record.broker_id
             ));
         };
         if broker.epoch != record.broker_epoch {
-            return refuse(format!(
+            return replay_error(format!(
                 "cannot change broker {}: the record has epoch {}, expected {}",
                 record.broker_id, record.broker_epoch, broker.epoch
             ));
         }
         match record.fenced {
-            -1 => (broker.is_fenced, broker.last_served) = (false, Some(broker.epoch)),
+            -1 => (broker.is_fenced, broker.last_unfenced_epoch) = (false, Some(broker.epoch)),
             1 => broker.is_fenced = true,
             _ => {}
         }
@@ -454,7 +455,7 @@ impl Image {
         Ok(Change::Other)
     }
 
-    fn fence(&mut self, id: BrokerId, epoch: i64, fenced: bool) -> Result<Change, Contradiction> {
+    fn fence(&mut self, id: BrokerId, epoch: i64, fenced: bool) -> Result<Change, ReplayError> {
         let fenced = if fenced { 1 } else { -1 };
         self.change_registration(&BrokerRegistrationChangeRecord {
             broker_id: id,
@@ -489,11 +490,11 @@ impl Image {
         Change::ElrCleared { partitions }
     }
 
-    fn create_topic(&mut self, record: &TopicRecord) -> Result<Change, Contradiction> {
+    fn create_topic(&mut self, record: &TopicRecord) -> Result<Change, ReplayError> {
         if self.names.contains_key(record.name.as_str())
             || self.topics.contains_key(&record.topic_id)
         {
-            return refuse(format!(
+            return replay_error(format!(
                 "cannot create topic {} ({}): it already exists",
                 record.name, record.topic_id
             ));
@@ -507,9 +508,9 @@ impl Image {
         Ok(Change::TopicCreated { topic: record.topic_id })
     }
 
-    fn remove_topic(&mut self, id: Uuid) -> Result<Change, Contradiction> {
+    fn remove_topic(&mut self, id: Uuid) -> Result<Change, ReplayError> {
         let Some(topic) = self.topics.remove(&id) else {
-            return refuse(format!("cannot remove topic {id}: it does not exist"));
+            return replay_error(format!("cannot remove topic {id}: it does not exist"));
         };
         for (index, partition) in &topic.partitions {
             self.index.update(PartitionId { topic: id, index: *index }, Some(partition), None);
@@ -519,11 +520,13 @@ impl Image {
         Ok(Change::TopicDeleted { topic: id, name: topic.name.clone() })
     }
 
-    fn create_partition(&mut self, record: &PartitionRecord) -> Result<Change, Contradiction> {
+    fn create_partition(&mut self, record: &PartitionRecord) -> Result<Change, ReplayError> {
         let id = record.topic_id;
         let index = record.partition_id;
         let Some(topic) = self.topics.get_mut(&id).map(Arc::make_mut) else {
-            return refuse(format!("cannot add partition {index}: topic {id} does not exist"));
+            return replay_error(format!(
+                "cannot add partition {index}: topic {id} does not exist"
+            ));
         };
         let partition = Partition::of(record);
         partition.check(&topic.name, index)?;
@@ -536,10 +539,7 @@ impl Image {
         Ok(Change::PartitionCreated { topic: id, index })
     }
 
-    fn change_partition(
-        &mut self,
-        record: &PartitionChangeRecord,
-    ) -> Result<Change, Contradiction> {
+    fn change_partition(&mut self, record: &PartitionChangeRecord) -> Result<Change, ReplayError> {
         let id = record.topic_id;
         let index = record.partition_id;
         let known =
@@ -547,7 +547,7 @@ impl Image {
                 topic.partitions.get_mut(&index).map(|p| (topic.name.clone(), p))
             });
         let Some((name, partition)) = known else {
-            return refuse(format!(
+            return replay_error(format!(
                 "cannot change partition {index} of topic {id}: it does not exist"
             ));
         };
@@ -558,9 +558,9 @@ impl Image {
         Ok(Change::PartitionChanged { topic: id, index })
     }
 
-    fn configure(&mut self, record: &ConfigRecord) -> Result<Change, Contradiction> {
+    fn configure(&mut self, record: &ConfigRecord) -> Result<Change, ReplayError> {
         let Some(kind) = ResourceKind::of(record.resource_type) else {
-            return refuse(format!(
+            return replay_error(format!(
                 "config record for unknown resource type {}",
                 record.resource_type
             ));
@@ -581,9 +581,9 @@ impl Image {
         Ok(if is_counter { Change::Other } else { Change::Configured { resource } })
     }
 
-    fn advance_producer_ids(&mut self, next: ProducerId) -> Result<Change, Contradiction> {
+    fn advance_producer_ids(&mut self, next: ProducerId) -> Result<Change, ReplayError> {
         if next.0 < self.next_producer_id {
-            return refuse(format!(
+            return replay_error(format!(
                 "the next producer id {next} is below the current one, {}",
                 self.next_producer_id
             ));
@@ -593,6 +593,6 @@ impl Image {
     }
 }
 
-pub(super) fn refuse<T>(why: String) -> Result<T, Contradiction> {
-    Err(Contradiction(why))
+pub(super) fn replay_error<T>(why: String) -> Result<T, ReplayError> {
+    Err(ReplayError(why))
 }

@@ -2,7 +2,7 @@
 //! topic.
 
 use super::image::Resource;
-use super::plan::{Planner, Refusal};
+use super::plan::{ApiError, Planner};
 use klamm_config::{Properties, TopicConfig, broker};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::name;
@@ -12,7 +12,7 @@ const PROTECTION: &str = "internal.topic.protection.enable";
 impl Planner<'_> {
     /// Refuses an action on an internal topic, unless the operator has turned the protection off.
     /// `what` says what it would do.
-    pub(super) fn protect_internal_topic(&self, topic: &str, what: &str) -> Result<(), Refusal> {
+    pub(super) fn protect_internal_topic(&self, topic: &str, what: &str) -> Result<(), ApiError> {
         let key = broker::key(PROTECTION).expect("the property is in the key table");
         if !name::is_internal(topic)
             || self.image.layers(self.config).of(key).0.as_deref() == Some("false")
@@ -23,7 +23,7 @@ impl Planner<'_> {
             "{topic} is an internal topic. {what}. To do it anyway, first set the cluster config \
              {PROTECTION}=false."
         );
-        Err(Refusal::new(ErrorCode::POLICY_VIOLATION, message))
+        Err(ApiError::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
     /// Refuses configs under which an internal topic would begin to lose records that its
@@ -32,7 +32,7 @@ impl Planner<'_> {
         &self,
         topic: &str,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         if !name::is_internal(topic) {
             return Ok(());
         }

@@ -102,34 +102,35 @@ fn alter(
     let election = draft.election(id.topic);
     let min_isr = draft.min_isr(id.topic);
     let partition = draft.partition(id).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let wanted = wanted(requested);
+    let proposed = proposed(requested);
     check_epochs(partition, leader, requested)?;
-    validate_isr(partition, leader, &wanted, requested.leader_recovery_state)?;
-    if !wanted.iter().all(|member| is_eligible(draft, partition, member)) {
+    validate_isr(partition, leader, &proposed, requested.leader_recovery_state)?;
+    if !proposed.iter().all(|member| is_eligible(draft, partition, member)) {
         return Err(ErrorCode::INELIGIBLE_REPLICA);
     }
-    let wanted: Vec<BrokerId> = wanted.iter().map(|member| member.broker_id).collect();
-    let isr: Vec<BrokerId> = wanted
+    let proposed: Vec<BrokerId> = proposed.iter().map(|member| member.broker_id).collect();
+    let isr: Vec<BrokerId> = proposed
         .iter()
         .copied()
-        .filter(|id| !demotions.excludes_from_isr(draft, partition, min_isr, &wanted, *id))
+        .filter(|id| !demotions.excludes_from_isr(draft, partition, min_isr, &proposed, *id))
         .collect();
     // A proposal of the current ISR withdraws the earlier ones: no copy of them may be accepted any
     // more.
-    let is_touched = isr.iter().collect::<SortedSet<_>>() == partition.isr.iter().collect();
-    if is_touched && isr.len() < wanted.len() {
+    let bumps_partition_epoch =
+        isr.iter().collect::<SortedSet<_>>() == partition.isr.iter().collect();
+    if bumps_partition_epoch && isr.len() < proposed.len() {
         probe!("a demoted replica is kept out of the ISR");
         return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
     }
     let target = Target {
-        is_touched,
+        bumps_partition_epoch,
         isr,
         is_recovering: requested.leader_recovery_state == 1,
         election,
         ..Target::of(partition)
     };
     draft.change_for_leader(id, target);
-    let after = draft.partition(id).expect("looked at above");
+    let after = draft.partition(id).expect("checked above");
     if after.leader != Some(leader) {
         // The change completed a reassignment that replaced the requesting leader. It learns the
         // new leader from the metadata.
@@ -147,7 +148,7 @@ fn alter(
 }
 
 /// The proposed ISR. Requests before version 3 have no broker epochs.
-fn wanted(requested: &PartitionData) -> Vec<BrokerState> {
+fn proposed(requested: &PartitionData) -> Vec<BrokerState> {
     if requested.new_isr_with_epochs.is_empty() {
         requested
             .new_isr
@@ -188,15 +189,17 @@ fn check_epochs(
 fn validate_isr(
     partition: &Partition,
     leader: BrokerId,
-    wanted: &[BrokerState],
+    proposed: &[BrokerState],
     recovery: i8,
 ) -> Result<(), ErrorCode> {
     let is_replica = |member: &BrokerState| partition.replicas.contains(&member.broker_id);
     let is_duplicate = |(at, member): (usize, &BrokerState)| {
-        wanted[..at].iter().any(|one| one.broker_id == member.broker_id)
+        proposed[..at].iter().any(|one| one.broker_id == member.broker_id)
     };
-    let has_leader = wanted.iter().any(|member| member.broker_id == leader);
-    if !wanted.iter().all(is_replica) || wanted.iter().enumerate().any(is_duplicate) || !has_leader
+    let has_leader = proposed.iter().any(|member| member.broker_id == leader);
+    if !proposed.iter().all(is_replica)
+        || proposed.iter().enumerate().any(is_duplicate)
+        || !has_leader
     {
         return Err(ErrorCode::INVALID_REQUEST);
     }
@@ -204,7 +207,7 @@ fn validate_isr(
     // returns to the recovering state.
     match recovery {
         0 => Ok(()),
-        1 if partition.is_recovering && wanted.len() == 1 => Ok(()),
+        1 if partition.is_recovering && proposed.len() == 1 => Ok(()),
         _ => Err(ErrorCode::INVALID_REQUEST),
     }
 }

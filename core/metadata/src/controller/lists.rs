@@ -23,8 +23,10 @@ pub fn reassignments(
         let indexes: SortedSet<&PartitionIndex> = wanted
             .map_or_else(|| topic.partitions.keys().collect(), |wanted| wanted.iter().collect());
         let found = indexes.into_iter().filter_map(|index| topic.partitions.get_key_value(index));
-        let partitions: Vec<_> =
-            found.filter(|(_, p)| p.is_moving()).map(|(index, p)| ongoing(*index, p)).collect();
+        let partitions: Vec<_> = found
+            .filter(|(_, p)| p.is_reassigning())
+            .map(|(index, p)| ongoing(*index, p))
+            .collect();
         (!partitions.is_empty())
             .then(|| OngoingTopicReassignment { name: name.to_owned(), partitions })
     };

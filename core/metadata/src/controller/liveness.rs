@@ -38,7 +38,7 @@ const SUSPICION_EXPIRY: Duration = Duration::from_secs(120);
 
 const _: () = assert!(
     BACKOFF_MAX.as_secs() < SUSPICION_EXPIRY.as_secs(),
-    "a broker must be able to prove itself before it is trusted again"
+    "a suspicion must outlast the longest backoff"
 );
 
 /// The sessions of brokers with the active controller.
@@ -62,7 +62,7 @@ struct LastHeartbeat {
     /// How far it has replayed the metadata.
     metadata: Offset,
     /// The offset that the other brokers must replay before this one may shut down.
-    handed_over: Option<Offset>,
+    controlled_shutdown_offset: Option<Offset>,
 }
 
 /// How often a broker was suspected recently.
@@ -79,16 +79,16 @@ struct Suspicion {
 enum BrokerState {
     Fenced,
     Unfenced,
-    Stopping,
+    ControlledShutdown,
     /// It may shut down.
-    Released,
+    ShutdownNow,
 }
 
 impl BrokerState {
     fn of(broker: &Registration) -> Self {
         match (broker.is_fenced, broker.is_stopping) {
             (true, _) => Self::Fenced,
-            (false, true) => Self::Stopping,
+            (false, true) => Self::ControlledShutdown,
             (false, false) => Self::Unfenced,
         }
     }
@@ -147,7 +147,11 @@ impl Liveness {
             self.suspicions.retain(|suspect, _| *suspect != broker || !is_new);
             self.heartbeats.insert(
                 request.broker_id,
-                LastHeartbeat { at: now, metadata: Offset::UNKNOWN, handed_over: None },
+                LastHeartbeat {
+                    at: now,
+                    metadata: Offset::UNKNOWN,
+                    controlled_shutdown_offset: None,
+                },
             );
         }
         plan
@@ -180,22 +184,27 @@ impl Liveness {
         // This comes first, so that no replica in a failed directory is elected.
         draft.fail_directories(id, &request.offline_log_dirs);
         match next {
-            BrokerState::Fenced | BrokerState::Released => draft.fence(&[id]),
+            BrokerState::Fenced | BrokerState::ShutdownNow => draft.fence(&[id]),
             BrokerState::Unfenced => draft.unfence(id),
-            BrokerState::Stopping => draft.stop(id),
+            BrokerState::ControlledShutdown => draft.start_controlled_shutdown(id),
         }
         let records = draft.finish();
         let end = at.plus(i64::try_from(records.len()).expect("bounded by the partitions"));
-        let before = self.heartbeats.get(&id).and_then(|h| h.handed_over);
-        let handed_over = (next == BrokerState::Stopping).then(|| before.unwrap_or(end.plus(-1)));
+        let before = self.heartbeats.get(&id).and_then(|h| h.controlled_shutdown_offset);
+        let controlled_shutdown_offset =
+            (next == BrokerState::ControlledShutdown).then(|| before.unwrap_or(end.plus(-1)));
         self.heartbeats.insert(
             id,
-            LastHeartbeat { at: now, metadata: request.current_metadata_offset, handed_over },
+            LastHeartbeat {
+                at: now,
+                metadata: request.current_metadata_offset,
+                controlled_shutdown_offset,
+            },
         );
         let response = BrokerHeartbeatResponse {
             is_caught_up: is_caught_up(broker, request),
-            is_fenced: matches!(next, BrokerState::Fenced | BrokerState::Released),
-            should_shut_down: next == BrokerState::Released,
+            is_fenced: matches!(next, BrokerState::Fenced | BrokerState::ShutdownNow),
+            should_shut_down: next == BrokerState::ShutdownNow,
             ..Default::default()
         };
         Plan { records, response }
@@ -210,48 +219,52 @@ impl Liveness {
     ) -> BrokerState {
         let id = request.broker_id;
         match BrokerState::of(broker) {
-            BrokerState::Fenced | BrokerState::Released if request.want_shut_down => {
-                BrokerState::Released
+            BrokerState::Fenced | BrokerState::ShutdownNow if request.want_shut_down => {
+                BrokerState::ShutdownNow
             }
-            BrokerState::Fenced | BrokerState::Released
+            BrokerState::Fenced | BrokerState::ShutdownNow
                 if request.want_fence || !is_caught_up(broker, request) =>
             {
                 BrokerState::Fenced
             }
-            BrokerState::Fenced | BrokerState::Released
+            BrokerState::Fenced | BrokerState::ShutdownNow
                 if self.suspicions.get(&id).is_some_and(|s| now < s.until) =>
             {
                 probe!("a flapping broker has to wait before it is unfenced");
                 BrokerState::Fenced
             }
-            BrokerState::Fenced | BrokerState::Released => BrokerState::Unfenced,
+            BrokerState::Fenced | BrokerState::ShutdownNow => BrokerState::Unfenced,
             BrokerState::Unfenced if request.want_fence && request.want_shut_down => {
-                BrokerState::Released
+                BrokerState::ShutdownNow
             }
             BrokerState::Unfenced if request.want_fence => BrokerState::Fenced,
             BrokerState::Unfenced if request.want_shut_down && image.leads(id) => {
-                BrokerState::Stopping
+                BrokerState::ControlledShutdown
             }
-            BrokerState::Unfenced if request.want_shut_down => BrokerState::Released,
+            BrokerState::Unfenced if request.want_shut_down => BrokerState::ShutdownNow,
             BrokerState::Unfenced => BrokerState::Unfenced,
-            BrokerState::Stopping if image.leads(id) || !self.is_handed_over(image, id) => {
-                BrokerState::Stopping
+            BrokerState::ControlledShutdown
+                if image.leads(id) || !self.is_handover_replayed(image, id) =>
+            {
+                BrokerState::ControlledShutdown
             }
-            BrokerState::Stopping => BrokerState::Released,
+            BrokerState::ControlledShutdown => BrokerState::ShutdownNow,
         }
     }
 
     /// Whether every active broker has replayed the records that moved a stopping broker's
     /// leaderships. Otherwise their clients would be sent to a leader that is gone. A new
     /// controller does not know that offset, and uses the log end at the next heartbeat instead.
-    fn is_handed_over(&self, image: &Image, broker: BrokerId) -> bool {
-        let Some(handed_over) = self.heartbeats.get(&broker).and_then(|h| h.handed_over) else {
+    fn is_handover_replayed(&self, image: &Image, broker: BrokerId) -> bool {
+        let Some(controlled_shutdown_offset) =
+            self.heartbeats.get(&broker).and_then(|h| h.controlled_shutdown_offset)
+        else {
             return false;
         };
         let active = image.brokers().iter().filter(|(_, b)| b.is_active());
         let mut metadata =
             active.map(|(id, _)| self.heartbeats.get(id).map_or(Offset::UNKNOWN, |h| h.metadata));
-        metadata.all(|replayed| replayed >= handed_over)
+        metadata.all(|replayed| replayed >= controlled_shutdown_offset)
     }
 
     /// Fences the brokers whose sessions have expired, and returns them. Propose each plan, and

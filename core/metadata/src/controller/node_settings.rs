@@ -35,13 +35,13 @@ pub struct NodeSettings {
 
 impl NodeSettings {
     pub fn of_file(fixed: &Properties) -> Self {
-        let deleting = SETTINGS
+        let deletion_settings = SETTINGS
             .iter()
             .filter_map(|setting| Some((setting.name.to_owned(), setting.value_in(fixed)?)));
-        let admitting = ACCESS_KEYS
+        let access_settings = ACCESS_KEYS
             .into_iter()
             .filter_map(|key| Some((key.to_owned(), fixed.get(key)?.trim().to_owned())));
-        Self { values: deleting.chain(admitting).collect(), kept: Vec::new() }
+        Self { values: deletion_settings.chain(access_settings).collect(), kept: Vec::new() }
     }
 
     /// The names of the features to register.

@@ -1,7 +1,7 @@
 //! The metadata of one partition, and how records change it.
 
 use super::draft::directory;
-use super::image::{Contradiction, Registration, refuse};
+use super::image::{Registration, ReplayError, replay_error};
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
 use klamm_protocol::wire::api::broker_heartbeat::KlammTieredStart;
 use klamm_protocol::wire::records::metadata::{PartitionChangeRecord, PartitionRecord};
@@ -135,7 +135,7 @@ impl Partition {
     /// Whether the ISR would fall below its minimum without the replica on `broker`, while another
     /// replica is already out of sync. `min` is the configured value, as in [`Self::min_isr`].
     #[must_use]
-    pub fn needs(&self, broker: BrokerId, min: usize) -> bool {
+    pub fn is_needed_for_min_isr(&self, broker: BrokerId, min: usize) -> bool {
         self.isr.contains(&broker)
             && self.isr.len() == self.min_isr(min)
             && self.isr.len() < self.replicas.len()
@@ -143,7 +143,7 @@ impl Partition {
 
     /// Whether a reassignment is in progress.
     #[must_use]
-    pub fn is_moving(&self) -> bool {
+    pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
@@ -198,23 +198,23 @@ impl Partition {
             && !self.has_only_former_members(record.leader)
     }
 
-    pub(super) fn check(&self, topic: &str, index: PartitionIndex) -> Result<(), Contradiction> {
+    pub(super) fn check(&self, topic: &str, index: PartitionIndex) -> Result<(), ReplayError> {
         if self.replicas.is_empty() {
-            return refuse(format!("{topic}-{index} has no replicas"));
+            return replay_error(format!("{topic}-{index} has no replicas"));
         }
-        if let Some(stranger) = self.isr.iter().find(|member| !self.replicas.contains(member)) {
-            return refuse(format!(
-                "{topic}-{index}: broker {stranger} is in the ISR but is not a replica"
+        if let Some(member) = self.isr.iter().find(|member| !self.replicas.contains(member)) {
+            return replay_error(format!(
+                "{topic}-{index}: broker {member} is in the ISR but is not a replica"
             ));
         }
-        if let Some(both) = self.isr.iter().find(|member| self.elr.contains(member)) {
-            return refuse(format!(
-                "{topic}-{index}: broker {both} is in both the ISR and the ELR"
+        if let Some(member) = self.isr.iter().find(|member| self.elr.contains(member)) {
+            return replay_error(format!(
+                "{topic}-{index}: broker {member} is in both the ISR and the ELR"
             ));
         }
         match self.leader {
             Some(leader) if !self.isr.contains(&leader) => {
-                refuse(format!("{topic}-{index}: leader {leader} is not in the ISR"))
+                replay_error(format!("{topic}-{index}: leader {leader} is not in the ISR"))
             }
             Some(_) | None => Ok(()),
         }

@@ -8,7 +8,7 @@
 //!
 //! It does no I/O: the owner of the log reports appends, truncations and commits.
 
-use super::image::{Change, Contradiction, Image};
+use super::image::{Change, Image, ReplayError};
 use super::record::{self, Entry, Record};
 use klamm_protocol::id::Offset;
 use klamm_protocol::mutant;
@@ -141,7 +141,7 @@ impl Controller {
     ///
     /// # Errors
     /// The batch cannot be decoded, which makes the log unusable. The message is for the operator.
-    pub fn take_in(&mut self, batch: &Batch) -> Result<(), String> {
+    pub fn append(&mut self, batch: &Batch) -> Result<(), String> {
         let base = batch.header().base_offset;
         let end = batch.header().next_offset();
         assert!(base >= self.end, "a batch at {base} of a metadata log that ends at {}", self.end);
@@ -157,7 +157,7 @@ impl Controller {
     }
 
     /// Adds a control batch, which does not affect the image.
-    pub fn pass(&mut self, header: &BatchHeader) {
+    pub fn append_control(&mut self, header: &BatchHeader) {
         let base = header.base_offset;
         let end = header.next_offset();
         assert!(
@@ -176,9 +176,13 @@ impl Controller {
 
     /// Reports that the log was truncated to `to`. Returns the proposals that are permanently lost,
     /// because the new leader does not have them.
-    pub fn cut(&mut self, to: Offset) -> Vec<CommitId> {
-        assert!(to >= self.applied, "committed metadata is cut at {to}, below {}", self.applied);
-        assert!(!self.is_active(), "only the log of a follower is cut");
+    pub fn truncate(&mut self, to: Offset) -> Vec<CommitId> {
+        assert!(
+            to >= self.applied,
+            "committed metadata is truncated at {to}, below {}",
+            self.applied
+        );
+        assert!(!self.is_active(), "only a follower truncates its log");
         while self.uncommitted.back().is_some_and(|last| last.end > to) {
             self.uncommitted.pop_back();
         }
@@ -197,7 +201,7 @@ impl Controller {
             "committed metadata goes back from {} to a snapshot at {end}",
             self.applied
         );
-        assert!(!self.is_active(), "an active controller has all that is committed");
+        assert!(!self.is_active(), "an active controller never restores a snapshot");
         self.unreported_changes.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
         self.transaction = None;
@@ -243,7 +247,7 @@ impl Controller {
     ) -> (CommitId, Option<Batch>) {
         let active = self.active.as_mut().expect("only the active controller proposes");
         for record in &records {
-            if let Err(Contradiction(why)) = active.planned.apply(record) {
+            if let Err(ReplayError(why)) = active.planned.apply(record) {
                 panic!("a plan contradicts the image it was made from: {why}");
             }
         }
@@ -274,7 +278,7 @@ impl Controller {
             ..Committed::default()
         };
         while self.uncommitted.front().is_some_and(|first| first.end <= high) {
-            let first = self.uncommitted.pop_front().expect("looked at above");
+            let first = self.uncommitted.pop_front().expect("checked above");
             for (at, record) in (first.base.0..).zip(first.records) {
                 self.replay(at, record, &mut committed.changes)?;
             }
@@ -308,7 +312,7 @@ impl Controller {
             (record, None) => changes.push(
                 self.committed
                     .apply(&record)
-                    .map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?,
+                    .map_err(|ReplayError(why)| format!("at offset {at}: {why}"))?,
             ),
         }
         Ok(())
@@ -398,7 +402,7 @@ mod tests {
                     (at > 0, 0)
                 );
                 controller
-                    .take_in(
+                    .append(
                         &record::batch(&[record], Timestamp(0))
                             .stamp(Offset(at), klamm_protocol::id::LeaderEpoch(1)),
                     )

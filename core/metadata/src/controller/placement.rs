@@ -11,7 +11,7 @@
 //! for eligibility and error messages.
 
 use super::image::Image;
-use super::plan::Refusal;
+use super::plan::ApiError;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -44,7 +44,7 @@ pub fn place(
         return Err("All brokers are currently fenced or have all their log directories cordoned."
             .to_owned());
     }
-    let factor = usize::try_from(factor).expect("judged before");
+    let factor = usize::try_from(factor).expect("the factor was validated");
     let usable = active.len() + fenced.len();
     if factor > usable {
         return Err(format!(
@@ -113,28 +113,34 @@ fn spread(
 ///
 /// # Errors
 /// INVALID_REPLICA_ASSIGNMENT.
-pub fn judge(image: &Image, replicas: &[BrokerId], factor: Option<usize>) -> Result<(), Refusal> {
-    let no = |why: String| Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
+pub fn validate_assignment(
+    image: &Image,
+    replicas: &[BrokerId],
+    factor: Option<usize>,
+) -> Result<(), ApiError> {
+    let reject = |why: String| Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, why));
     if replicas.is_empty() {
-        return no("The manual partition assignment includes an empty replica list.".to_owned());
+        return reject(
+            "The manual partition assignment includes an empty replica list.".to_owned(),
+        );
     }
     let mut sorted = replicas.to_vec();
     sorted.shared_sort();
     for (at, id) in sorted.iter().enumerate() {
         if !image.brokers().contains_key(id) {
-            return no(format!(
+            return reject(format!(
                 "The manual partition assignment includes broker {id}, but no such broker is \
                  registered."
             ));
         }
         if at > 0 && sorted[at - 1] == *id {
-            return no(format!(
+            return reject(format!(
                 "The manual partition assignment includes the broker {id} more than once."
             ));
         }
     }
     match factor {
-        Some(factor) if factor != replicas.len() => no(format!(
+        Some(factor) if factor != replicas.len() => reject(format!(
             "The manual partition assignment includes a partition with {} replica(s), but this is \
              not consistent with previous partitions, which have {factor} replica(s).",
             replicas.len()

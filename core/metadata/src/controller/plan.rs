@@ -31,13 +31,13 @@ pub struct Planner<'a> {
 
 /// An expected error of an admin request: an error code and its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ApiError {
     pub code: ErrorCode,
     /// Kafka's message. `None` where Kafka sends null.
     pub message: Option<String>,
 }
 
-impl Refusal {
+impl ApiError {
     /// An error with a message.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
@@ -46,16 +46,16 @@ impl Refusal {
 
     /// An error with a null message.
     #[must_use]
-    pub fn plain(code: ErrorCode) -> Self {
+    pub fn without_message(code: ErrorCode) -> Self {
         Self { code, message: None }
     }
 }
 
 /// The error code and message of a result.
 #[must_use]
-pub fn outcome(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
+pub fn outcome(result: Result<(), ApiError>) -> (ErrorCode, Option<String>) {
     match result {
         Ok(()) => (ErrorCode::NONE, None),
-        Err(refusal) => (refusal.code, refusal.message),
+        Err(error) => (error.code, error.message),
     }
 }

@@ -13,7 +13,7 @@ use super::change::{Election, Target};
 use super::draft::Draft;
 use super::image::Partition;
 use super::placement;
-use super::plan::{Plan, Planner, Refusal, outcome};
+use super::plan::{ApiError, Plan, Planner, outcome};
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -72,8 +72,8 @@ fn reassign(
     name: &str,
     requested: &ReassignablePartition,
     keeps_factor: bool,
-) -> Result<(), Refusal> {
-    let unknown = |message: String| Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
+) -> Result<(), ApiError> {
+    let unknown = |message: String| ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message);
     let topic = draft
         .image()
         .topic(name)
@@ -84,11 +84,11 @@ fn reassign(
     })?;
     let target = match &requested.replicas {
         Some(replicas) => {
-            placement::judge(draft.image(), replicas, None)?;
+            placement::validate_assignment(draft.image(), replicas, None)?;
             if keeps_factor {
                 check_factor_unchanged(partition, replicas.len())?;
             }
-            towards(partition, replicas)
+            reassignment_target(partition, replicas)
         }
         None => {
             let partition = partition.clone();
@@ -105,23 +105,23 @@ fn reassign(
 
 /// Checks that the replication factor stays the same. During a reassignment, the current factor is
 /// that of its target.
-fn check_factor_unchanged(partition: &Partition, wanted: usize) -> Result<(), Refusal> {
-    let now = partition.replicas.len() - partition.removing.len();
-    if now == wanted {
+fn check_factor_unchanged(partition: &Partition, wanted: usize) -> Result<(), ApiError> {
+    let current = partition.replicas.len() - partition.removing.len();
+    if current == wanted {
         return Ok(());
     }
-    let message = format!("The replication factor is changed from {now} to {wanted}");
-    Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, message))
+    let message = format!("The replication factor is changed from {current} to {wanted}");
+    Err(ApiError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message))
 }
 
 /// The adding and the removing replicas are all assigned until the reassignment completes. The
 /// removing ones come last, so that they are elected last.
-fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
+fn reassignment_target(partition: &Partition, wanted: &[BrokerId]) -> Target {
     let original = original(partition);
     // An adding replica that is no longer wanted is dropped immediately, unless it is electable. As
     // a removing replica it would be mistaken for an original one, for which the others have kept
     // tombstones and transaction markers (docs/internals/adr/0007).
-    let counts = |id: &BrokerId| {
+    let is_electable_or_original = |id: &BrokerId| {
         [&original, &partition.isr, &partition.elr, &partition.last_known_elr]
             .iter()
             .any(|ids| ids.contains(id))
@@ -130,7 +130,7 @@ fn towards(partition: &Partition, wanted: &[BrokerId]) -> Target {
         .replicas
         .iter()
         .copied()
-        .filter(|id| !wanted.contains(id) && counts(id))
+        .filter(|id| !wanted.contains(id) && is_electable_or_original(id))
         .collect();
     removing.shared_sort();
     // A replica that the current reassignment is adding remains an adding replica.
@@ -154,9 +154,9 @@ fn cancel(
     id: PartitionId,
     election: Election,
     may_lead: impl Fn(&BrokerId) -> bool,
-) -> Result<Target, Refusal> {
-    if !partition.is_moving() {
-        return Err(Refusal::new(
+) -> Result<Target, ApiError> {
+    if !partition.is_reassigning() {
+        return Err(ApiError::new(
             ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
             "No partition reassignment is in progress.",
         ));
@@ -171,10 +171,10 @@ fn cancel(
              unclean leader election.",
             id.index
         );
-        return Err(Refusal::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
+        return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
     }
     if isr.is_empty() {
-        probe!("a move is given up and only new replicas are in sync");
+        probe!("a reassignment is cancelled while only adding replicas are in sync");
     }
     Ok(Target {
         isr,

@@ -142,7 +142,7 @@ impl Planner<'_> {
         request: &UnregisterBrokerRequest,
     ) -> Plan<UnregisterBrokerResponse> {
         let id = request.broker_id;
-        let refuse = |error_code, message: String| Plan {
+        let error_plan = |error_code, message: String| Plan {
             records: Vec::new(),
             response: UnregisterBrokerResponse {
                 error_code,
@@ -151,7 +151,7 @@ impl Planner<'_> {
             },
         };
         let Some(registration) = self.image.brokers().get(&id) else {
-            return refuse(
+            return error_plan(
                 ErrorCode::BROKER_ID_NOT_REGISTERED,
                 format!("Broker ID {id} is not currently registered"),
             );
@@ -163,7 +163,7 @@ impl Planner<'_> {
                 "Only broker {id} sets {keys}, and the defaults would delete or admit more. \
                  {remedy}."
             );
-            return refuse(ErrorCode::POLICY_VIOLATION, message);
+            return error_plan(ErrorCode::POLICY_VIOLATION, message);
         }
         let mut draft = Draft::new(self);
         draft.set_broker(id, Registration { is_fenced: true, ..registration.clone() });
@@ -218,7 +218,7 @@ impl Draft<'_> {
             let sorted = |dirs: &[Uuid]| dirs.iter().copied().collect::<SortedSet<Uuid>>();
             if former.is_some_and(|former| sorted(&former.directories) != sorted(&request.log_dirs))
             {
-                probe!("a broker registers with other directories than before");
+                probe!("a broker registers with changed directories");
                 self.remove_unplaced_replicas(id);
             }
             if guard!(OldCopyElected, request.klamm_has_crashed) {

@@ -13,7 +13,7 @@ pub struct Registration {
     pub epoch: i64,
     /// The last broker epoch in which it was unfenced, if any. Since then it has received no
     /// records that it could lose.
-    pub last_served: Option<i64>,
+    pub last_unfenced_epoch: Option<i64>,
     /// Whether it is fenced, and so must not lead.
     pub is_fenced: bool,
     /// Whether it is in controlled shutdown.
@@ -58,7 +58,9 @@ impl Registration {
     #[must_use]
     pub(crate) fn is_continued_by(&self, presented: i64) -> bool {
         presented == self.epoch
-            || self.last_served.is_some_and(|served| (served..self.epoch).contains(&presented))
+            || self
+                .last_unfenced_epoch
+                .is_some_and(|unfenced| (unfenced..self.epoch).contains(&presented))
     }
 
     /// Whether a replica in `dir` can be read. An unreported directory counts as online.

@@ -3,7 +3,7 @@
 
 use super::bootstrap::PRODUCER_ID_BLOCK;
 use super::draft::directory;
-use super::image::{Contradiction, Image, Resource, ResourceKind, refuse};
+use super::image::{Image, ReplayError, Resource, ResourceKind, replay_error};
 use super::record::{Entry, Record, read_entries};
 use klamm_config::quorum::SKIPPED_OFFSETS;
 use klamm_config::remote;
@@ -69,11 +69,11 @@ impl Image {
     ///
     /// # Errors
     /// An epoch would overflow.
-    pub fn skip_lost_records(&mut self, offsets: &Range<Offset>) -> Result<(), Contradiction> {
+    pub fn skip_lost_records(&mut self, offsets: &Range<Offset>) -> Result<(), ReplayError> {
         let count = offsets.end.since(offsets.start);
         let raised = |epoch: i32| {
             i32::try_from(i64::from(epoch) + count)
-                .or_else(|_| refuse("too many records are lost".to_owned()))
+                .or_else(|_| replay_error("too many records are lost".to_owned()))
         };
         let cluster = Resource::all_brokers();
         let next_producer_id = ProducerId(self.next_producer_id().0 + count * PRODUCER_ID_BLOCK);

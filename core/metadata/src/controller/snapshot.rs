@@ -3,7 +3,7 @@
 //!
 //! Source: Kafka's `MetadataImage.write`, with the same record order.
 
-use super::image::{Change, Contradiction, Image, Registration, Resource, Topic};
+use super::image::{Change, Image, Registration, ReplayError, Resource, Topic};
 use super::record::{self, Entry, Record};
 use super::registration::ControllerRegistration;
 use bytes::Bytes;
@@ -70,7 +70,7 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
             contents
                 .image
                 .apply(&record)
-                .map_err(|Contradiction(why)| format!("at offset {at}: {why}"))?;
+                .map_err(|ReplayError(why)| format!("at offset {at}: {why}"))?;
         }
     }
     Ok(contents)
@@ -135,13 +135,13 @@ impl Image {
                 }
             }));
         }
-        let unlike = |resource: &&Resource| self.properties(resource) != next.properties(resource);
-        let mut unlike: Vec<&Resource> =
-            self.configured().chain(next.configured()).filter(unlike).collect();
-        unlike.shared_sort();
-        unlike.dedup();
+        let changed = |resource: &&Resource| self.properties(resource) != next.properties(resource);
+        let mut changed: Vec<&Resource> =
+            self.configured().chain(next.configured()).filter(changed).collect();
+        changed.shared_sort();
+        changed.dedup();
         changes.extend(
-            unlike.into_iter().map(|resource| Change::Configured { resource: resource.clone() }),
+            changed.into_iter().map(|resource| Change::Configured { resource: resource.clone() }),
         );
         // Other metadata may differ too, and its consumers need no details.
         changes.push(Change::Other);
@@ -150,19 +150,19 @@ impl Image {
 }
 
 /// A fenced broker may have been unfenced under an earlier registration. That registration is
-/// written first, so that replay restores `last_served`.
+/// written first, so that replay restores `last_unfenced_epoch`.
 fn broker_records(
     id: BrokerId,
     broker: &Registration,
 ) -> impl Iterator<Item = RegisterBrokerRecord> {
     let record = broker_record(id, broker);
-    let served = broker.last_served.filter(|_| broker.is_fenced);
-    let served = served.map(|epoch| RegisterBrokerRecord {
+    let unfenced = broker.last_unfenced_epoch.filter(|_| broker.is_fenced);
+    let unfenced = unfenced.map(|epoch| RegisterBrokerRecord {
         broker_epoch: epoch,
         fenced: false,
         ..record.clone()
     });
-    served.into_iter().chain([record])
+    unfenced.into_iter().chain([record])
 }
 
 fn broker_record(id: BrokerId, broker: &Registration) -> RegisterBrokerRecord {

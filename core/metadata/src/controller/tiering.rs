@@ -3,7 +3,7 @@
 
 use super::features::{TIERED_START, TIERED_STORAGE};
 use super::image::{Image, Resource, ResourceKind};
-use super::plan::{Planner, Refusal};
+use super::plan::{ApiError, Planner};
 use super::record::Record;
 use klamm_config::remote::{self, GENERATIONS, ID, ORIGIN, Origin, Owner, RemoteTopicId};
 use klamm_config::{Layers, Properties, topic};
@@ -207,7 +207,7 @@ impl Planner<'_> {
         topic: &str,
         stored: Option<&Properties>,
         after: &Properties,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let layers = self.image.layers(self.config);
         let was_tiered = self.image.remote_id(topic).is_some();
         let enabling = match remote::is_enabled(after, layers) && !was_tiered {
@@ -219,7 +219,7 @@ impl Planner<'_> {
         };
         enabling
             .and_then(|()| remote::validate(was_tiered, stored, after, layers))
-            .map_err(|why| Refusal::new(ErrorCode::INVALID_CONFIG, why))
+            .map_err(|why| ApiError::new(ErrorCode::INVALID_CONFIG, why))
     }
 
     /// Checks that no tiered topic would inherit compaction from these defaults.
@@ -306,9 +306,9 @@ impl Planner<'_> {
     }
 
     /// Lets the brokers claim the bucket that they reach, whatever it holds.
-    pub(super) fn take_over_bucket(&mut self) -> Result<Vec<Record>, Refusal> {
+    pub(super) fn take_over_bucket(&mut self) -> Result<Vec<Record>, ApiError> {
         if self.image.last_remote_id().is_none() {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_CONFIG,
                 "No topic of this cluster has been tiered.".to_owned(),
             ));
@@ -342,7 +342,7 @@ impl Planner<'_> {
 }
 
 /// Removes the origin from the configs of a new topic.
-pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, Refusal> {
+pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, ApiError> {
     let Some(text) = own.remove(ORIGIN) else { return Ok(Origin::Created) };
     let is_tiered =
         own.get(remote::ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
@@ -352,7 +352,7 @@ pub(super) fn take_origin(own: &mut Properties) -> Result<Origin, Refusal> {
     let restored = Origin::parse(&text)
         .filter(|origin| is_tiered && matches!(origin, Origin::Restored { .. }));
     restored.ok_or_else(|| {
-        Refusal::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`."))
+        ApiError::new(ErrorCode::INVALID_CONFIG, format!("{ORIGIN} is only for `klamm restore`."))
     })
 }
 

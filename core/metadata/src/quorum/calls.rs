@@ -94,7 +94,7 @@ impl Quorum {
                 |(_, action)| matches!(action, Action::Call { call: held, .. } if *held == call),
             ) {
                 Some(at) => drop(self.held.remove(at)),
-                None => self.emit(Action::HangUp { call }),
+                None => self.emit(Action::Cancel { call }),
             }
             self.schedule_retry(now, call, in_flight.to);
         }
@@ -234,8 +234,8 @@ impl Quorum {
             .map(|voter| (voter.id, voter.address.clone()));
         let mut peers: Vec<(BrokerId, Address)> = voters.collect();
         for address in &self.config.bootstrap {
-            let mine = self.config.may_vote && *address == self.config.address;
-            if !mine && peers.iter().all(|(_, other)| other != address) {
+            let is_own = self.config.may_vote && *address == self.config.address;
+            if !is_own && peers.iter().all(|(_, other)| other != address) {
                 peers.push((BrokerId(-1), address.clone()));
             }
         }
@@ -255,7 +255,7 @@ impl Quorum {
     }
 
     /// Reports that a fetch from `fetch_target` failed or returned an error, which delays the next.
-    pub fn fetch_failed(&mut self, now: Instant) {
+    pub fn on_fetch_failure(&mut self, now: Instant) {
         self.fetch_backoff.next = self.fetch_backoff.next.max(now.after(self.fetch_delay()));
         self.fetch_backoff.failed = self.fetch_backoff.failed.saturating_add(1);
     }

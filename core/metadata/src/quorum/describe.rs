@@ -107,7 +107,7 @@ impl Quorum {
             error_message: Some(String::new()),
             leader_id: self.config.me,
             leader_epoch: self.election.epoch,
-            high_watermark: leader.high.unwrap_or(Offset::UNKNOWN),
+            high_watermark: leader.high_watermark.unwrap_or(Offset::UNKNOWN),
             current_voters: self.voters().iter().map(voter).collect(),
             observers: observers
                 .map(|(replica, progress)| state(*replica, Some(progress)))

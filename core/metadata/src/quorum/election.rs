@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 /// The durable election state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Election {
+pub struct ElectionState {
     /// The latest known epoch.
     pub epoch: LeaderEpoch,
     /// The leader of `epoch`, if known. Once set, it stays set for the epoch.
@@ -22,12 +22,12 @@ pub struct Election {
 
 /// The error for an invalid `quorum-state` file.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct BadElection {
+pub struct InvalidElectionState {
     /// The reason.
     pub why: String,
 }
 
-impl Election {
+impl ElectionState {
     /// Encodes the file in Kafka's version 1 format.
     #[must_use]
     pub fn encode(&self) -> String {
@@ -44,14 +44,14 @@ impl Election {
             self.epoch,
             id(voted)
         )
-        .expect("a string grows");
+        .expect("writing to a string cannot fail");
         text
     }
 
     /// Decodes a file of version 0 or 1. Ignores unknown keys.
-    pub fn decode(text: &str) -> Result<Self, BadElection> {
+    pub fn decode(text: &str) -> Result<Self, InvalidElectionState> {
         let fields: Map<String, Value> =
-            serde_json::from_str(text).map_err(|e| BadElection { why: e.to_string() })?;
+            serde_json::from_str(text).map_err(|e| InvalidElectionState { why: e.to_string() })?;
         let number = |key: &str, missing: i32| match fields.get(key) {
             None => Ok(missing),
             Some(value) => {
@@ -59,19 +59,21 @@ impl Election {
                     .as_i64()
                     .or_else(|| value.as_str()?.parse().ok())
                     .and_then(|number| i32::try_from(number).ok());
-                number.ok_or_else(|| BadElection { why: format!("{key} is {value}, not a number") })
+                number.ok_or_else(|| InvalidElectionState {
+                    why: format!("{key} is {value}, not a number"),
+                })
             }
         };
         let id = |key| number(key, -1).map(|id| (id >= 0).then_some(BrokerId(id)));
         let epoch = number("leaderEpoch", -1)?;
         if epoch < 0 {
-            return Err(BadElection { why: format!("leaderEpoch is {epoch}") });
+            return Err(InvalidElectionState { why: format!("leaderEpoch is {epoch}") });
         }
         let directory = fields
             .get("votedDirectoryId")
             .map_or(Some(Uuid::ZERO), |value| Uuid::parse(value.as_str()?));
-        let directory =
-            directory.ok_or_else(|| BadElection { why: "votedDirectoryId is not an id".into() })?;
+        let directory = directory
+            .ok_or_else(|| InvalidElectionState { why: "votedDirectoryId is not an id".into() })?;
         let is_catching_up = fields.get("klammCatchingUp") == Some(&Value::Bool(true));
         Ok(Self {
             epoch: LeaderEpoch(epoch),

@@ -98,7 +98,7 @@ impl Quorum {
         {
             return responses::end(&self.leader_and_epoch(), error);
         }
-        let wait = self.wait_for_successor(&successors(request));
+        let wait = self.successor_backoff(&successors(request));
         if let Role::Follower(follower) = &mut self.role
             && follower.leader.id == request.leader_id
         {
@@ -121,14 +121,14 @@ impl Quorum {
         if epoch < self.election.epoch {
             return Err(ErrorCode::FENCED_LEADER_EPOCH);
         }
-        let other = epoch == self.election.epoch
+        let is_second_leader = epoch == self.election.epoch
             && self.election.leader.is_some_and(|known| known != leader);
-        if leader.0 < 0 || leader == self.config.me || other || epoch == MAX_EPOCH {
-            probe!("a second leader of an epoch spoke, or none");
+        if leader.0 < 0 || leader == self.config.me || is_second_leader || epoch == MAX_EPOCH {
+            probe!("a quorum request names an invalid or second leader of an epoch");
             // Two leaders in one epoch mean that a voter has voted twice. This node could never
             // follow the sender in this epoch, so it moves to the next, and the response makes the
             // sender step down.
-            if other
+            if is_second_leader
                 && leader != self.config.me
                 && self.voters().get(leader).is_some()
                 && epoch.0 < MAX_EPOCH.0 - 1
@@ -143,17 +143,17 @@ impl Quorum {
 
     /// The election backoff after a leader resigns: zero for the first preferred successor, and
     /// exponentially longer for the later ones (KIP-595).
-    fn wait_for_successor(&mut self, successors: &[Replica]) -> Duration {
+    fn successor_backoff(&mut self, successors: &[Replica]) -> Duration {
         if successors.is_empty() {
             return self.election_jitter();
         }
         let (id, directory) = self.me();
         let is_me =
             |other: &Replica| other.0 == id && (other.1 == Uuid::ZERO || other.1 == directory);
-        let Some(place) = successors.iter().position(is_me) else { return self.config.backoff_max };
-        let Some(halvings) = place.checked_sub(1) else { return Duration::ZERO };
+        let Some(rank) = successors.iter().position(is_me) else { return self.config.backoff_max };
+        let Some(doublings) = rank.checked_sub(1) else { return Duration::ZERO };
         let first = self.config.backoff_max / (1 << (successors.len() - 1).min(20));
-        first.saturating_mul(1 << halvings.min(20)).min(self.config.backoff_max)
+        first.saturating_mul(1 << doublings.min(20)).min(self.config.backoff_max)
     }
 }
 

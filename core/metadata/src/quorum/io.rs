@@ -1,6 +1,6 @@
 //! The types exchanged between the quorum and the broker.
 
-use super::election::Election;
+use super::election::ElectionState;
 use super::voters::{Voter, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::address::Peer;
@@ -52,13 +52,13 @@ pub struct Tail {
 /// An action for the broker. Actions must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write the election state durably, then call `saved(number)`. Each save replaces the previous
+    /// Write the election state durably, then call `on_election_saved(number)`. Each save replaces the previous
     /// one, so they must reach the disk in order.
     Save {
-        /// The number to pass to `saved`.
+        /// The number to pass to `on_election_saved`.
         number: u64,
         /// The state to write.
-        election: Election,
+        election: ElectionState,
     },
     /// Send a request to a peer, and pass the outcome to `on_response`. The quorum handles the
     /// timeout.
@@ -71,7 +71,7 @@ pub enum Action {
         body: Request,
     },
     /// Cancel a call.
-    HangUp {
+    Cancel {
         /// The call to cancel.
         call: CallId,
     },
@@ -100,10 +100,10 @@ pub enum Action {
     },
     /// Leader only: the new high watermark. All records below it are durable on a majority of the
     /// voters.
-    High(Offset),
+    HighWatermark(Offset),
     /// Leader only (KIP-853): append a `VotersRecord` control batch in this epoch immediately, then
-    /// call `voters_changed`.
-    Change {
+    /// call `on_voters_record`.
+    AppendVoters {
         /// The current leader epoch.
         epoch: LeaderEpoch,
         /// The new voter set.

@@ -3,7 +3,7 @@
 
 use super::io::Tail;
 use super::round::Round;
-use super::voter_change::Change;
+use super::voter_change::VoterChange;
 use super::voters::{Replica, Voter, Voters};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
@@ -20,14 +20,14 @@ pub(super) const OBSERVER_EXPIRY: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     /// The first offset of this epoch. Set when `Action::Lead` is released to the broker.
-    pub(super) start: Option<Offset>,
-    pub(super) high: Option<Offset>,
+    pub(super) epoch_start: Option<Offset>,
+    pub(super) high_watermark: Option<Offset>,
     pub(super) replicas: SortedMap<Replica, Progress>,
     /// The `BeginQuorumEpoch` requests to the other voters.
     pub(super) announcements: Round,
-    pub(super) change: Change,
+    pub(super) change: VoterChange,
     /// For each voter, the time from which a fetch is expected.
-    pub(super) since: SortedMap<BrokerId, Instant>,
+    pub(super) fetch_expected_since: SortedMap<BrokerId, Instant>,
 }
 
 /// A replica's replication progress.
@@ -47,17 +47,17 @@ impl Leader {
         let others: Vec<BrokerId> =
             voters.iter().map(|voter| voter.id).filter(|id| *id != me.0).collect();
         Self {
-            start: None,
-            high: None,
+            epoch_start: None,
+            high_watermark: None,
             replicas: SortedMap::new(),
             announcements: Round::new(others.iter().copied(), now),
-            change: Change::None,
-            since: others.into_iter().map(|id| (id, now)).collect(),
+            change: VoterChange::None,
+            fetch_expected_since: others.into_iter().map(|id| (id, now)).collect(),
         }
     }
 
     /// Records a fetch from `offset`. `end` is the leader's log end offset.
-    pub(super) fn fetched(&mut self, now: Now, replica: Replica, offset: Offset, end: Offset) {
+    pub(super) fn record_fetch(&mut self, now: Now, replica: Replica, offset: Offset, end: Offset) {
         let previous = self.replicas.get(&replica);
         let caught_up = match previous {
             _ if offset >= end => Some(now),
@@ -108,7 +108,7 @@ impl Leader {
 
     /// Advances the high watermark, and returns it if it changed.
     pub(super) fn advance(&mut self, me: Replica, voters: &Voters, tail: Tail) -> Option<Offset> {
-        let start = self.start?;
+        let start = self.epoch_start?;
         let end = self.majority_end(me, voters, tail)?;
         // KIP-595, Raft 5.4.2: another leader may still replace records of older epochs, even on a
         // majority, until a record of this epoch is committed.
@@ -116,10 +116,10 @@ impl Leader {
         // Only a replica of a different log can fetch beyond the end of this one. Such a fetch gets
         // an error, and is not reported here.
         let high = end.min(tail.end);
-        if !is_epoch_committed || self.high.is_some_and(|previous| high <= previous) {
+        if !is_epoch_committed || self.high_watermark.is_some_and(|previous| high <= previous) {
             return None;
         }
-        self.high = Some(high);
+        self.high_watermark = Some(high);
         Some(high)
     }
 
@@ -127,7 +127,7 @@ impl Leader {
     /// leader alone is a majority.
     pub(super) fn last_majority_contact(&self, me: Replica, voters: &Voters) -> Option<Instant> {
         let last_contact = |voter: &Voter| {
-            let since = self.since.get(&voter.id).copied().unwrap_or_default();
+            let since = self.fetch_expected_since.get(&voter.id).copied().unwrap_or_default();
             self.progress(voter).map_or(since, |progress| progress.last_fetch.at.max(since))
         };
         let mut times: Vec<Instant> =
@@ -142,9 +142,9 @@ impl Leader {
         let others: Vec<BrokerId> =
             voters.iter().map(|voter| voter.id).filter(|id| *id != me.0).collect();
         self.announcements.update_voters(others.iter().copied(), now);
-        self.since.retain(|id, _| others.contains(id));
+        self.fetch_expected_since.retain(|id, _| others.contains(id));
         for id in others {
-            self.since.entry(id).or_insert(now);
+            self.fetch_expected_since.entry(id).or_insert(now);
         }
     }
 

@@ -19,14 +19,14 @@
 //! - Finish handling a fetch response (truncating, appending) before calling `fetch_target` again.
 //! - Send a fetch in `epoch()`, and use its response only if it comes from `leader()` in that same
 //!   epoch.
-//! - Report any fetch with a newer epoch through `heard`, without a leader. Otherwise its sender
+//! - Report any fetch with a newer epoch through `on_leader_and_epoch`, without a leader. Otherwise its sender
 //!   could never fetch again.
-//! - For one response, call `fetch_failed` before `heard`, because a leader named in it is
+//! - For one response, call `on_fetch_failure` before `on_leader_and_epoch`, because a leader named in it is
 //!   contacted immediately.
-//! - Replace the log with a snapshot only through `restored`, and only while this node is not a
+//! - Replace the log with a snapshot only through `on_snapshot_restored`, and only while this node is not a
 //!   leader or running for election.
-//! - After a truncation, call `appended`, then `truncated`. After an append, call `appended`, then
-//!   `voters_changed` for each voters record.
+//! - After a truncation, call `on_log_changed`, then `on_truncation`. After an append, call `on_log_changed`, then
+//!   `on_voters_record` for each voters record.
 
 mod calls;
 mod describe;
@@ -46,13 +46,10 @@ mod voter_change;
 mod voters;
 
 #[cfg(test)]
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "of all the wire's messages, the quorum's are looked at"
-)]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the tests handle only the quorum's messages")]
 mod tests;
 
-pub use election::{BadElection, Election};
+pub use election::{ElectionState, InvalidElectionState};
 pub use io::{Config, Tail};
 pub use role::State;
 pub use voters::listeners;
@@ -81,7 +78,7 @@ const MAX_EPOCH: LeaderEpoch = LeaderEpoch(i32::MAX);
 #[derive(Clone, Debug)]
 pub struct Quorum {
     config: Config,
-    election: Election,
+    election: ElectionState,
     role: Role,
     /// The voters that this node has yielded to since it entered its current role.
     yielded: BTreeSet<BrokerId>,
@@ -94,7 +91,7 @@ pub struct Quorum {
     tail: Tail,
     /// The last epoch and end offset that the log had before it was dropped as corrupt.
     floor: (LeaderEpoch, Offset),
-    trusts: trust::Trusts,
+    trust: trust::TrustState,
     /// The high watermark, as far as this node knows it.
     committed: Offset,
     rng: Rng,
@@ -114,12 +111,12 @@ pub struct Quorum {
 
 impl Quorum {
     /// Creates the state of a node that has just started. `voters` come from formatting, the
-    /// configuration or the snapshot. The caller then calls `voters_changed` for each voters record
+    /// configuration or the snapshot. The caller then calls `on_voters_record` for each voters record
     /// in the log.
     #[must_use]
     pub fn new(
         config: Config,
-        election: Election,
+        election: ElectionState,
         voters: Voters,
         tail: Tail,
         now: Instant,
@@ -136,7 +133,7 @@ impl Quorum {
             voters: SortedMap::from([(Offset::UNKNOWN, voters)]),
             tail,
             floor: Default::default(),
-            trusts: trust::Trusts::new(election),
+            trust: trust::TrustState::new(election),
             committed: Offset::ZERO,
             rng,
             stopping: false,
@@ -158,7 +155,7 @@ impl Quorum {
         if self.tail.epoch > self.election.epoch {
             // The state file was lost or is older than the log. The log has records of this epoch,
             // so a leader was elected in it.
-            self.save(Election {
+            self.save(ElectionState {
                 epoch: self.tail.epoch,
                 leader: None,
                 voted: None,
@@ -229,9 +226,9 @@ impl Quorum {
 
     /// Leader only: the high watermark. `None` until a record of the current epoch is committed.
     #[must_use]
-    pub fn high(&self) -> Option<Offset> {
+    pub fn high_watermark(&self) -> Option<Offset> {
         match &self.role {
-            Role::Leader(leader) => leader.high,
+            Role::Leader(leader) => leader.high_watermark,
             Role::Unattached(_)
             | Role::Prospective(_)
             | Role::Candidate(_)
@@ -243,7 +240,7 @@ impl Quorum {
     /// Whether this node is the leader and `Action::Lead` has been released to the broker.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.start.is_some())
+        matches!(&self.role, Role::Leader(leader) if leader.epoch_start.is_some())
     }
 
     /// Whether this node is a voter.
@@ -255,7 +252,7 @@ impl Quorum {
     /// The latest voter set in this node's log.
     #[must_use]
     pub fn voters(&self) -> &Voters {
-        self.voters.values().next_back().expect("the first voters are never cut")
+        self.voters.values().next_back().expect("the initial voter set is never truncated")
     }
 
     /// The voter set defined by the log below the committed offset `end`. `None` if it is no longer
@@ -267,13 +264,13 @@ impl Quorum {
 
     /// Whether no request is in flight or held back, so that a resigned node may stop.
     #[must_use]
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.calls.is_empty() && self.held.is_empty()
     }
 
     /// Panics if an invariant is violated.
     pub fn check(&self) {
-        let Election { epoch, leader, voted, .. } = self.election;
+        let ElectionState { epoch, leader, voted, .. } = self.election;
         assert!(
             self.tail.durable <= self.tail.end,
             "durable end {} passed the end {}",
@@ -293,16 +290,16 @@ impl Quorum {
         );
         assert!(
             self.held.iter().all(|(number, _)| *number > self.saved),
-            "something waits for a durable save: {:?}",
+            "an action is held for a completed save: {:?}",
             self.held
         );
         match &self.role {
             Role::Leader(it) => {
                 assert_eq!(leader, Some(self.config.me), "leads epoch {epoch}");
                 assert!(
-                    it.high <= Some(self.tail.end),
-                    "high {:?} passed the end {}",
-                    it.high,
+                    it.high_watermark <= Some(self.tail.end),
+                    "high watermark {:?} passed the end {}",
+                    it.high_watermark,
                     self.tail.end
                 );
             }
@@ -310,7 +307,11 @@ impl Quorum {
                 assert_eq!(leader, Some(it.leader.id), "follows in epoch {epoch}")
             }
             Role::Candidate(_) => {
-                assert_eq!((leader, voted), (None, Some(self.me())), "stands in epoch {epoch}")
+                assert_eq!(
+                    (leader, voted),
+                    (None, Some(self.me())),
+                    "is a candidate in epoch {epoch}"
+                )
             }
             Role::Resigned(_) => {
                 assert_eq!(leader, Some(self.config.me), "resigned from epoch {epoch}")
@@ -325,7 +326,7 @@ impl Quorum {
 
     /// Whether this node may start an election.
     fn may_start_election(&self) -> bool {
-        (self.is_voter() || self.may_be_needed())
+        (self.is_voter() || self.is_removal_uncommitted())
             && !self.stopping
             && (self.tail.epoch, self.tail.end) >= self.floor
     }
@@ -334,7 +335,7 @@ impl Quorum {
     /// the record, the remaining voters still need its vote, which it cannot grant because its log
     /// is longer. So it must be able to lead until the record is committed (Ongaro's dissertation,
     /// 4.2.2).
-    fn may_be_needed(&self) -> bool {
+    fn is_removal_uncommitted(&self) -> bool {
         let mut newest = self.voters.iter().rev();
         let removed = newest
             .next()
@@ -353,7 +354,7 @@ impl Quorum {
         self.voters().iter().map(|voter| voter.id).filter(|id| *id != self.config.me).collect()
     }
 
-    fn save(&mut self, election: Election) {
+    fn save(&mut self, election: ElectionState) {
         assert!(
             election.epoch >= self.election.epoch,
             "epoch {} after {}",
@@ -361,7 +362,7 @@ impl Quorum {
             self.election.epoch
         );
         let election =
-            Election { is_catching_up: self.trusts.own() == trust::Trust::Empty, ..election };
+            ElectionState { is_catching_up: self.trust.own() == trust::Trust::Empty, ..election };
         if election == self.election {
             return;
         }
@@ -382,7 +383,7 @@ impl Quorum {
     /// Passes an action to the broker. A leader's epoch starts at the log end as of that moment.
     fn release(&mut self, action: io::Action) {
         if let (io::Action::Lead { .. }, Role::Leader(leader)) = (&action, &mut self.role) {
-            leader.start = Some(self.tail.end);
+            leader.epoch_start = Some(self.tail.end);
         }
         self.actions.push_back(action);
     }

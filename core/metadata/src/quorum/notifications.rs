@@ -1,7 +1,7 @@
 //! Notifications from the broker: time, completed writes, log changes, and other leaders.
 
 use super::role::{Follower, KnownLeader, Role, Unattached};
-use super::{Election, MAX_EPOCH, Quorum, Replica, Tail, Voters};
+use super::{ElectionState, MAX_EPOCH, Quorum, Replica, Tail, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
@@ -19,7 +19,7 @@ impl Quorum {
     }
 
     /// Reports that `Action::Save { number }` and all earlier saves are durable.
-    pub fn saved(&mut self, now: Instant, number: u64) {
+    pub fn on_election_saved(&mut self, now: Instant, number: u64) {
         assert!(
             number <= self.last_save,
             "save {number} is durable, but the last was {}",
@@ -34,13 +34,13 @@ impl Quorum {
     }
 
     /// Reports that the log was appended to or truncated.
-    pub fn appended(&mut self, now: Instant, tail: Tail) {
+    pub fn on_log_changed(&mut self, now: Instant, tail: Tail) {
         self.update_tail(now, tail);
         self.advance(now);
     }
 
     /// Reports that the durable end offset has changed.
-    pub fn durable(&mut self, now: Instant, tail: Tail) {
+    pub fn on_flush(&mut self, now: Instant, tail: Tail) {
         self.update_tail(now, tail);
         self.advance(now);
     }
@@ -48,33 +48,33 @@ impl Quorum {
     /// Leader only: a replica fetched from `offset` in the current epoch, so all records below it
     /// are durable on that replica. Must not be called for a fetch that got a diverging epoch or an
     /// error (KAFKA-13141).
-    pub fn fetched(&mut self, now: Now, replica: Replica, offset: Offset) {
+    pub fn on_replica_fetch(&mut self, now: Now, replica: Replica, offset: Offset) {
         let me = self.me();
         let end = self.tail.end;
         if let Role::Leader(leader) = &mut self.role
-            && leader.start.is_some()
+            && leader.epoch_start.is_some()
             && replica != me
         {
-            leader.fetched(now, replica, offset, end);
+            leader.record_fetch(now, replica, offset, end);
         }
         self.advance(now.at);
     }
 
     /// Leader only: a replica fetched in the current epoch, but must truncate or fetch a snapshot.
     /// It counts as alive, but its offset does not count towards the high watermark.
-    pub fn listens(&mut self, now: Instant, replica: Replica) {
+    pub fn on_replica_contact(&mut self, now: Instant, replica: Replica) {
         let is_voter = self.voters().contains(replica);
         if let Role::Leader(leader) = &mut self.role
             && is_voter
         {
-            leader.since.insert(replica.0, now);
+            leader.fetch_expected_since.insert(replica.0, now);
         }
         self.advance(now);
     }
 
     /// Reports the epoch and leader seen in a request or response. Moves to that epoch if it is
     /// newer.
-    pub fn heard(
+    pub fn on_leader_and_epoch(
         &mut self,
         now: Instant,
         epoch: LeaderEpoch,
@@ -87,7 +87,7 @@ impl Quorum {
 
     /// Reports that the leader of `epoch` responded to a fetch without an error, so it is alive. A
     /// diverging epoch is not an error.
-    pub fn fetch_answered(&mut self, now: Instant, epoch: LeaderEpoch) {
+    pub fn on_fetch_success(&mut self, now: Instant, epoch: LeaderEpoch) {
         if epoch == self.election.epoch
             && let Some(leader) = self.role.leader().cloned()
         {
@@ -104,7 +104,7 @@ impl Quorum {
 
     /// Reports the leader's high watermark, below which this node has all records. This shows
     /// whether its voter set is committed.
-    pub fn committed(&mut self, now: Instant, high: Offset) {
+    pub fn on_leader_high_watermark(&mut self, now: Instant, high: Offset) {
         self.update_committed(high.min(self.tail.end));
         self.advance(now);
     }
@@ -117,13 +117,13 @@ impl Quorum {
 
     /// Records a voter set at `at` that a later one in the log supersedes. Causes no state
     /// transition.
-    pub fn voters_found(&mut self, at: Offset, voters: Voters) {
+    pub fn load_voters(&mut self, at: Offset, voters: Voters) {
         self.voters.insert(at, voters);
     }
 
     /// Reports that this node or its leader appended a voters record at `at`. It takes effect
     /// immediately.
-    pub fn voters_changed(&mut self, now: Instant, at: Offset, voters: Voters) {
+    pub fn on_voters_record(&mut self, now: Instant, at: Offset, voters: Voters) {
         // After a restart, the leader's address is that of the first voter set, which the log may
         // have replaced.
         if let Role::Follower(Follower { leader, has_leader_contact: false, .. }) = &mut self.role
@@ -138,18 +138,24 @@ impl Quorum {
     }
 
     /// Reports that the log was truncated to `to`, which reverts the voters records from there on.
-    pub fn truncated(&mut self, now: Instant, to: Offset) {
-        if self.voters_at() < to {
+    pub fn on_truncation(&mut self, now: Instant, to: Offset) {
+        if self.voters_offset() < to {
             return;
         }
-        probe!("a voters record was cut");
+        probe!("a voters record was truncated");
         self.voters.retain(|at, _| *at < to);
         self.on_voter_set_change(now);
     }
 
     /// Reports that the leader's snapshot has replaced the log, which is now empty and starts at
     /// `to`. The snapshot has `voters` if the quorum is dynamic.
-    pub fn restored(&mut self, now: Instant, to: Offset, voters: Option<Voters>, tail: Tail) {
+    pub fn on_snapshot_restored(
+        &mut self,
+        now: Instant,
+        to: Offset,
+        voters: Option<Voters>,
+        tail: Tail,
+    ) {
         self.update_tail(now, tail);
         self.committed = self.committed.max(to);
         let voters = voters.unwrap_or_else(|| self.voters().clone());
@@ -159,9 +165,9 @@ impl Quorum {
 
     /// Reports that the connection to `peer` closed and a new one was refused, so its process has
     /// exited. A voter that follows it starts a pre-vote immediately.
-    pub fn gone(&mut self, now: Instant, peer: BrokerId) {
+    pub fn on_peer_exit(&mut self, now: Instant, peer: BrokerId) {
         if matches!(&self.role, Role::Follower(follower) if follower.leader.id == peer) {
-            probe!("a leader's process is gone");
+            probe!("the quorum leader's process has exited");
             self.suspect_leader(now);
         }
         self.advance(now);
@@ -183,8 +189,8 @@ impl Quorum {
     }
 
     /// The offset of the current voters record.
-    pub(super) fn voters_at(&self) -> Offset {
-        *self.voters.keys().next_back().expect("the first voters are never cut")
+    pub(super) fn voters_offset(&self) -> Offset {
+        *self.voters.keys().next_back().expect("the initial voter set is never truncated")
     }
 
     fn on_voter_set_change(&mut self, now: Instant) {
@@ -206,7 +212,7 @@ impl Quorum {
         if matches!(self.role, Role::Leader(_)) {
             assert!(
                 tail.end >= self.tail.end,
-                "a leader's log was cut from {} to {}",
+                "a leader's log was truncated from {} to {}",
                 self.tail.end,
                 tail.end
             );
@@ -227,7 +233,7 @@ impl Quorum {
             && follower.has_leader_contact
         {
             if follower.until <= now {
-                probe!("a follower's own disk is why it has not heard from its leader");
+                probe!("a follower extends its fetch timeout while it waits for its disk");
             }
             follower.until = until;
         }
@@ -271,11 +277,11 @@ impl Quorum {
         known: Option<KnownLeader>,
     ) {
         let until = self.role.until();
-        self.save(Election { epoch, leader, voted: None, ..self.election });
+        self.save(ElectionState { epoch, leader, voted: None, ..self.election });
         if leader == Some(self.config.me) {
             // The other nodes know this node as leader of an epoch that it has no record of. It
             // must not lead that epoch again.
-            probe!("a leader was told of its own forgotten epoch");
+            probe!("a node learns that it led an epoch that it has no record of");
             let until = now.after(self.election_timeout());
             let role = self.resigned(now, Vec::new(), until);
             self.transition_to(role);
@@ -308,7 +314,7 @@ impl Quorum {
             }
             Role::Prospective(_) | Role::Candidate(_) | Role::Unattached(_) => {}
         }
-        self.save(Election { leader: Some(known.id), ..self.election });
+        self.save(ElectionState { leader: Some(known.id), ..self.election });
         self.fetch_backoff.next = now;
         self.become_follower(now, known);
     }

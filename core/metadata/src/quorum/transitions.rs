@@ -4,7 +4,7 @@ use super::calls::CallKind;
 use super::leader::Leader;
 use super::role::{Candidate, Follower, KnownLeader, Prospective, Resigned, Role, Unattached};
 use super::round::{RequestState, Round};
-use super::{ELECTION_JITTER, Election, Quorum, Replica, Voter};
+use super::{ELECTION_JITTER, ElectionState, Quorum, Replica, Voter};
 use crate::quorum::io::Action;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
@@ -56,7 +56,7 @@ impl Quorum {
                 self.become_candidate(now, it.lost_elections)
             }
             Role::Prospective(it)
-                if it.until <= now && self.are_presumed_sufficient(&it.ballots) =>
+                if it.until <= now && self.has_enough_presumed_pre_votes(&it.ballots) =>
             {
                 self.become_candidate(now, it.lost_elections)
             }
@@ -83,7 +83,7 @@ impl Quorum {
                 }))
             }
             Role::Follower(it) if it.until <= now => {
-                probe!("a leader fell silent");
+                probe!("a follower's fetch timeout expired in the quorum");
                 self.suspect_leader(now)
             }
             Role::Prospective(_) | Role::Candidate(_) | Role::Follower(_) => false,
@@ -102,12 +102,12 @@ impl Quorum {
     /// a leader.
     fn has_won_pre_vote(&self, ballots: &Round) -> bool {
         let is_vacant = self.vacant_epoch == Some(self.election.epoch);
-        self.are_sufficient(&ballots.accepted().collect::<Vec<_>>())
-            || (is_vacant && self.are_presumed_sufficient(ballots))
+        self.has_enough_pre_votes(&ballots.accepted().collect::<Vec<_>>())
+            || (is_vacant && self.has_enough_presumed_pre_votes(ballots))
     }
 
-    fn are_presumed_sufficient(&self, ballots: &Round) -> bool {
-        self.are_sufficient(&ballots.presumed_accepted().collect::<Vec<_>>())
+    fn has_enough_presumed_pre_votes(&self, ballots: &Round) -> bool {
+        self.has_enough_pre_votes(&ballots.presumed_accepted().collect::<Vec<_>>())
     }
 
     /// Stops waiting for a leader that has timed out or exited. A voter starts a pre-vote to check
@@ -144,7 +144,7 @@ impl Quorum {
 
     fn become_candidate(&mut self, now: Instant, lost_elections: u32) -> bool {
         let epoch = LeaderEpoch(self.election.epoch.0 + 1);
-        self.save(Election { epoch, leader: None, voted: Some(self.me()), ..self.election });
+        self.save(ElectionState { epoch, leader: None, voted: Some(self.me()), ..self.election });
         let ballots = Round::new(self.others(), now);
         let until = now.after(self.election_timeout());
         let own = self.last_save;
@@ -161,7 +161,7 @@ impl Quorum {
         self.trust_log();
         // Saved before the first record is written, so that after a restart this node knows that it
         // led this epoch (KAFKA-10527).
-        self.save(Election { leader: Some(self.config.me), ..self.election });
+        self.save(ElectionState { leader: Some(self.config.me), ..self.election });
         self.start_leading(now, granting);
         true
     }
@@ -175,7 +175,7 @@ impl Quorum {
 
     fn poll_leader(&mut self, now: Instant) -> bool {
         if self.quorum_deadline().is_some_and(|at| at <= now) {
-            probe!("a leader resigned, for a majority no longer fetched");
+            probe!("a leader resigned because a majority stopped fetching");
             return self.step_down(now);
         }
         let me = self.me();
@@ -185,11 +185,11 @@ impl Quorum {
         leader.prune(&voters, now);
         if let Some(high) = leader.advance(me, &voters, tail) {
             self.update_committed(high);
-            self.actions.push_back(Action::High(high));
+            self.actions.push_back(Action::HighWatermark(high));
         }
         self.postpone_begin_epoch(now);
         self.poll_voter_change(now);
-        if !self.is_voter() && self.voters_at() < self.high().unwrap_or_default() {
+        if !self.is_voter() && self.voters_offset() < self.high_watermark().unwrap_or_default() {
             // KIP-853: a leader that removed itself leads until the removal is committed, but does
             // not count towards the majority.
             probe!("a leader that was removed resigned");
@@ -257,10 +257,11 @@ impl Quorum {
             // Drop pending leader actions. A record appended after stepping down could be counted
             // although this node votes for another candidate.
             self.held.retain(|(_, action)| {
-                !matches!(action, Action::Lead { .. } | Action::Change { .. })
+                !matches!(action, Action::Lead { .. } | Action::AppendVoters { .. })
             });
-            self.actions
-                .retain(|action| !matches!(action, Action::Lead { .. } | Action::Change { .. }));
+            self.actions.retain(|action| {
+                !matches!(action, Action::Lead { .. } | Action::AppendVoters { .. })
+            });
         }
         self.role = role;
         self.yielded.clear();
@@ -288,7 +289,7 @@ impl Quorum {
         self.config.election_timeout.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
-    /// The backoff after a lost election that followed `lost` others: random, below a bound that
+    /// The backoff after a lost election that followed `lost_elections` others: random, below a bound that
     /// doubles.
     fn election_backoff(&mut self, lost_elections: u32) -> Duration {
         let bound = ELECTION_BACKOFF_INITIAL

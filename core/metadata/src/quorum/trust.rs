@@ -5,7 +5,7 @@
 //! majority of pre-votes until a voter has been in contact with a leader.
 
 use super::role::Role;
-use super::{Election, Quorum};
+use super::{ElectionState, Quorum};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
@@ -47,21 +47,21 @@ impl Trust {
 #[derive(Clone, Copy, Debug, Default)]
 enum Grace {
     #[default]
-    NotBegun,
+    NotStarted,
     Until(Instant),
     Over,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Trusts {
+pub(super) struct TrustState {
     own: Trust,
     /// From each voter's last response to a pre-vote.
     peers: SortedMap<BrokerId, Trust>,
     grace: Grace,
 }
 
-impl Trusts {
-    pub(super) fn new(election: Election) -> Self {
+impl TrustState {
+    pub(super) fn new(election: ElectionState) -> Self {
         Self {
             own: if election.is_catching_up { Trust::Empty } else { Trust::Current },
             ..Self::default()
@@ -86,40 +86,40 @@ impl Quorum {
     /// after `set_floor`.
     pub fn distrust_log(&mut self) {
         if self.tail.end.max(self.floor.1) > Offset::ZERO && !self.election.is_catching_up {
-            self.trusts.own = Trust::Restarted;
+            self.trust.own = Trust::Restarted;
         } else {
-            guard!(EmptyVotersElect, self.trusts.own = Trust::Empty);
+            guard!(EmptyVotersElect, self.trust.own = Trust::Empty);
         }
     }
 
     /// Reports that this node has all records that a leader has committed.
     pub fn trust_log(&mut self) {
-        self.trusts.own = Trust::Current;
+        self.trust.own = Trust::Current;
         self.save(self.election);
     }
 
     /// Whether the pre-votes of `granting` allow this node to start an election.
-    pub(super) fn are_sufficient(&self, granting: &[BrokerId]) -> bool {
+    pub(super) fn has_enough_pre_votes(&self, granting: &[BrokerId]) -> bool {
         if !self.is_majority(granting.iter().copied()) {
             return false;
         }
         let is_unanimous = self
             .others()
             .iter()
-            .all(|id| granting.contains(id) || self.trusts.of(*id) == Trust::Replaced);
-        let has_current = self.trusts.own == Trust::Current
-            || granting.iter().any(|id| self.trusts.of(*id) == Trust::Current);
+            .all(|id| granting.contains(id) || self.trust.of(*id) == Trust::Replaced);
+        let has_current = self.trust.own == Trust::Current
+            || granting.iter().any(|id| self.trust.of(*id) == Trust::Current);
         is_unanimous
-            || (self.have_logs(granting)
-                && (has_current || matches!(self.trusts.grace, Grace::Over)))
+            || (self.is_majority_with_logs(granting)
+                && (has_current || matches!(self.trust.grace, Grace::Over)))
     }
 
     /// Whether this node and `granting` are a majority without the empty voters.
-    fn have_logs(&self, granting: &[BrokerId]) -> bool {
+    fn is_majority_with_logs(&self, granting: &[BrokerId]) -> bool {
         let peers = granting
             .iter()
-            .filter(|id| self.voters().get(**id).is_some() && self.trusts.of(**id) != Trust::Empty);
-        peers.count() + usize::from(self.is_voter() && self.trusts.own != Trust::Empty)
+            .filter(|id| self.voters().get(**id).is_some() && self.trust.of(**id) != Trust::Empty);
+        peers.count() + usize::from(self.is_voter() && self.trust.own != Trust::Empty)
             >= self.voters().majority()
     }
 
@@ -127,19 +127,21 @@ impl Quorum {
     /// because the retries to the other voters call this again.
     pub(super) fn update_grace(&mut self, now: Instant) {
         let Role::Prospective(prospective) = &self.role else { return };
-        match self.trusts.grace {
-            Grace::NotBegun
-                if self.have_logs(&prospective.ballots.presumed_accepted().collect::<Vec<_>>()) =>
+        match self.trust.grace {
+            Grace::NotStarted
+                if self.is_majority_with_logs(
+                    &prospective.ballots.presumed_accepted().collect::<Vec<_>>(),
+                ) =>
             {
-                self.trusts.grace = Grace::Until(
+                self.trust.grace = Grace::Until(
                     now.after(GRACE_MAX.min(self.config.fetch_timeout * GRACE_FETCH_TIMEOUTS)),
                 );
             }
-            Grace::Until(end) if end <= now && self.trusts.own != Trust::Current => {
+            Grace::Until(end) if end <= now && self.trust.own != Trust::Current => {
                 probe!("a restarted majority stops waiting for the other voters");
-                self.trusts.grace = Grace::Over;
+                self.trust.grace = Grace::Over;
             }
-            Grace::NotBegun | Grace::Until(_) | Grace::Over => {}
+            Grace::NotStarted | Grace::Until(_) | Grace::Over => {}
         }
     }
 }

@@ -5,7 +5,7 @@ use super::responses::{self, LeaderAndEpoch};
 use super::role::{KnownLeader, Role, Unattached};
 use super::round::RequestState;
 use super::trust::Trust;
-use super::{Election, MAX_EPOCH, Quorum, Replica, Tail};
+use super::{ElectionState, MAX_EPOCH, Quorum, Replica, Tail};
 use crate::quorum::io::Action;
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -70,7 +70,7 @@ impl Quorum {
             Ok(granted) => (ErrorCode::NONE, granted),
             Err(error) => (error, false),
         };
-        let body = responses::vote(&self.leader_and_epoch(), error, granted, self.trusts.own());
+        let body = responses::vote(&self.leader_and_epoch(), error, granted, self.trust.own());
         self.emit(Action::Reply { token, body });
         mutant!(VoteForgotten, self.actions.extend(self.held.pop_back_if(|_| granted).unzip().1));
     }
@@ -102,7 +102,7 @@ impl Quorum {
             self.enter_epoch(now, request.replica_epoch, None, None);
         }
         if !self.is_me(voter, request.voter_directory_id) {
-            probe!("a vote was asked of another voter than this one");
+            probe!("a vote request has the wrong voter key");
             return Err(ErrorCode::INVALID_VOTER_KEY);
         }
         let up_to_date = (request.last_offset_epoch, request.last_offset)
@@ -136,7 +136,7 @@ impl Quorum {
                 it.until = it.until.max(now.after(turn))
             }
             Role::Prospective(it) if is_better && self.yielded.insert(rival.replica_id) => {
-                probe!("a voter that sounded out the others let a better one go first");
+                probe!("a prospective voter yields to a better candidate");
                 let until = it.yields_until.map_or(now, |at| at.max(now)).after(turn);
                 (it.yields_until, it.until) = (Some(until), it.until.max(until));
             }
@@ -165,11 +165,11 @@ impl Quorum {
             self.vacant_epoch = Some(self.election.epoch);
         }
         match self.election {
-            Election { voted: Some(voted), .. } => voted == candidate,
-            Election { leader: Some(_), .. } => false,
-            Election { leader: None, voted: None, .. } if !up_to_date => false,
-            Election { leader: None, voted: None, epoch, .. } => {
-                self.save(Election {
+            ElectionState { voted: Some(voted), .. } => voted == candidate,
+            ElectionState { leader: Some(_), .. } => false,
+            ElectionState { leader: None, voted: None, .. } if !up_to_date => false,
+            ElectionState { leader: None, voted: None, epoch, .. } => {
+                self.save(ElectionState {
                     epoch,
                     leader: None,
                     voted: Some(candidate),
@@ -195,7 +195,7 @@ impl Quorum {
             let lacks_pre_vote = in_flight.kind == CallKind::Vote { pre: true }
                 && matches!(&outcome, Ok(Response::Vote(body)) if body.error_code == ErrorCode::UNSUPPORTED_VERSION);
             if let Some(trust) = outcome.as_ref().ok().and_then(trust_of) {
-                self.trusts.set_peer(in_flight.to, trust);
+                self.trust.set_peer(in_flight.to, trust);
             }
             match outcome.ok().as_ref().and_then(parse_response) {
                 Some(response) => self.handle_response(now, call, in_flight, response),
@@ -301,7 +301,7 @@ fn parse_response(response: &Response) -> Option<PeerResponse> {
     }
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "of all answers these three are the quorum's"
+        reason = "the quorum receives only these three responses"
     )]
     match response {
         Response::Vote(body) if body.error_code.is_none() => {

@@ -25,9 +25,9 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(3600);
 
 /// The leader's voter change in progress.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum VoterChange {
     None,
-    /// Requested from the broker with `Action::Change`.
+    /// Requested from the broker with `Action::AppendVoters`.
     Appending(Option<Waiter>),
     /// In the log, with a request waiting for the commit.
     Appended {
@@ -58,7 +58,10 @@ impl Quorum {
         match self.validate_add(now, &body) {
             Ok(voters) => {
                 let timeout = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0));
-                self.change(voters, Some(Waiter { token, operation, until: now.after(timeout) }));
+                self.start_voter_change(
+                    voters,
+                    Some(Waiter { token, operation, until: now.after(timeout) }),
+                );
             }
             Err(error) => {
                 self.emit(Action::Reply { token, body: change_response(operation, error) })
@@ -69,8 +72,9 @@ impl Quorum {
 
     fn validate_add(&self, now: Instant, body: &AddRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), self.election.epoch)?;
-        let split =
-            self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))));
+        let split = self.split_listeners(listeners(
+            body.listeners.iter().map(|it| (&it.name, &it.host, it.port)),
+        ));
         if body.voter_id.0 < 0 || body.voter_directory_id == Uuid::ZERO {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -86,7 +90,7 @@ impl Quorum {
         };
         let caught_up = leader.progress(&voter).and_then(|progress| progress.caught_up);
         if caught_up.is_none_or(|then| now.since(then.at) >= CAUGHT_UP_WITHIN) {
-            probe!("a replica is to vote that lags");
+            probe!("a lagging replica is rejected as a new voter");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
         Ok(self.voters().with_listeners(voter, others))
@@ -117,7 +121,10 @@ impl Quorum {
             }
             Ok(voters) => {
                 let until = now.after(self.config.request_timeout);
-                self.change(voters, Some(Waiter { token, operation: Operation::Remove, until }));
+                self.start_voter_change(
+                    voters,
+                    Some(Waiter { token, operation: Operation::Remove, until }),
+                );
             }
             Err(error) => {
                 self.emit(Action::Reply { token, body: change_response(Operation::Remove, error) })
@@ -166,7 +173,7 @@ impl Quorum {
         self.update_tail(now, tail);
         let error = match self.validate_update(&body) {
             Ok(voters) => {
-                self.change(voters, None);
+                self.start_voter_change(voters, None);
                 ErrorCode::NONE
             }
             Err(error) => error,
@@ -178,8 +185,9 @@ impl Quorum {
 
     fn validate_update(&self, body: &UpdateRaftVoterRequest) -> Result<Voters, ErrorCode> {
         self.check_leader(body.cluster_id.as_deref(), body.current_leader_epoch)?;
-        let (address, others) =
-            self.split(listeners(body.listeners.iter().map(|it| (&it.name, &it.host, it.port))))?;
+        let (address, others) = self.split_listeners(listeners(
+            body.listeners.iter().map(|it| (&it.name, &it.host, it.port)),
+        ))?;
         let range = &body.k_raft_version_feature;
         // A quorum whose voters can change is always at kraft.version 1.
         if body.voter_id.0 < 0
@@ -203,13 +211,18 @@ impl Quorum {
 
     /// Upgrades to `kraft.version` 1: writes the static voters to the log, with the directory ids
     /// of their latest fetches.
-    pub fn make_dynamic(&mut self, now: Instant, validate_only: bool) -> Result<(), String> {
+    pub fn upgrade_kraft_version(
+        &mut self,
+        now: Instant,
+        validate_only: bool,
+    ) -> Result<(), String> {
         if !self.voters().is_static() {
             return Ok(());
         }
         let leader = match &self.role {
             Role::Leader(leader)
-                if leader.high.is_some() && matches!(leader.change, Change::None) =>
+                if leader.high_watermark.is_some()
+                    && matches!(leader.change, VoterChange::None) =>
             {
                 leader
             }
@@ -244,7 +257,7 @@ impl Quorum {
         let voters =
             self.voters().iter().map(with_directory).collect::<Result<Voters, String>>()?;
         if !validate_only {
-            self.change(voters, None);
+            self.start_voter_change(voters, None);
         }
         Ok(())
     }
@@ -279,7 +292,7 @@ impl Quorum {
     }
 
     /// Splits `listeners` into the address that this node connects to and the rest.
-    fn split(&self, mut listeners: Listeners) -> Result<(Address, Listeners), ErrorCode> {
+    fn split_listeners(&self, mut listeners: Listeners) -> Result<(Address, Listeners), ErrorCode> {
         Ok((listeners.remove(&self.config.listener).ok_or(ErrorCode::INVALID_REQUEST)?, listeners))
     }
 
@@ -291,10 +304,11 @@ impl Quorum {
         // Two concurrent changes could produce two disjoint majorities. So could a change that an
         // earlier leader left uncommitted, which is why a record of this epoch must be committed
         // first.
-        let busy = !matches!(leader.change, Change::None);
-        let may_change = !busy && leader.high.is_some_and(|high| self.voters_at() < high);
+        let busy = !matches!(leader.change, VoterChange::None);
+        let may_change =
+            !busy && leader.high_watermark.is_some_and(|high| self.voters_offset() < high);
         if !required!(TwoChangesAtOnce, may_change) {
-            probe!("voters are asked to change while they do");
+            probe!("a voter change is rejected while another is pending");
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
         if self.voters().is_static() {
@@ -303,24 +317,24 @@ impl Quorum {
         Ok(())
     }
 
-    fn change(&mut self, voters: Voters, waiter: Option<Waiter>) {
+    fn start_voter_change(&mut self, voters: Voters, waiter: Option<Waiter>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.change = Change::Appending(waiter);
+        leader.change = VoterChange::Appending(waiter);
         let epoch = self.election.epoch;
-        self.emit(Action::Change { epoch, voters });
+        self.emit(Action::AppendVoters { epoch, voters });
     }
 
     /// Called when a voters record has been appended.
     pub(super) fn change_appended(&mut self, now: Instant, at: Offset) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let Change::Appending(waiter) = leader.change else { return };
+        let VoterChange::Appending(waiter) = leader.change else { return };
         match waiter {
             Some(waiter) if waiter.operation == (Operation::Add { until_committed: false }) => {
-                leader.change = Change::None;
-                self.finish(waiter, ErrorCode::NONE);
+                leader.change = VoterChange::None;
+                self.respond_to_waiter(waiter, ErrorCode::NONE);
             }
-            Some(waiter) => leader.change = Change::Appended { at, waiter },
-            None => leader.change = Change::None,
+            Some(waiter) => leader.change = VoterChange::Appended { at, waiter },
+            None => leader.change = VoterChange::None,
         }
         self.poll_voter_change(now);
     }
@@ -329,18 +343,18 @@ impl Quorum {
     pub(super) fn poll_voter_change(&mut self, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         match leader.change {
-            Change::Appended { at, waiter } if leader.high > Some(at) => {
-                leader.change = Change::None;
-                self.finish(waiter, ErrorCode::NONE);
+            VoterChange::Appended { at, waiter } if leader.high_watermark > Some(at) => {
+                leader.change = VoterChange::None;
+                self.respond_to_waiter(waiter, ErrorCode::NONE);
             }
-            Change::Appended { waiter, .. } if waiter.until <= now => {
+            VoterChange::Appended { waiter, .. } if waiter.until <= now => {
                 // The change may still be committed later, without a response. No other change
                 // starts before that.
-                probe!("a change of the voters was not committed in time");
-                leader.change = Change::None;
-                self.finish(waiter, ErrorCode::REQUEST_TIMED_OUT);
+                probe!("a voter change timed out before its commit");
+                leader.change = VoterChange::None;
+                self.respond_to_waiter(waiter, ErrorCode::REQUEST_TIMED_OUT);
             }
-            Change::None | Change::Appending(_) | Change::Appended { .. } => {}
+            VoterChange::None | VoterChange::Appending(_) | VoterChange::Appended { .. } => {}
         }
     }
 
@@ -348,26 +362,26 @@ impl Quorum {
     /// the outcome of the change.
     pub(super) fn abort_voter_change(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let waiter = match std::mem::replace(&mut leader.change, Change::None) {
-            Change::None => None,
-            Change::Appending(waiter) => waiter,
-            Change::Appended { waiter, .. } => Some(waiter),
+        let waiter = match std::mem::replace(&mut leader.change, VoterChange::None) {
+            VoterChange::None => None,
+            VoterChange::Appending(waiter) => waiter,
+            VoterChange::Appended { waiter, .. } => Some(waiter),
         };
         if let Some(waiter) = waiter {
-            probe!("a leader leads no more before the voters have changed");
-            self.finish(waiter, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            probe!("a leader steps down during a voter change");
+            self.respond_to_waiter(waiter, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
     }
 
     pub(super) fn change_deadline(&self) -> Option<Instant> {
         let Role::Leader(leader) = &self.role else { return None };
         match &leader.change {
-            Change::Appended { waiter, .. } => Some(waiter.until),
-            Change::None | Change::Appending(_) => None,
+            VoterChange::Appended { waiter, .. } => Some(waiter.until),
+            VoterChange::None | VoterChange::Appending(_) => None,
         }
     }
 
-    fn finish(&mut self, waiter: Waiter, error: ErrorCode) {
+    fn respond_to_waiter(&mut self, waiter: Waiter, error: ErrorCode) {
         self.emit(Action::Reply {
             token: waiter.token,
             body: change_response(waiter.operation, error),

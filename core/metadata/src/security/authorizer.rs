@@ -31,11 +31,11 @@ pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no
 pub struct Authorizer {
     /// The policy of this node's own config file.
     own: Policy,
-    /// The policy for all operations except those of `seconded`.
+    /// The policy for all operations except those of `inter_node`.
     agreed: Policy,
     /// For `ClusterAction`, and for describing the cluster, which shows the operator where nodes
     /// disagree.
-    seconded: Policy,
+    inter_node: Policy,
 }
 
 impl Authorizer {
@@ -46,7 +46,11 @@ impl Authorizer {
     }
 
     pub(crate) fn in_cluster(own: Policy, registered: &Registered, has_acls: bool) -> Self {
-        Self { agreed: own.agreed(registered, has_acls), seconded: own.seconded(registered), own }
+        Self {
+            agreed: own.agreed(registered, has_acls),
+            inter_node: own.inter_node(registered),
+            own,
+        }
     }
 
     /// Whether requests are authorized, because this node or another has an authorizer.
@@ -69,7 +73,7 @@ impl Authorizer {
 
     /// Whether only the settings of other nodes keep this principal from acting as a node. `acls`
     /// is `None` until they are loaded.
-    pub fn is_node_by_own_file(&self, acls: Option<&Acls>, identity: &Identity) -> bool {
+    pub fn is_node_by_local_config(&self, acls: Option<&Acls>, identity: &Identity) -> bool {
         if !self.own.restricts(identity) {
             return self.restricts(identity);
         }
@@ -97,18 +101,18 @@ impl Authorizer {
         resource: ResourceType,
         name: &str,
     ) -> bool {
-        let is_seconded = resource == ResourceType::CLUSTER
+        let is_inter_node = resource == ResourceType::CLUSTER
             && [Operation::CLUSTER_ACTION, Operation::DESCRIBE].contains(&operation);
         Self::decide(&self.agreed, acls, identity, operation, resource, name)
-            || (is_seconded
-                && Self::decide(&self.seconded, acls, identity, operation, resource, name))
+            || (is_inter_node
+                && Self::decide(&self.inter_node, acls, identity, operation, resource, name))
     }
 
     /// Whether the principal may remove a broker. The registered settings of that broker must not
     /// be able to prevent it.
     pub fn allows_unregistering(&self, acls: &Acls, identity: &Identity) -> bool {
         Self::decide(
-            &self.seconded,
+            &self.inter_node,
             acls,
             identity,
             Operation::ALTER,

@@ -87,7 +87,7 @@ impl Policy {
 
     /// Admits what this node and one other admit, so that a single file can neither stop
     /// replication nor grant access to it.
-    pub(super) fn seconded(&self, registered: &Registered) -> Self {
+    pub(super) fn inter_node(&self, registered: &Registered) -> Self {
         let enabled = || {
             registered
                 .iter()

@@ -2,7 +2,7 @@
 
 use super::{Planned, RECORDS_MAX, invalid, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{Image, Planner, Refusal};
+use crate::controller::{ApiError, Image, Planner};
 use crate::security::acl::{
     Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType,
 };
@@ -54,12 +54,12 @@ impl Planner<'_> {
                 if !existing.contains(&acl) && created.insert(acl.clone()) {
                     let id = std::iter::repeat_with(|| Uuid(self.rng.random()))
                         .find(|id| !existing.has_id(*id))
-                        .expect("it is endless");
+                        .expect("the iterator is infinite");
                     records.push(SecurityRecord::AccessControlEntry(acl.record(id)));
                 }
                 AclCreationResult::default()
             }
-            Err(Refusal { code, message }) => {
+            Err(ApiError { code, message }) => {
                 AclCreationResult { error_code: code, error_message: message }
             }
         };
@@ -85,7 +85,7 @@ impl Planner<'_> {
             };
             comparisons += candidates.iter().map(|entries| entries.len()).sum::<usize>();
             if comparisons > COMPARISONS_MAX {
-                return Err(Refusal::new(
+                return Err(ApiError::new(
                     ErrorCode::POLICY_VIOLATION,
                     "The filters cover too many ACLs. Send fewer filters in one request.",
                 ));
@@ -145,7 +145,7 @@ pub fn describe(image: &Image, request: &DescribeAclsRequest) -> DescribeAclsRes
     DescribeAclsResponse { resources: resources.collect(), ..Default::default() }
 }
 
-fn validate(creation: &AclCreation) -> Result<Acl, Refusal> {
+fn validate(creation: &AclCreation) -> Result<Acl, ApiError> {
     let acl = Acl {
         resource: ResourceType(creation.resource_type),
         pattern: PatternType(creation.resource_pattern_type),
@@ -175,7 +175,7 @@ fn validate(creation: &AclCreation) -> Result<Acl, Refusal> {
     }
 }
 
-fn check_filter(message: &DeleteAclsFilter) -> Result<(), Refusal> {
+fn check_filter(message: &DeleteAclsFilter) -> Result<(), ApiError> {
     let Filter { resource, pattern, operation, permission, .. } = filter_of!(message);
     let is_valid =
         |code: i8, known: usize| (1..=known + 1).contains(&usize::try_from(code).unwrap_or(0));

@@ -2,7 +2,7 @@
 
 use super::{Planned, check_length, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{Image, Planner, Refusal};
+use crate::controller::{ApiError, Image, Planner};
 use crate::security::Secret;
 use crate::security::scram::{Credential, ITERATIONS, Scram};
 use klamm_protocol::collections::SortedMap;
@@ -26,12 +26,12 @@ impl Planner<'_> {
     pub fn alter_credentials(&self, request: &AlterUserScramCredentialsRequest) -> Planned {
         let deletions =
             request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
-        let mut changes = SortedMap::<&String, Result<SecurityRecord, Refusal>>::new();
+        let mut changes = SortedMap::<&String, Result<SecurityRecord, ApiError>>::new();
         for (user, change) in deletions
             .chain(request.upsertions.iter().map(|upsertion| (&upsertion.name, upsert(upsertion))))
         {
             let twice = || {
-                Refusal::new(
+                ApiError::new(
                     ErrorCode::DUPLICATE_RESOURCE,
                     "A user credential cannot be altered twice in the same request",
                 )
@@ -40,7 +40,7 @@ impl Planner<'_> {
             changes.insert(user, earlier.map_or(change, |earlier| earlier.and(Err(twice()))));
         }
         let mut records = Vec::new();
-        let result = |(user, change): (&String, Result<SecurityRecord, Refusal>)| {
+        let result = |(user, change): (&String, Result<SecurityRecord, ApiError>)| {
             let (error_code, error_message) = outcome(change.map(|record| records.push(record)));
             AlterUserScramCredentialsResult { user: user.clone(), error_code, error_message }
         };
@@ -53,22 +53,22 @@ impl Planner<'_> {
     }
 }
 
-fn mechanism(user: &str, code: i8) -> Result<Scram, Refusal> {
+fn mechanism(user: &str, code: i8) -> Result<Scram, ApiError> {
     if user.is_empty() {
         return Err(unacceptable("Username must not be empty"));
     }
     check_length(user)?;
     Scram::of_code(code).ok_or_else(|| {
-        Refusal::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
+        ApiError::new(ErrorCode::UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
     })
 }
 
 fn delete(
     image: &Image,
     ScramCredentialDeletion { name, mechanism: code }: &ScramCredentialDeletion,
-) -> Result<SecurityRecord, Refusal> {
+) -> Result<SecurityRecord, ApiError> {
     if image.security().credential(name, mechanism(name, *code)?).is_none() {
-        return Err(Refusal::new(
+        return Err(ApiError::new(
             ErrorCode::RESOURCE_NOT_FOUND,
             "Attempt to delete a user credential that does not exist",
         ));
@@ -79,7 +79,7 @@ fn delete(
     }))
 }
 
-fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, Refusal> {
+fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, ApiError> {
     let ScramCredentialUpsertion { name, iterations, salt, salted_password, .. } = upsertion;
     let scram = mechanism(name, upsertion.mechanism)?;
     if !ITERATIONS.contains(iterations) {
@@ -97,8 +97,8 @@ fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, Refusa
     ))
 }
 
-fn unacceptable(message: &str) -> Refusal {
-    Refusal::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message)
+fn unacceptable(message: &str) -> ApiError {
+    ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message)
 }
 
 pub fn describe(

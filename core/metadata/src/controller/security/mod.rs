@@ -9,7 +9,7 @@ pub mod quotas;
 pub use bootstrap::{BOOTSTRAP_FILE, bootstrap_checkpoint, bootstrap_records};
 
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
-use super::{Image, Refusal};
+use super::{ApiError, Image};
 use crate::security::Security;
 use crate::security::sasl::NAME_BYTES_MAX;
 use klamm_protocol::Response;
@@ -25,10 +25,10 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 const RECORDS_MAX: usize = 10_000;
 
 /// The records of a request and its response, or why all of it fails.
-pub type Planned = Result<(Vec<SecurityRecord>, Response), Refusal>;
+pub type Planned = Result<(Vec<SecurityRecord>, Response), ApiError>;
 
 /// Refuses security records while a node is registered that would stop on reading one.
-pub fn check_support(image: &Image) -> Result<(), Refusal> {
+pub fn check_support(image: &Image) -> Result<(), ApiError> {
     let brokers = image.brokers().iter().map(|(id, broker)| (id, &broker.features));
     let mut nodes = brokers
         .chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
@@ -42,7 +42,7 @@ pub fn check_support(image: &Image) -> Result<(), Refusal> {
         "Node {id} runs a version of klamm without ACLs, SCRAM credentials and quotas. Upgrade or \
          unregister it first."
     );
-    Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, why))
+    Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, why))
 }
 
 /// Applies the limits on size to a plan.
@@ -65,10 +65,10 @@ fn within_limits(
     } else {
         return Ok((records, response.into()));
     };
-    Err(Refusal::new(ErrorCode::POLICY_VIOLATION, why))
+    Err(ApiError::new(ErrorCode::POLICY_VIOLATION, why))
 }
 
-fn check_length(name: &str) -> Result<(), Refusal> {
+fn check_length(name: &str) -> Result<(), ApiError> {
     if name.len() > NAME_BYTES_MAX {
         Err(invalid(format!("A name can have at most {NAME_BYTES_MAX} bytes.")))
     } else {
@@ -76,8 +76,8 @@ fn check_length(name: &str) -> Result<(), Refusal> {
     }
 }
 
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::INVALID_REQUEST, message)
+fn invalid(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::INVALID_REQUEST, message)
 }
 
 #[cfg(test)]

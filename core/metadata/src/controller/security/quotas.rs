@@ -2,7 +2,7 @@
 
 use super::{Planned, check_length, invalid, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{Image, Planner, Refusal};
+use crate::controller::{ApiError, Image, Planner};
 use crate::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, Entity, IP,
     PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
@@ -82,7 +82,7 @@ impl Planner<'_> {
     }
 }
 
-fn check_entity(Entity(parts): &Entity) -> Result<(), Refusal> {
+fn check_entity(Entity(parts): &Entity) -> Result<(), ApiError> {
     if parts.is_empty() {
         return Err(invalid("Invalid empty client quota entity"));
     }
@@ -107,7 +107,7 @@ fn check_entity(Entity(parts): &Entity) -> Result<(), Refusal> {
     }
 }
 
-fn check_op(entity: &Entity, OpData { key, value, remove }: &OpData) -> Result<(), Refusal> {
+fn check_op(entity: &Entity, OpData { key, value, remove }: &OpData) -> Result<(), ApiError> {
     let value = value.get();
     let (kind, max) = match (key.as_str(), entity.0.contains_key(IP)) {
         _ if *remove => return Ok(()),
@@ -131,7 +131,7 @@ pub fn describe(
     image: &Image,
     request: &DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    if let Err(Refusal { code, message }) = check_filter(&request.components) {
+    if let Err(ApiError { code, message }) = check_filter(&request.components) {
         return DescribeClientQuotasResponse {
             error_code: code,
             error_message: message,
@@ -160,7 +160,7 @@ pub fn describe(
     DescribeClientQuotasResponse { entries: Some(entries.collect()), ..Default::default() }
 }
 
-fn check_filter(components: &[ComponentData]) -> Result<(), Refusal> {
+fn check_filter(components: &[ComponentData]) -> Result<(), ApiError> {
     let mut kinds = SortedSet::new();
     for ComponentData { entity_type: kind, match_type, match_name } in components {
         let why = match (*match_type, match_name) {
@@ -169,7 +169,7 @@ fn check_filter(components: &[ComponentData]) -> Result<(), Refusal> {
                 format!("Entity type {kind} cannot appear more than once in the filter.")
             }
             _ if ![USER, CLIENT_ID, IP].contains(&kind.as_str()) => {
-                return Err(Refusal::new(
+                return Err(ApiError::new(
                     ErrorCode::UNSUPPORTED_VERSION,
                     format!("Unsupported entity type {kind}"),
                 ));

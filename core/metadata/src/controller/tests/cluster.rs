@@ -1,7 +1,7 @@
 //! A test cluster from the controller's point of view: brokers register, heartbeat, send requests
 //! and time out.
 
-use super::Bench;
+use super::Fixture;
 use crate::controller::image::{Partition, Registration};
 use crate::controller::{Liveness, Plan, Record};
 use klamm_config::Properties;
@@ -29,9 +29,9 @@ use std::time::Duration;
 
 pub(super) const SESSION: Duration = Duration::from_secs(9);
 
-/// A bench with a new cluster's first records, and the active controller's soft state.
+/// A fixture with a new cluster's first records, and the active controller's soft state.
 pub(super) struct Cluster {
-    pub(super) bench: Bench,
+    pub(super) fixture: Fixture,
     pub(super) liveness: Liveness,
     pub(super) now: Instant,
 }
@@ -51,7 +51,7 @@ impl Cluster {
         let mut cluster = Self::empty();
         for id in 1..=count {
             assert_eq!(cluster.start(id, 1, -1).error_code, ErrorCode::NONE);
-            assert!(!cluster.beat(id).is_fenced);
+            assert!(!cluster.send_heartbeat(id).is_fenced);
         }
         cluster
     }
@@ -71,25 +71,25 @@ impl Cluster {
         let mut cluster = Self::with_first(metadata_only);
         for id in 1..=count {
             cluster.start(id, 1, -1);
-            cluster.beat(id);
+            cluster.send_heartbeat(id);
         }
         cluster
     }
 
     fn with_first(first: impl FnOnce(&mut crate::controller::Planner<'_>) -> Vec<Record>) -> Self {
-        let mut bench = Bench::bare(Properties::new());
-        let records = first(&mut bench.planner());
-        bench.propose(records);
-        bench.commit();
-        Self { bench, liveness: Liveness::new(Instant(0), SESSION), now: Instant(0) }
+        let mut fixture = Fixture::bare(Properties::new());
+        let records = first(&mut fixture.planner());
+        fixture.propose(records);
+        fixture.commit();
+        Self { fixture, liveness: Liveness::new(Instant(0), SESSION), now: Instant(0) }
     }
 
-    pub(super) fn pass(&mut self, time: Duration) {
+    pub(super) fn advance_time(&mut self, time: Duration) {
         self.now = self.now.after(time);
     }
 
     /// Makes a plan with the soft state, appends it and commits it. Returns the whole plan.
-    pub(super) fn carry_out<R>(
+    pub(super) fn execute<R>(
         &mut self,
         plan: impl FnOnce(
             &mut Liveness,
@@ -101,10 +101,10 @@ impl Cluster {
     where
         R: Clone,
     {
-        let (now, at) = (self.now, self.bench.controller.end());
-        let plan = plan(&mut self.liveness, now, &mut self.bench.planner(), at);
-        self.bench.propose(plan.records.clone());
-        self.bench.commit();
+        let (now, at) = (self.now, self.fixture.controller.end());
+        let plan = plan(&mut self.liveness, now, &mut self.fixture.planner(), at);
+        self.fixture.propose(plan.records.clone());
+        self.fixture.commit();
         plan
     }
 
@@ -167,7 +167,7 @@ impl Cluster {
         &mut self,
         request: &BrokerRegistrationRequest,
     ) -> BrokerRegistrationResponse {
-        self.carry_out(|liveness, now, planner, at| liveness.register(now, planner, request, at))
+        self.execute(|liveness, now, planner, at| liveness.register(now, planner, request, at))
             .response
     }
 
@@ -176,12 +176,12 @@ impl Cluster {
         BrokerHeartbeatRequest {
             broker_id: BrokerId(id),
             broker_epoch: self.broker(id).epoch,
-            current_metadata_offset: self.bench.controller.end().plus(-1),
+            current_metadata_offset: self.fixture.controller.end().plus(-1),
             ..Default::default()
         }
     }
 
-    pub(super) fn beat(&mut self, id: i32) -> BrokerHeartbeatResponse {
+    pub(super) fn send_heartbeat(&mut self, id: i32) -> BrokerHeartbeatResponse {
         let request = self.healthy_heartbeat(id);
         self.heartbeat(&request)
     }
@@ -190,7 +190,7 @@ impl Cluster {
         &mut self,
         request: &BrokerHeartbeatRequest,
     ) -> BrokerHeartbeatResponse {
-        self.carry_out(|liveness, now, planner, at| liveness.heartbeat(now, planner, request, at))
+        self.execute(|liveness, now, planner, at| liveness.heartbeat(now, planner, request, at))
             .response
     }
 
@@ -201,16 +201,16 @@ impl Cluster {
     }
 
     pub(super) fn suspect(&mut self, id: i32) -> bool {
-        self.carry_out(|liveness, now, planner, _| liveness.suspect(now, planner, BrokerId(id)))
+        self.execute(|liveness, now, planner, _| liveness.suspect(now, planner, BrokerId(id)))
             .response
     }
 
     pub(super) fn expire(&mut self) -> Vec<BrokerId> {
-        self.carry_out(|liveness, now, planner, _| liveness.expire(now, planner)).response
+        self.execute(|liveness, now, planner, _| liveness.expire(now, planner)).response
     }
 
     pub(super) fn broker(&self, id: i32) -> &Registration {
-        &self.bench.controller.image().brokers()[&BrokerId(id)]
+        &self.fixture.controller.image().brokers()[&BrokerId(id)]
     }
 
     /// One partition with these replicas and settings.
@@ -236,13 +236,13 @@ impl Cluster {
         };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false };
-        let result = self.bench.run(|p| p.create_topics(&request)).topics.remove(0);
+        let result = self.fixture.run(|p| p.create_topics(&request)).topics.remove(0);
         assert_eq!(result.error_code, ErrorCode::NONE, "{:?}", result.error_message);
         PartitionId { topic: result.topic_id, index: PartitionIndex(0) }
     }
 
     pub(super) fn partition(&self, id: PartitionId) -> &Partition {
-        self.bench.controller.image().partition(id).expect("it was created")
+        self.fixture.controller.image().partition(id).expect("it was created")
     }
 
     /// Leader, ISR and ELR.
@@ -255,19 +255,19 @@ impl Cluster {
     /// The leader's request for the ISR `isr`.
     pub(super) fn isr_request(&self, id: PartitionId, isr: &[i32]) -> AlterPartitionRequest {
         let partition = self.partition(id);
-        let leader = partition.leader.expect("somebody leads");
+        let leader = partition.leader.expect("there is a leader");
         let member = |id: &i32| BrokerState {
             broker_id: BrokerId(*id),
             broker_epoch: self.broker(*id).epoch,
         };
-        let asked = PartitionData {
+        let requested = PartitionData {
             partition_index: id.index,
             leader_epoch: partition.leader_epoch,
             new_isr_with_epochs: isr.iter().map(member).collect(),
             partition_epoch: partition.partition_epoch,
             ..Default::default()
         };
-        let topics = vec![TopicData { topic_id: id.topic, partitions: vec![asked] }];
+        let topics = vec![TopicData { topic_id: id.topic, partitions: vec![requested] }];
         AlterPartitionRequest {
             broker_id: leader,
             broker_epoch: self.broker(leader.0).epoch,
@@ -276,7 +276,7 @@ impl Cluster {
     }
 
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
-        self.bench.run(|p| p.alter_partition(request))
+        self.fixture.run(|p| p.alter_partition(request))
     }
 
     /// Requests the ISR `isr` as the leader, and returns the error code.
@@ -299,7 +299,7 @@ impl Cluster {
         }];
         let topics = vec![ReassignableTopic { name: name.to_owned(), partitions }];
         let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-        let mut response = self.bench.run(|p| p.alter_partition_reassignments(&request));
+        let mut response = self.fixture.run(|p| p.alter_partition_reassignments(&request));
         let result = response.responses.remove(0).partitions.remove(0);
         (result.error_code, result.error_message)
     }
@@ -310,7 +310,7 @@ impl Cluster {
             partitions: vec![PartitionIndex(0)],
         }]);
         let request = ElectLeadersRequest { election_type, topic_partitions, ..Default::default() };
-        self.bench.run(|p| p.elect_leaders(&request)).replica_election_results[0].partition_result
+        self.fixture.run(|p| p.elect_leaders(&request)).replica_election_results[0].partition_result
             [0]
         .error_code
     }

@@ -35,13 +35,13 @@ fn create(
     };
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     let result =
-        c.bench.run(|planner| planner.create_topics_with(&request, brokers)).topics.remove(0);
+        c.fixture.run(|planner| planner.create_topics_with(&request, brokers)).topics.remove(0);
     if !result.error_code.is_none() {
         return Err(result.error_code);
     }
     Ok((
         result.replication_factor,
-        c.bench.controller.planned().topic_config(name, &c.bench.config).min_insync_replicas,
+        c.fixture.controller.planned().topic_config(name, &c.fixture.config).min_insync_replicas,
     ))
 }
 
@@ -60,7 +60,7 @@ fn a_new_topic_gets_three_replicas_and_needs_a_majority() {
     }
     assert_eq!(create(&mut c, 5, "own", 3, Some("1")), Ok((3, 1)));
     assert_eq!(
-        c.bench.controller.planned().properties(&Resource::all_brokers())[MIN_ISR],
+        c.fixture.controller.planned().properties(&Resource::all_brokers())[MIN_ISR],
         "1",
         "existing topics keep their minimum"
     );
@@ -70,8 +70,8 @@ fn a_new_topic_gets_three_replicas_and_needs_a_majority() {
 #[test]
 fn a_missing_broker_does_not_lower_the_defaults() {
     let mut c = Cluster::of(3);
-    let records = c.bench.planner().fence_brokers(&[BrokerId(3)]);
-    c.bench.propose(records);
+    let records = c.fixture.planner().fence_brokers(&[BrokerId(3)]);
+    c.fixture.propose(records);
     assert_eq!(create(&mut c, 3, "t", -1, None), Ok((3, 2)));
     assert_eq!(
         create(&mut Cluster::of(2), 3, "t", -1, None),
@@ -83,7 +83,7 @@ fn a_missing_broker_does_not_lower_the_defaults() {
 #[test]
 fn configured_values_override_the_defaults() {
     let mut c = Cluster::of(3);
-    c.bench.config.fixed.extend(
+    c.fixture.config.fixed.extend(
         [(MIN_ISR, "1"), ("default.replication.factor", "1")]
             .map(|(key, value)| (key.into(), value.into())),
     );
@@ -105,11 +105,11 @@ fn replacing_the_configs_of_a_topic_does_not_lower_its_default_minimum() {
             vec![AlterableConfig { name: name.to_owned(), value: Some(value.to_owned()) }];
         let resources =
             vec![AlterConfigsResource { resource_type: 2, resource_name: "t".to_owned(), configs }];
-        c.bench.run(|planner| {
+        c.fixture.run(|planner| {
             planner.alter_configs(&AlterConfigsRequest { resources, validate_only: false })
         });
         assert_eq!(
-            c.bench.controller.planned().topic_config("t", &c.bench.config).min_insync_replicas,
+            c.fixture.controller.planned().topic_config("t", &c.fixture.config).min_insync_replicas,
             min_isr,
             "{name}={value}"
         );

@@ -29,7 +29,7 @@ impl Test {
             &[("min.insync.replicas", min_isr), ("unclean.leader.election.enable", "true")],
         );
         let demotions = Demotions::new(c.now);
-        c.pass(Duration::from_secs(1));
+        c.advance_time(Duration::from_secs(1));
         Self { c, t, demotions }
     }
 
@@ -61,9 +61,9 @@ impl Test {
             unreachable: unreachable.clone(),
             wants_leaders: false,
         };
-        self.c.bench.run(|planner| self.demotions.report(now, planner, report));
+        self.c.fixture.run(|planner| self.demotions.report(now, planner, report));
         for id in unreachable {
-            self.c.bench.run(|planner| self.demotions.demote_unreachable(planner, id));
+            self.c.fixture.run(|planner| self.demotions.demote_unreachable(planner, id));
         }
         let (leader, isr, _) = self.c.state(self.t);
         (leader.unwrap(), isr)
@@ -73,7 +73,7 @@ impl Test {
         let request = self.c.isr_request(self.t, isr);
         self.demotions.expire(self.c.now);
         let response =
-            self.c.bench.run(|planner| planner.alter_partition_with(&request, &self.demotions));
+            self.c.fixture.run(|planner| planner.alter_partition_with(&request, &self.demotions));
         (response.topics[0].partitions[0].error_code, self.c.state(self.t).1)
     }
 }
@@ -100,7 +100,7 @@ fn only_a_leader_that_runs_kafka_gets_a_new_epoch_when_its_follower_is_demoted()
             };
             request.features.extend((is_kafka && id == 1).then_some(kraft));
             c.register(&request);
-            c.beat(id);
+            c.send_heartbeat(id);
         }
         let mut t = Test::on(c, "2");
         let before = t.c.epoch(t.t).0;
@@ -113,7 +113,7 @@ fn only_a_leader_that_runs_kafka_gets_a_new_epoch_when_its_follower_is_demoted()
 fn the_isr_never_falls_below_its_minimum_and_the_leadership_moves_once() {
     let mut t = Test::new("3");
     assert_eq!(t.report(1, Stalled, 2_000), (2, vec![1, 2, 3]));
-    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(2), "the preferred leader is still stalled");
     assert_eq!(t.report(2, Stalled, 2_000), (3, vec![1, 2, 3]));
     assert_eq!(t.report(3, Stalled, 2_000), (3, vec![1, 2, 3]));
@@ -157,7 +157,7 @@ fn a_demoted_replica_rejoins_when_it_is_healthy_or_needed() {
 
     let mut t = Test::new("2");
     t.report(3, Slow, 500);
-    t.c.pass(Duration::from_secs(5));
+    t.c.advance_time(Duration::from_secs(5));
     assert_eq!(t.propose(&[1, 2, 3]), (ErrorCode::NONE, vec![1, 2, 3]), "the report has expired");
 }
 
@@ -175,16 +175,20 @@ fn a_replica_on_probation_is_a_second_copy_and_replaces_a_stalled_leader() {
 fn a_leader_that_no_follower_reaches_is_replaced_until_they_reach_it_again() {
     let mut t = Test::new("2");
     t.cannot_reach(1, &[2]);
-    assert_eq!(t.cannot_reach(2, &[1]), (1, vec![1, 2, 3]), "one link shows no culprit");
+    assert_eq!(
+        t.cannot_reach(2, &[1]),
+        (1, vec![1, 2, 3]),
+        "one failed link does not show which broker is at fault"
+    );
     assert_eq!(t.cannot_reach(3, &[1]), (2, vec![2, 3]));
 
     let mut t = Test::new("3");
     t.cannot_reach(2, &[1]);
     assert_eq!(t.cannot_reach(3, &[1]), (2, vec![1, 2, 3]));
-    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(2));
     t.cannot_reach(3, &[]);
-    t.c.bench.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(1));
 }
 

@@ -78,7 +78,7 @@ impl Node {
         let change = ControlRecord::LeaderChange(LeaderChangeMessage::default());
         let batch = ControlRecord::batch(&[change], Offset::ZERO, LeaderEpoch(-1), Timestamp(1));
         let stamped = self.push(&batch);
-        self.controller.pass(stamped.header());
+        self.controller.append_control(stamped.header());
     }
 
     fn commit(&mut self, upto: usize) {
@@ -110,14 +110,14 @@ impl Node {
         self.epoch += 1;
         let kept = self.rng.random_range(self.committed..=self.log.len());
         self.log.truncate(kept);
-        let lost = self.controller.cut(self.end(kept));
+        let lost = self.controller.truncate(self.end(kept));
         self.check_resolved(&lost, |node, batch| !node.log.contains(batch));
         self.push_control();
         for _ in 0..self.rng.random_range(0..3) {
             let image = self.fold(self.log.len());
             let records = self.records(&image);
             let stamped = self.push(&record::batch(&records, Timestamp(2)));
-            self.controller.take_in(&stamped).expect("our own records");
+            self.controller.append(&stamped).expect("our own records");
         }
     }
 
@@ -172,12 +172,12 @@ impl Node {
         assert_eq!(self.controller.applied(), self.end(self.committed));
         assert!(
             *self.controller.image() == self.fold(self.committed),
-            "the image is not what is committed"
+            "the image differs from the committed log"
         );
         if self.controller.is_active() {
             assert!(
                 *self.controller.planned() == self.fold(self.log.len()),
-                "the plan is not what the log says"
+                "the planned image differs from the log"
             );
         }
     }
@@ -200,5 +200,5 @@ fn keeping_the_planned_image_after_resigning_is_detected() {
     let caught = (0..50).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
     activate(None);
     println!("after {caught:?} seeds");
-    assert!(caught.is_some(), "it went unnoticed");
+    assert!(caught.is_some(), "the mutant was not detected");
 }

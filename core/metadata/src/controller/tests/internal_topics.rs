@@ -1,6 +1,6 @@
 //! The protection of the internal topics.
 
-use super::Bench;
+use super::Fixture;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_protocol::wire::api::alter_configs::{
@@ -17,7 +17,7 @@ use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsReq
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 
-fn create(bench: &mut Bench, name: &str, configs: &[(&str, &str)]) -> E {
+fn create(fixture: &mut Fixture, name: &str, configs: &[(&str, &str)]) -> E {
     let configs = configs
         .iter()
         .map(|&(name, value)| CreatableTopicConfig { name: name.into(), value: Some(value.into()) })
@@ -29,7 +29,7 @@ fn create(bench: &mut Bench, name: &str, configs: &[(&str, &str)]) -> E {
         configs,
         ..Default::default()
     };
-    bench
+    fixture
         .run(|planner| {
             planner
                 .create_topics(&CreateTopicsRequest { topics: vec![topic], ..Default::default() })
@@ -39,7 +39,7 @@ fn create(bench: &mut Bench, name: &str, configs: &[(&str, &str)]) -> E {
 }
 
 fn replace_configs(
-    bench: &mut Bench,
+    fixture: &mut Fixture,
     (resource_type, name): (i8, &str),
     configs: &[(&str, &str)],
 ) -> E {
@@ -49,7 +49,7 @@ fn replace_configs(
         .collect();
     let resources =
         vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
-    bench
+    fixture
         .run(|planner| {
             planner.alter_configs(&AlterConfigsRequest { resources, validate_only: false })
         })
@@ -58,58 +58,58 @@ fn replace_configs(
 }
 
 /// Tries to unset a topic's configs, to grow it, and to delete it by id.
-fn destroy(bench: &mut Bench, name: &str) -> [E; 3] {
+fn destroy(fixture: &mut Fixture, name: &str) -> [E; 3] {
     let topics = vec![CreatePartitionsTopic { name: name.to_owned(), count: 2, assignments: None }];
     let growth = CreatePartitionsRequest { topics, ..Default::default() };
-    let topic_id = bench.controller.planned().topic(name).expect("it exists").id;
+    let topic_id = fixture.controller.planned().topic(name).expect("it exists").id;
     let deletion = DeleteTopicsRequest {
         topics: vec![DeleteTopicState { name: None, topic_id }],
         ..Default::default()
     };
     [
-        replace_configs(bench, (TOPIC, name), &[]),
-        bench.run(|planner| planner.create_partitions(&growth)).results[0].error_code,
-        bench.run(|planner| planner.delete_topics(6, &deletion)).responses[0].error_code,
+        replace_configs(fixture, (TOPIC, name), &[]),
+        fixture.run(|planner| planner.create_partitions(&growth)).results[0].error_code,
+        fixture.run(|planner| planner.delete_topics(6, &deletion)).responses[0].error_code,
     ]
 }
 
 #[test]
 fn an_internal_topic_is_protected_until_the_operator_turns_that_off() {
     for name in [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_STATE_TOPIC] {
-        let mut bench = Bench::new();
-        assert_eq!(create(&mut bench, name, &[]), E::NONE);
-        assert_eq!(destroy(&mut bench, name), [E::POLICY_VIOLATION; 3], "{name}");
+        let mut fixture = Fixture::new();
+        assert_eq!(create(&mut fixture, name, &[]), E::NONE);
+        assert_eq!(destroy(&mut fixture, name), [E::POLICY_VIOLATION; 3], "{name}");
         assert_eq!(
             replace_configs(
-                &mut bench,
+                &mut fixture,
                 (BROKER, ""),
                 &[("internal.topic.protection.enable", "false")]
             ),
             E::NONE
         );
-        assert_eq!(destroy(&mut bench, name), [E::NONE; 3], "{name}");
+        assert_eq!(destroy(&mut fixture, name), [E::NONE; 3], "{name}");
     }
 }
 
 #[test]
 fn only_configs_that_lose_records_are_refused() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     assert_eq!(
-        create(&mut bench, OFFSETS_TOPIC, &[("cleanup.policy", "compact,delete")]),
+        create(&mut fixture, OFFSETS_TOPIC, &[("cleanup.policy", "compact,delete")]),
         E::POLICY_VIOLATION
     );
     assert_eq!(
-        create(&mut bench, SHARE_STATE_TOPIC, &[("cleanup.policy", "compact")]),
+        create(&mut fixture, SHARE_STATE_TOPIC, &[("cleanup.policy", "compact")]),
         E::POLICY_VIOLATION
     );
     assert_eq!(
-        create(&mut bench, SHARE_STATE_TOPIC, &[("retention.bytes", "1000")]),
+        create(&mut fixture, SHARE_STATE_TOPIC, &[("retention.bytes", "1000")]),
         E::POLICY_VIOLATION
     );
-    assert_eq!(create(&mut bench, OFFSETS_TOPIC, &[]), E::NONE);
+    assert_eq!(create(&mut fixture, OFFSETS_TOPIC, &[]), E::NONE);
     assert_eq!(
         replace_configs(
-            &mut bench,
+            &mut fixture,
             (TOPIC, OFFSETS_TOPIC),
             &[("cleanup.policy", "compact"), ("retention.ms", "1")]
         ),

@@ -64,7 +64,7 @@ fn fenced_and_stopping_brokers_do_not_join() {
     c.isr(t, &[1]);
     c.fence(2);
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
-    c.beat(2);
+    c.send_heartbeat(2);
     c.topic("led-by-2", &[2, 3], &[]);
     c.heartbeat(&klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest {
         want_shut_down: true,
@@ -80,10 +80,10 @@ fn stale_broker_epoch_cannot_join_the_isr() {
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
     let late = c.isr_request(t, &[1, 2]);
-    c.pass(SESSION);
-    c.beat(1);
+    c.advance_time(SESSION);
+    c.send_heartbeat(1);
     c.start(2, 2, -1);
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(c.alter(&late).topics[0].partitions[0].error_code, E::INELIGIBLE_REPLICA);
     assert_eq!(c.isr(t, &[1, 2]), E::NONE);
 }
@@ -96,7 +96,7 @@ fn unclean_leader_is_the_only_isr_member_until_it_recovers() {
     c.fence(1);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
     assert!(c.partition(t).is_recovering);
-    c.beat(1);
+    c.send_heartbeat(1);
     let mut request = c.isr_request(t, &[2, 1]);
     request.topics[0].partitions[0].leader_recovery_state = 1;
     assert_eq!(c.alter(&request).topics[0].partitions[0].error_code, E::INVALID_REQUEST);
@@ -112,7 +112,7 @@ fn unclean_election_needs_explicit_permission() {
     c.isr(t, &[1]);
     c.fence(1);
     assert_eq!(c.state(t), (None, vec![], vec![1]));
-    assert!(c.bench.planner().elect_unclean_leaders().records.is_empty());
+    assert!(c.fixture.planner().elect_unclean_leaders().records.is_empty());
     assert_eq!(c.elect("t", 0), E::PREFERRED_LEADER_NOT_AVAILABLE);
     assert_eq!(c.elect("t", 1), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
@@ -124,12 +124,12 @@ fn with_a_replaced_disk() -> (Cluster, PartitionId) {
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
-    c.pass(SESSION);
-    c.beat(2);
+    c.advance_time(SESSION);
+    c.send_heartbeat(2);
     let new_disk =
         BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(1, 2, -1) };
     c.register(&new_disk);
-    c.beat(1);
+    c.send_heartbeat(1);
     (c, t)
 }
 
@@ -139,10 +139,10 @@ fn replica_on_replaced_disk_is_not_elected_automatically() {
     assert_eq!(c.state(t), (None, vec![], vec![]));
     assert_eq!(c.partition(t).last_known_elr, ids(&[1]));
     // With its original disk it is elected, since it has lost the least of all replicas (KIP-966).
-    c.pass(SESSION);
-    c.beat(2);
+    c.advance_time(SESSION);
+    c.send_heartbeat(2);
     c.start(1, 3, -1);
-    c.beat(1);
+    c.send_heartbeat(1);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
     assert!(c.partition(t).is_recovering);
 }
@@ -163,7 +163,7 @@ fn new_log_on_replaced_disk_leaves_the_last_known_elr() {
         broker_epoch: c.broker(1).epoch,
         directories,
     };
-    assert_eq!(c.bench.run(|p| p.assign_replicas_to_dirs(&request)).error_code, E::NONE);
+    assert_eq!(c.fixture.run(|p| p.assign_replicas_to_dirs(&request)).error_code, E::NONE);
     assert_eq!(
         (c.state(t), c.partition(t).last_known_elr.clone()),
         ((None, vec![], vec![]), ids(&[]))
@@ -182,9 +182,9 @@ fn without_elr_the_last_isr_member_stays() {
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
     c.fence(1);
     assert_eq!(c.state(t), (None, vec![1], vec![]));
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(c.state(t), (None, vec![1], vec![]));
-    c.beat(1);
+    c.send_heartbeat(1);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
 }
 
@@ -205,7 +205,7 @@ fn set(c: &mut Cluster, kind: i8, name: &str, value: Option<&str>) -> (E, String
     };
     let request =
         IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-    let mut response = c.bench.run(|p| p.incremental_alter_configs(&request));
+    let mut response = c.fixture.run(|p| p.incremental_alter_configs(&request));
     let result = response.responses.remove(0);
     (result.error_code, result.error_message.unwrap_or_default())
 }
@@ -221,11 +221,11 @@ fn lowering_min_isr_keeps_the_elr_of_leaderless_partitions() {
     assert_eq!(c.state(t), (None, vec![], vec![1, 2]));
     assert_eq!(set(&mut c, 2, "t", Some("1")).0, E::NONE);
     assert_eq!(c.state(t), (None, vec![], vec![1, 2]));
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(
         c.state(t),
         (Some(2), vec![2], vec![]),
-        "what it commits alone the other one does not have"
+        "the other replica lacks what it commits alone"
     );
 }
 
@@ -245,7 +245,7 @@ fn lowering_min_isr_keeps_the_elr_while_the_isr_is_below_it() {
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "3")]);
     c.isr(t, &[1]);
     assert_eq!(set(&mut c, 2, "t", Some("2")).0, E::NONE);
-    assert_eq!(c.state(t), (Some(1), vec![1], vec![2, 3]), "nothing is committed by one");
+    assert_eq!(c.state(t), (Some(1), vec![1], vec![2, 3]), "a single replica commits nothing");
     assert_eq!(set(&mut c, 2, "t", Some("1")).0, E::NONE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
 }
@@ -261,7 +261,7 @@ fn with_a_kafka_controller_clear_elr_clears_all_but_plans_exempt_partitions_belo
         min_supported_version: 0,
         max_supported_version: 1,
     }];
-    c.bench.run(|planner| {
+    c.fixture.run(|planner| {
         planner
             .register_controller(&ControllerRegistrationRequest { features, ..Default::default() })
     });
@@ -274,7 +274,7 @@ fn with_a_kafka_controller_clear_elr_clears_all_but_plans_exempt_partitions_belo
 
     let (epoch, records) =
         (c.epoch(below).1, vec![crate::controller::Record::ClearElr(Default::default())]);
-    c.bench.run(|_| crate::controller::Plan { records, response: () });
+    c.fixture.run(|_| crate::controller::Plan { records, response: () });
     assert_eq!((c.state(below).2, c.epoch(below).1), (vec![], epoch + 1));
 }
 

@@ -15,15 +15,15 @@ use std::time::Duration;
 #[test]
 fn broker_epoch_is_the_offset_of_its_registration_record() {
     let mut c = Cluster::empty();
-    let at = c.bench.controller.end();
+    let at = c.fixture.controller.end();
     assert_eq!(c.start(1, 1, -1).broker_epoch, at.0);
     assert!(c.broker(1).is_fenced);
     // The ISR changes for its previous incarnation come first, so the record has a later offset.
-    c.beat(1);
+    c.send_heartbeat(1);
     let mut c = Cluster::of(2);
     c.topic("t", &[2, 1], &[]);
-    c.pass(SESSION);
-    let at = c.bench.controller.end();
+    c.advance_time(SESSION);
+    let at = c.fixture.controller.end();
     assert_eq!(c.start(2, 2, -1).broker_epoch, at.0 + 1);
 }
 
@@ -50,9 +50,9 @@ fn registrations_are_validated() {
 fn live_broker_is_replaced_only_by_a_process_with_its_directories() {
     let mut c = Cluster::of(2);
     let epoch = c.broker(2).epoch;
-    let stranger =
+    let duplicate =
         BrokerRegistrationRequest { log_dirs: vec![dir(9)], ..Cluster::registration(2, 2, -1) };
-    assert_eq!(c.register(&stranger).error_code, E::DUPLICATE_BROKER_REGISTRATION);
+    assert_eq!(c.register(&duplicate).error_code, E::DUPLICATE_BROKER_REGISTRATION);
     // The same process may register again. It keeps its epoch, and is not fenced.
     let again = c.start(2, 1, epoch);
     assert_eq!(
@@ -71,7 +71,7 @@ fn live_broker_is_replaced_only_by_a_process_with_its_directories() {
     );
     // The same holds for a process that presents one of the directories, even if the last epoch
     // never reached its disk.
-    c.beat(2);
+    c.send_heartbeat(2);
     assert!(!c.broker(2).is_fenced);
     assert_eq!((c.start(2, 3, epoch).error_code, c.broker(2).is_fenced), (E::NONE, true));
 }
@@ -82,8 +82,8 @@ fn restarted_broker_stays_eligible_only_with_its_previous_epoch() {
         let mut c = Cluster::of(2);
         let t = c.topic("t", &[2, 1], &[("min.insync.replicas", "2")]);
         let epoch = c.broker(2).epoch;
-        c.pass(SESSION);
-        c.beat(1);
+        c.advance_time(SESSION);
+        c.send_heartbeat(1);
         c.start(2, 2, if is_clean { epoch } else { epoch - 1 });
         assert_eq!(c.state(t), (Some(1), vec![1], elr));
     }
@@ -96,17 +96,17 @@ fn broker_that_crashes_before_unfencing_stays_eligible_with_the_earlier_epoch() 
     let mut c = Cluster::of(2);
     let t = c.topic("t", &[2, 1], &[("min.insync.replicas", "2")]);
     let served = c.broker(2).epoch;
-    c.pass(SESSION);
-    c.beat(1);
+    c.advance_time(SESSION);
+    c.send_heartbeat(1);
     c.start(2, 2, served);
     assert!(c.broker(2).is_fenced);
     c.start(2, 3, served);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
     // Once unfenced, it may have received records that the earlier incarnation lacks.
-    c.beat(2);
+    c.send_heartbeat(2);
     assert!(!c.broker(2).is_fenced);
-    c.pass(SESSION);
-    c.beat(1);
+    c.advance_time(SESSION);
+    c.send_heartbeat(1);
     c.start(2, 4, served);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
 }
@@ -124,7 +124,7 @@ fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
     let wants = BrokerHeartbeatRequest { want_fence: true, ..c.healthy_heartbeat(1) };
     let answer = c.heartbeat(&wants);
     assert_eq!((answer.is_caught_up, answer.is_fenced), (true, true));
-    let answer = c.beat(1);
+    let answer = c.send_heartbeat(1);
     assert_eq!(
         (answer.is_caught_up, answer.is_fenced, answer.should_shut_down),
         (true, false, false)
@@ -137,19 +137,22 @@ fn a_broker_is_unfenced_when_it_has_replayed_its_registration() {
 fn brokers_are_fenced_when_their_sessions_expire() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
-    assert_eq!(c.liveness.deadline(c.bench.controller.planned()), Some(Instant(0).after(SESSION)));
-    c.pass(Duration::from_secs(5));
-    c.beat(3);
-    c.pass(Duration::from_secs(4));
+    assert_eq!(
+        c.liveness.deadline(c.fixture.controller.planned()),
+        Some(Instant(0).after(SESSION))
+    );
+    c.advance_time(Duration::from_secs(5));
+    c.send_heartbeat(3);
+    c.advance_time(Duration::from_secs(4));
     assert_eq!(c.expire(), [BrokerId(1), BrokerId(2)]);
     assert_eq!(c.state(t), (Some(3), vec![3], vec![1, 2]));
     assert_eq!(c.expire(), []);
     assert_eq!(
-        c.liveness.deadline(c.bench.controller.planned()),
+        c.liveness.deadline(c.fixture.controller.planned()),
         Some(Instant(0).after(Duration::from_secs(14)))
     );
     // A new controller has no heartbeats yet, and grants each broker a full session.
-    c.pass(SESSION);
+    c.advance_time(SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
     assert_eq!(c.expire(), []);
 }
@@ -161,9 +164,9 @@ fn first_of_jointly_fenced_brokers_to_return_is_elected() {
     for back in [1, 2] {
         let mut c = Cluster::of(2);
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "1")]);
-        c.pass(SESSION);
+        c.advance_time(SESSION);
         while !c.expire().is_empty() {}
-        c.beat(back);
+        c.send_heartbeat(back);
         assert_eq!(c.state(t), (Some(back), vec![back], vec![]));
     }
 }
@@ -174,31 +177,31 @@ fn suspected_broker_is_unfenced_by_its_next_heartbeat_unless_it_flaps() {
     let mut c = Cluster::of(2);
     assert!(c.suspect(2) && c.broker(2).is_fenced);
     assert!(!c.suspect(2), "it is fenced already");
-    assert!(!c.beat(2).is_fenced);
+    assert!(!c.send_heartbeat(2).is_fenced);
     let mut waits = Vec::new();
     for _ in 0..8 {
         assert!(c.suspect(2));
         let mut waited = 0;
-        while c.beat(2).is_fenced {
-            c.pass(Duration::from_secs(1));
+        while c.send_heartbeat(2).is_fenced {
+            c.advance_time(Duration::from_secs(1));
             waited += 1;
         }
         waits.push(waited);
     }
     assert_eq!(waits, [1, 2, 4, 8, 16, 30, 30, 30]);
-    c.pass(Duration::from_secs(120));
+    c.advance_time(Duration::from_secs(120));
     c.suspect(2);
-    assert!(!c.beat(2).is_fenced, "what is long ago is forgotten");
+    assert!(!c.send_heartbeat(2).is_fenced, "old suspicions expire");
 }
 
 /// Seed 304262.
 #[test]
 fn restarted_broker_has_no_suspicion_backoff() {
     let mut c = Cluster::of(2);
-    for life in 10..16 {
+    for incarnation in 10..16 {
         assert!(c.suspect(2));
-        c.start(2, life, c.broker(2).epoch);
-        assert!(!c.beat(2).is_fenced, "life {life}");
+        c.start(2, incarnation, c.broker(2).epoch);
+        assert!(!c.send_heartbeat(2).is_fenced, "incarnation {incarnation}");
     }
 }
 
@@ -213,8 +216,8 @@ fn controlled_shutdown_moves_leadership_first() {
     assert_eq!((first.is_fenced, first.should_shut_down), (false, false));
     assert!(c.broker(2).is_stopping && !c.broker(2).is_fenced);
     assert_eq!(c.state(t), (Some(1), vec![1, 3], vec![]));
-    let handed_over = c.bench.controller.end();
-    c.beat(1);
+    let handed_over = c.fixture.controller.end();
+    c.send_heartbeat(1);
     assert!(!stop(&mut c).should_shut_down, "broker 3 does not know yet");
     c.heartbeat(&BrokerHeartbeatRequest {
         current_metadata_offset: handed_over.plus(-1),
@@ -222,7 +225,7 @@ fn controlled_shutdown_moves_leadership_first() {
     });
     let last = stop(&mut c);
     assert_eq!((last.is_fenced, last.should_shut_down), (true, true));
-    assert!(stop(&mut c).should_shut_down, "it may ask again");
+    assert!(stop(&mut c).should_shut_down, "it may retry");
 }
 
 #[test]
@@ -236,7 +239,7 @@ fn new_controller_waits_for_heartbeats_before_allowing_shutdown() {
     assert!(!stop(&mut c));
     c.liveness = Liveness::new(c.now, SESSION);
     assert!(!stop(&mut c));
-    c.beat(1);
+    c.send_heartbeat(1);
     assert!(stop(&mut c));
 }
 
@@ -259,10 +262,14 @@ fn partition_is_leaderless_until_an_eligible_replica_returns() {
     c.fence(1);
     assert_eq!(c.state(t), (None, vec![], vec![1, 2]));
     assert_eq!(c.partition(t).last_known_elr, ids(&[1]));
-    assert_eq!(c.bench.controller.image().leaderless().iter().collect::<Vec<_>>(), [&t]);
-    c.beat(3);
-    assert_eq!(c.state(t), (None, vec![], vec![1, 2]), "it left while the others went on");
-    c.beat(2);
+    assert_eq!(c.fixture.controller.image().leaderless().iter().collect::<Vec<_>>(), [&t]);
+    c.send_heartbeat(3);
+    assert_eq!(
+        c.state(t),
+        (None, vec![], vec![1, 2]),
+        "it left the ISR while the others kept committing"
+    );
+    c.send_heartbeat(2);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![1]));
     assert_eq!(c.partition(t).last_known_elr, ids(&[]));
 }
@@ -273,7 +280,7 @@ fn replicas_in_a_failed_directory_leave_the_isr() {
     let mut request = Cluster::registration(3, 1, -1);
     request.log_dirs = vec![dir(3), dir(33), dir(34)];
     c.register(&request);
-    c.beat(3);
+    c.send_heartbeat(3);
     let t = c.topic("t", &[3, 1, 2], &[]);
     let topics = |id| assign::AssignReplicasToDirsRequest {
         broker_id: BrokerId(3),
@@ -287,13 +294,14 @@ fn replicas_in_a_failed_directory_leave_the_isr() {
         }],
     };
     assert_eq!(
-        c.bench.run(|p| p.assign_replicas_to_dirs(&topics(0))).error_code,
+        c.fixture.run(|p| p.assign_replicas_to_dirs(&topics(0))).error_code,
         E::STALE_BROKER_EPOCH
     );
     let request = topics(c.broker(3).epoch);
     assert_eq!(
-        c.bench.run(|p| p.assign_replicas_to_dirs(&request)).directories[0].topics[0].partitions[0]
-            .error_code,
+        c.fixture.run(|p| p.assign_replicas_to_dirs(&request)).directories[0].topics[0].partitions
+            [0]
+        .error_code,
         E::NONE
     );
     assert_eq!(c.partition(t).directories, [dir(33), dir(1), dir(2)]);
@@ -321,9 +329,9 @@ fn unregistered_broker_leaves_the_elr() {
     c.fence(2);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
     let forget = |id| UnregisterBrokerRequest { broker_id: BrokerId(id) };
-    assert_eq!(c.bench.run(|p| p.unregister_broker(&forget(2))).error_code, E::NONE);
+    assert_eq!(c.fixture.run(|p| p.unregister_broker(&forget(2))).error_code, E::NONE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
-    let answer = c.bench.run(|p| p.unregister_broker(&forget(2)));
+    let answer = c.fixture.run(|p| p.unregister_broker(&forget(2)));
     assert_eq!(answer.error_code, E::BROKER_ID_NOT_REGISTERED);
     assert_eq!(answer.error_message.as_deref(), Some("Broker ID 2 is not currently registered"));
 }
@@ -343,16 +351,16 @@ fn fencing_scales_to_many_partitions() {
             timeout_ms: 0,
             validate_only: false,
         };
-        let records = c.bench.planner().create_topics(&request).records;
-        c.bench.propose(records);
+        let records = c.fixture.planner().create_topics(&request).records;
+        c.fixture.propose(records);
     }
-    let records = c.bench.planner().fence_brokers(&[BrokerId(1)]);
+    let records = c.fixture.planner().fence_brokers(&[BrokerId(1)]);
     assert_eq!(records.len(), 10_001);
     assert!(matches!(records.last(), Some(Record::BrokerRegistrationChange(_))));
-    c.bench.propose(records);
-    c.bench.commit();
-    assert!(!c.bench.controller.image().leads(BrokerId(1)));
-    assert!(c.bench.planner().fence_brokers(&[BrokerId(1)]).is_empty());
+    c.fixture.propose(records);
+    c.fixture.commit();
+    assert!(!c.fixture.controller.image().leads(BrokerId(1)));
+    assert!(c.fixture.planner().fence_brokers(&[BrokerId(1)]).is_empty());
 }
 
 /// Reports the directory of a broker's replica.
@@ -364,7 +372,7 @@ fn assign_directory(c: &mut Cluster, broker: i32, t: PartitionId, dir: Uuid) -> 
         broker_epoch: c.broker(broker).epoch,
         directories: vec![assign::DirectoryData { id: dir, topics }],
     };
-    let answer = c.bench.run(|p| p.assign_replicas_to_dirs(&request));
+    let answer = c.fixture.run(|p| p.assign_replicas_to_dirs(&request));
     assert_eq!(answer.error_code, E::NONE);
     answer.directories[0].topics[0].partitions[0].error_code
 }
@@ -407,23 +415,23 @@ fn leader_needed_for_min_isr_hands_over_instead_of_giving_up_its_log() {
 /// Otherwise a new log would replace the one on the missing disk, and become the leader.
 #[test]
 fn unassigned_replica_loses_eligibility_when_the_directories_change() {
-    let with = |life, previous, dirs: &[i32]| BrokerRegistrationRequest {
+    let with = |incarnation, previous, dirs: &[i32]| BrokerRegistrationRequest {
         log_dirs: dirs.iter().copied().map(dir).collect(),
-        ..Cluster::registration(1, life, previous)
+        ..Cluster::registration(1, incarnation, previous)
     };
     for (dirs, elr) in
         [(&[11, 12][..], vec![1]), (&[12, 11], vec![1]), (&[11], vec![]), (&[11, 13], vec![])]
     {
         let mut c = Cluster::of(2);
         let first = c.register(&with(2, c.broker(1).epoch, &[11, 12])).broker_epoch;
-        c.beat(1);
+        c.send_heartbeat(1);
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
         assert_eq!(c.partition(t).directories[0], directory::UNASSIGNED);
         c.register(&with(3, first, dirs));
         assert_eq!(c.state(t), (Some(2), vec![2], elr), "{dirs:?}");
         // A replica that is known to be in another directory stays eligible.
         let second = c.broker(1).epoch;
-        c.beat(1);
+        c.send_heartbeat(1);
         assert_eq!(
             (assign_directory(&mut c, 1, t, dir(11)), c.isr(t, &[1, 2])),
             (E::NONE, E::NONE)
@@ -443,7 +451,7 @@ fn log_is_given_up_only_if_another_replica_can_lead() {
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
     assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![2]));
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::NONE);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
 }
@@ -459,7 +467,7 @@ fn unclean_election_replaces_the_last_copy_only_if_it_cannot_be_opened() {
         &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")],
     );
     c.fence(2);
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(assign_directory(&mut c, 1, t, directory::LOST), E::ELIGIBLE_LEADERS_NOT_AVAILABLE);
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
     assert_eq!(assign_directory(&mut c, 1, t, directory::UNOPENED), E::NONE);
@@ -477,7 +485,7 @@ fn fetches_of_a_given_up_replica_do_not_count() {
     let given_up = c.partition(t).leader_epoch;
     assert_eq!(c.isr(t, &[1, 2]), E::INELIGIBLE_REPLICA);
     assert_eq!(assign_directory(&mut c, 2, t, dir(2)), E::NONE);
-    assert!(c.partition(t).leader_epoch > given_up, "its leader forgets how far it was");
+    assert!(c.partition(t).leader_epoch > given_up, "its leader resets its progress");
 }
 
 #[test]
@@ -486,9 +494,9 @@ fn only_the_first_session_of_a_broker_that_must_find_the_controller_is_longer() 
     let until = c.now.after(3 * SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
     [2, 3].into_iter().for_each(|id| c.liveness.await_discovery(BrokerId(id), until));
-    c.beat(2);
-    c.pass(SESSION);
+    c.send_heartbeat(2);
+    c.advance_time(SESSION);
     assert_eq!(c.expire(), ids(&[1, 2]));
-    c.pass(2 * SESSION);
+    c.advance_time(2 * SESSION);
     assert_eq!(c.expire(), ids(&[3]));
 }

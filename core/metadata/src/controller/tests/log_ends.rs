@@ -29,7 +29,7 @@ fn registration(id: i32, incarnation_number: u8, previous: i64) -> BrokerRegistr
 
 fn start_uncleanly(c: &mut Cluster, id: i32, incarnation_number: u8) {
     c.register(&registration(id, incarnation_number, -1));
-    c.beat(id);
+    c.send_heartbeat(id);
 }
 
 /// Broker 1 leads a partition with three replicas. Then all crash, and start again in the order of
@@ -68,7 +68,7 @@ fn log_end(
 
 /// Returns the leader afterwards.
 fn report(c: &mut Cluster, ends: &mut LogEnds, end: LogEnd) -> Option<i32> {
-    c.bench.run(|planner| ends.report(planner, &[end]));
+    c.fixture.run(|planner| ends.report(planner, &[end]));
     c.state(end.partition).0
 }
 
@@ -171,7 +171,7 @@ fn an_operator_can_stop_waiting_for_a_replica() {
         c.fence(3);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, 0, 9)]), [None, None]);
         if unregisters {
-            c.bench.run(|planner| {
+            c.fixture.run(|planner| {
                 planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(3) })
             });
             report_all(&mut c, t, &mut ends, &[(1, 0, 5)]);
@@ -181,7 +181,7 @@ fn an_operator_can_stop_waiting_for_a_replica() {
                 topic_partitions: None,
                 ..Default::default()
             };
-            c.bench.run(|planner| planner.elect_leaders_with(&request, &ends));
+            c.fixture.run(|planner| planner.elect_leaders_with(&request, &ends));
         }
         assert_eq!(c.state(t).0, Some(2));
     }
@@ -200,7 +200,7 @@ fn unregistering_the_only_eligible_replica_elects_no_other() {
     (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
-    c.bench.run(|planner| {
+    c.fixture.run(|planner| {
         planner.unregister_broker(&UnregisterBrokerRequest { broker_id: BrokerId(1) })
     });
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 1)]), [None]);
@@ -218,7 +218,7 @@ fn assign(c: &mut Cluster, t: PartitionId, broker: i32, dirs: &[Uuid]) {
         broker_epoch: c.broker(broker).epoch,
         directories,
     };
-    c.bench.run(|planner| planner.assign_replicas_to_dirs(&request));
+    c.fixture.run(|planner| planner.assign_replicas_to_dirs(&request));
 }
 
 #[test]
@@ -264,12 +264,12 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
             ..registration(id, 2, c.broker(id).epoch)
         };
         c.register(&request);
-        c.beat(id);
+        c.send_heartbeat(id);
     }
     assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 9)]), [None]);
     c.fence(1);
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
-    c.beat(1);
+    c.send_heartbeat(1);
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [Some(1)]);
 }
 
@@ -288,7 +288,7 @@ fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
             klamm_has_crashed: true,
             ..registration(2, 2, c.broker(2).epoch)
         });
-        c.beat(2);
+        c.send_heartbeat(2);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
         let end = LogEnd { defect, ..log_end(&c, t, (1, 0, offset)) };
         assert_eq!(report(&mut c, &mut ends, end), Some(leader), "{offset} {defect:?}");

@@ -40,14 +40,14 @@ pub(super) fn check_snapshot_round_trip(image: &Image) {
 }
 
 /// A controller whose log never fails, and is committed on demand.
-pub(super) struct Bench {
+pub(super) struct Fixture {
     pub(super) controller: Controller,
     pub(super) config: BrokerConfig,
     pub(super) log: Vec<Batch>,
     rng: Rng,
 }
 
-impl Bench {
+impl Fixture {
     /// One broker, 1, that has registered.
     pub(super) fn new() -> Self {
         Self::with(&[])
@@ -57,12 +57,12 @@ impl Bench {
     pub(super) fn with(fixed: &[(&str, &str)]) -> Self {
         let fixed: Properties =
             fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let mut bench = Self::bare(fixed);
-        let at = bench.controller.end();
-        let records = bench.planner().start(at);
-        bench.propose(records);
-        bench.commit();
-        bench
+        let mut fixture = Self::bare(fixed);
+        let at = fixture.controller.end();
+        let records = fixture.planner().start(at);
+        fixture.propose(records);
+        fixture.commit();
+        fixture
     }
 
     /// A controller with an empty log.
@@ -76,14 +76,14 @@ impl Bench {
         let dir = LogDir { path: "/data".to_owned(), id: Uuid([7; 16]) };
         let config = BrokerConfig::new(BrokerId(1), "cluster", vec![endpoint], vec![dir], fixed)
             .expect("a valid file");
-        let mut bench = Self {
+        let mut fixture = Self {
             controller: Controller::default(),
             config,
             log: Vec::new(),
             rng: rng::stream(7, "test"),
         };
-        bench.controller.activate();
-        bench
+        fixture.controller.activate();
+        fixture
     }
 
     pub(super) fn planner(&mut self) -> Planner<'_> {

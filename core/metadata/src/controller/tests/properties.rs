@@ -1,4 +1,4 @@
-use super::Bench;
+use super::Fixture;
 use crate::controller::Controller;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::api::create_partitions::{
@@ -74,7 +74,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn take(bench: &mut Bench, step: Step) {
+fn take(fixture: &mut Fixture, step: Step) {
     let records = match step {
         Step::Create { names, partitions, setting, validate_only } => {
             let configs: Vec<_> = setting
@@ -96,10 +96,10 @@ fn take(bench: &mut Bench, step: Step) {
                 timeout_ms: 0,
                 validate_only,
             };
-            bench.planner().create_topics(&request).records
+            fixture.planner().create_topics(&request).records
         }
         Step::Delete { names, by_id } => {
-            let planned = bench.controller.planned();
+            let planned = fixture.controller.planned();
             let topic = |of: u8| match planned.topic(&name(of)) {
                 Some(topic) if by_id => DeleteTopicState { name: None, topic_id: topic.id },
                 Some(_) | None => DeleteTopicState { name: Some(name(of)), topic_id: Uuid::ZERO },
@@ -108,7 +108,7 @@ fn take(bench: &mut Bench, step: Step) {
                 topics: names.into_iter().map(topic).collect(),
                 ..Default::default()
             };
-            bench.planner().delete_topics(6, &request).records
+            fixture.planner().delete_topics(6, &request).records
         }
         Step::Grow { names, count } => {
             let topic = |of: u8| CreatePartitionsTopic { name: name(of), count, assignments: None };
@@ -116,7 +116,7 @@ fn take(bench: &mut Bench, step: Step) {
                 topics: names.into_iter().map(topic).collect(),
                 ..Default::default()
             };
-            bench.planner().create_partitions(&request).records
+            fixture.planner().create_partitions(&request).records
         }
         Step::Alter { broker, name: of, op, setting: (key_of, value) } => {
             let resource = AlterConfigsResource {
@@ -134,17 +134,17 @@ fn take(bench: &mut Bench, step: Step) {
             };
             let request =
                 IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-            bench.planner().incremental_alter_configs(&request).records
+            fixture.planner().incremental_alter_configs(&request).records
         }
-        Step::ProducerIds => bench.planner().producer_ids(BrokerId(1)).records,
+        Step::ProducerIds => fixture.planner().producer_ids(BrokerId(1)).records,
         Step::Commit { lag } => {
-            let upto = bench.controller.end().plus(-i64::from(lag % 4));
-            bench.controller.commit(upto).expect("our own records");
+            let upto = fixture.controller.end().plus(-i64::from(lag % 4));
+            fixture.controller.commit(upto).expect("our own records");
             return;
         }
     };
     // Panics if the replay rejects the planned records.
-    bench.propose(records);
+    fixture.propose(records);
 }
 
 proptest! {
@@ -154,19 +154,19 @@ proptest! {
     /// gives the same image.
     #[test]
     fn replaying_the_log_reproduces_the_image(steps in prop::collection::vec(step(), 1..40)) {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for step in steps {
-            take(&mut bench, step);
-            bench.controller.check_all();
+            take(&mut fixture, step);
+            fixture.controller.check_all();
         }
-        bench.commit();
+        fixture.commit();
         let mut again = Controller::default();
-        for batch in &bench.log {
-            again.take_in(batch).expect("a log that a controller wrote");
+        for batch in &fixture.log {
+            again.append(batch).expect("a log that a controller wrote");
         }
         again.commit(again.end()).expect("a log that a controller wrote");
-        prop_assert_eq!(again.image(), bench.controller.image());
-        prop_assert_eq!(again.end(), bench.controller.end());
+        prop_assert_eq!(again.image(), fixture.controller.image());
+        prop_assert_eq!(again.end(), fixture.controller.end());
         super::check_snapshot_round_trip(again.image());
         for topic in again.image().topics() {
             prop_assert!(topic.partitions.keys().enumerate().all(|(at, index)| i32::try_from(at) == Ok(index.0)), "partitions have a gap");

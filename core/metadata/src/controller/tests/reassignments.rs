@@ -24,23 +24,23 @@ fn reassignment_completes_when_the_target_replicas_are_in_sync() {
         (&ids(&[4, 5, 3, 1, 2]), &ids(&[4, 5]), &ids(&[1, 2]))
     );
     assert_eq!(p.directories.len(), 5);
-    assert_eq!(c.epoch(t).0.0, 0, "who leads and who follows goes on");
+    assert_eq!(c.epoch(t).0.0, 0, "the leader epoch stays the same");
     let listed = lists::reassignments(
-        c.bench.controller.image(),
+        c.fixture.controller.image(),
         &ListPartitionReassignmentsRequest::default(),
     );
     assert_eq!(listed.topics[0].partitions[0].adding_replicas, ids(&[4, 5]));
     assert_eq!(c.isr(t, &[1, 2, 3, 4]), E::NONE);
-    assert!(c.partition(t).is_moving());
+    assert!(c.partition(t).is_reassigning());
     // The leader is one of the removing replicas.
     assert_eq!(c.isr(t, &[1, 2, 3, 4, 5]), E::NEW_LEADER_ELECTED);
     let p = c.partition(t);
     assert_eq!(
-        (&p.replicas, &p.isr, p.leader, p.is_moving()),
+        (&p.replicas, &p.isr, p.leader, p.is_reassigning()),
         (&ids(&[4, 5, 3]), &ids(&[3, 4, 5]), Some(BrokerId(4)), false)
     );
     assert_eq!(c.epoch(t).0.0, 1);
-    assert_eq!(c.bench.controller.image().assigned(BrokerId(1)).count(), 0);
+    assert_eq!(c.fixture.controller.image().assigned(BrokerId(1)).count(), 0);
 }
 
 #[test]
@@ -58,12 +58,12 @@ fn reassignment_can_be_cancelled_or_retargeted() {
     c.isr(t, &[1, 2, 3]);
     assert_eq!(c.reassign("t", None), (E::NONE, None));
     let p = c.partition(t);
-    assert_eq!((&p.replicas, &p.isr, p.is_moving()), (&ids(&[1, 2]), &ids(&[1, 2]), false));
-    assert_eq!(c.epoch(t).0.0, 1, "3 must learn that it is no replica");
+    assert_eq!((&p.replicas, &p.isr, p.is_reassigning()), (&ids(&[1, 2]), &ids(&[1, 2]), false));
+    assert_eq!(c.epoch(t).0.0, 1, "3 must learn that it is no longer a replica");
     // Reordering the replicas completes immediately.
     assert_eq!(c.reassign("t", Some(&[2, 1])).0, E::NONE);
     assert_eq!(
-        (c.partition(t).replicas.clone(), c.partition(t).is_moving()),
+        (c.partition(t).replicas.clone(), c.partition(t).is_reassigning()),
         (ids(&[2, 1]), false)
     );
     assert_eq!(c.state(t).0, Some(1));
@@ -89,14 +89,14 @@ fn cancellation_is_rejected_when_only_new_replicas_have_the_records() {
     let t = c.topic("t", &[1], &[]);
     c.reassign("t", Some(&[2, 3]));
     c.isr(t, &[1, 2]);
-    c.pass(SESSION);
-    c.beat(2);
+    c.advance_time(SESSION);
+    c.send_heartbeat(2);
     c.start(1, 2, -1);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
-    let (code, words) = c.reassign("t", None);
+    let (code, message) = c.reassign("t", None);
     assert_eq!(code, E::INVALID_REPLICA_ASSIGNMENT);
     assert_eq!(
-        words.as_deref(),
+        message.as_deref(),
         Some(
             "Unable to revert partition assignment for t:0 because it would require an unclean \
              leader election."
@@ -106,18 +106,18 @@ fn cancellation_is_rejected_when_only_new_replicas_have_the_records() {
 
 #[test]
 fn cancellation_may_lose_records_if_unclean_elections_are_allowed() {
-    passes!("a move is given up and only new replicas are in sync");
+    passes!("a reassignment is cancelled while only adding replicas are in sync");
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1], &[("unclean.leader.election.enable", "true")]);
     c.reassign("t", Some(&[2, 3]));
     c.isr(t, &[1, 2]);
     c.fence(1);
-    c.beat(1);
+    c.send_heartbeat(1);
     assert_eq!(c.state(t), (Some(2), vec![2], vec![]));
     assert_eq!(c.reassign("t", None), (E::NONE, None));
     assert_eq!(c.state(t), (Some(1), vec![1], vec![]));
     let p = c.partition(t);
-    assert_eq!((&p.replicas, p.is_moving(), p.is_recovering), (&ids(&[1]), false, true));
+    assert_eq!((&p.replicas, p.is_reassigning(), p.is_recovering), (&ids(&[1]), false, true));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn reassignments_are_validated() {
         ..Default::default()
     };
     let result = c
-        .bench
+        .fixture
         .run(|p| p.alter_partition_reassignments(&request))
         .responses
         .remove(0)
@@ -159,13 +159,13 @@ fn preferred_election_needs_an_in_sync_replica() {
     let mut c = Cluster::of(3);
     let t = c.topic("t", &[1, 2, 3], &[]);
     c.fence(1);
-    c.beat(1);
+    c.send_heartbeat(1);
     assert_eq!(c.state(t), (Some(2), vec![2, 3], vec![]));
     assert_eq!(c.elect("t", 0), E::PREFERRED_LEADER_NOT_AVAILABLE);
-    assert_eq!(c.bench.planner().balance_leaders().records, []);
+    assert_eq!(c.fixture.planner().balance_leaders().records, []);
     c.isr(t, &[2, 3, 1]);
-    assert!(c.bench.controller.image().imbalanced().contains(&t));
-    assert!(!c.bench.run(|p| p.balance_leaders()));
+    assert!(c.fixture.controller.image().imbalanced().contains(&t));
+    assert!(!c.fixture.run(|p| p.balance_leaders()));
     assert_eq!(c.state(t).0, Some(1));
     assert_eq!(c.elect("t", 0), E::ELECTION_NOT_NEEDED);
     assert_eq!(c.elect("t", 1), E::ELECTION_NOT_NEEDED);
@@ -180,7 +180,7 @@ fn new_partitions_have_no_fenced_broker_in_the_isr() {
     let mut request = Cluster::registration(4, 1, -1);
     request.log_dirs = vec![super::cluster::dir(4), super::cluster::dir(44)];
     c.register(&request);
-    c.beat(4);
+    c.send_heartbeat(4);
     let u = c.topic("u", &[4], &[]);
     assert_eq!(c.partition(u).directories, [directory::UNASSIGNED]);
 }
@@ -190,14 +190,14 @@ fn producer_ids_need_the_current_broker_epoch() {
     let mut c = Cluster::of(2);
     let epoch = c.broker(2).epoch;
     let ask = |epoch| AllocateProducerIdsRequest { broker_id: BrokerId(2), broker_epoch: epoch };
-    let given = c.bench.run(|p| p.allocate_producer_ids(&ask(epoch)));
+    let given = c.fixture.run(|p| p.allocate_producer_ids(&ask(epoch)));
     assert_eq!((given.producer_id_start, given.producer_id_len), (ProducerId(0), 1000));
     assert_eq!(
-        c.bench.run(|p| p.allocate_producer_ids(&ask(epoch))).producer_id_start,
+        c.fixture.run(|p| p.allocate_producer_ids(&ask(epoch))).producer_id_start,
         ProducerId(1000)
     );
     assert_eq!(
-        c.bench.run(|p| p.allocate_producer_ids(&ask(epoch - 1))).error_code,
+        c.fixture.run(|p| p.allocate_producer_ids(&ask(epoch - 1))).error_code,
         E::STALE_BROKER_EPOCH
     );
 }
@@ -213,22 +213,22 @@ fn feature_updates_need_the_support_of_all_nodes() {
             ..Default::default()
         };
         let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
-        let response = c.bench.run(|p| p.update_features(2, &request));
+        let response = c.fixture.run(|p| p.update_features(2, &request));
         (response.error_code, response.error_message.unwrap_or_default())
     };
     let elr = "eligible.leader.replicas.version";
-    assert!(c.bench.controller.image().has_elr());
+    assert!(c.fixture.controller.image().has_elr());
     assert_eq!(update(&mut c, elr, 0, 1).0, E::INVALID_UPDATE_VERSION);
     c.topic("t", &[2], &[]);
     c.fence(2);
     assert!(update(&mut c, elr, 0, 2).1.contains("t-0 has no leader"), "it would never get one");
-    c.beat(2);
+    c.send_heartbeat(2);
     assert_eq!(update(&mut c, elr, 0, 2).0, E::NONE);
-    assert!(!c.bench.controller.image().has_elr());
+    assert!(!c.fixture.controller.image().has_elr());
     assert_eq!(update(&mut c, elr, 1, 1).0, E::NONE);
-    let (code, words) = update(&mut c, elr, 2, 1);
+    let (code, message) = update(&mut c, elr, 2, 1);
     assert_eq!(code, E::INVALID_UPDATE_VERSION);
-    assert!(words.ends_with("Local controller 1 only supports versions 0-1"), "{words}");
+    assert!(message.ends_with("Local controller 1 only supports versions 0-1"), "{message}");
     assert!(
         update(&mut c, "nope", 1, 1)
             .1
@@ -250,12 +250,12 @@ proptest! {
             request.rack = rack.map(|r| format!("r{r}"));
             c.register(&request);
             if id != fenced {
-                c.beat(id);
+                c.send_heartbeat(id);
             }
         }
-        let image = c.bench.controller.image();
+        let image = c.fixture.controller.image();
         let active: Vec<BrokerId> = image.brokers().keys().copied().filter(|id| image.is_active(*id)).collect();
-        let placed = place::place(image, partitions, factor, &mut rng::stream(seed, "place"));
+        let placed = placement::place(image, partitions, factor, &mut rng::stream(seed, "place"));
         let factor = usize::try_from(factor).expect("positive");
         prop_assert_eq!(placed.is_err(), active.is_empty() || factor > racks.len());
         let Ok(placed) = placed else { return Ok(()) };

@@ -117,7 +117,7 @@ impl Model {
             read: 0,
             c,
         };
-        model.follow().expect("the beginning is sound");
+        model.follow().expect("the initial state is valid");
         model
     }
 
@@ -131,19 +131,19 @@ impl Model {
         match step.what % 32 {
             0..=5 => self.produce(id),
             6..=10 => self.fetch(id, broker),
-            11..=12 => self.want_isr(id, broker, false),
-            13..=15 => self.want_isr(id, broker, true),
+            11..=12 => self.propose_isr(id, broker, false),
+            13..=15 => self.propose_isr(id, broker, true),
             16..=19 => self.deliver(step.detail),
-            20 => self.die(broker, None),
-            21 => self.die(broker, Some(step.detail)),
+            20 => self.kill(broker, None),
+            21 => self.kill(broker, Some(step.detail)),
             22..=23 => self.start(broker),
             24..=25 => self.heartbeat(broker, step.detail),
-            26 => self.pass(step.detail),
+            26 => self.advance_time(step.detail),
             27 => drop(self.c.suspect(broker.0)),
             28 => self.reassign(id, step.detail),
             29 => drop(self.c.elect(self.names[&id], 0)),
             30 => self.administer(id, broker, step.detail),
-            _ => drop(self.c.bench.run(|p| p.balance_leaders())),
+            _ => drop(self.c.fixture.run(|p| p.balance_leaders())),
         }
         self.follow()?;
         self.acknowledge();
@@ -160,7 +160,7 @@ impl Model {
     }
 
     fn is_registered_and_up(&self, broker: BrokerId) -> bool {
-        let registered = self.c.bench.controller.image().brokers().get(&broker).map(|b| b.epoch);
+        let registered = self.c.fixture.controller.image().brokers().get(&broker).map(|b| b.epoch);
         self.processes[&broker].is_up && registered == Some(self.processes[&broker].epoch)
     }
 
@@ -188,7 +188,7 @@ impl Model {
     }
 
     /// The leader proposes to add or remove `broker`. Only one request is in flight at a time.
-    fn want_isr(&mut self, id: PartitionId, broker: BrokerId, joins: bool) {
+    fn propose_isr(&mut self, id: PartitionId, broker: BrokerId, joins: bool) {
         let Some(leader) = self.leader(id) else { return };
         let partition = self.partition(id).clone();
         let logs = &self.logs[&id];
@@ -208,7 +208,7 @@ impl Model {
         if joins && caught_up.is_none() {
             return;
         }
-        let image = self.c.bench.controller.image();
+        let image = self.c.fixture.controller.image();
         let known: Vec<i32> = partition
             .isr
             .iter()
@@ -248,7 +248,7 @@ impl Model {
         }
     }
 
-    fn die(&mut self, broker: BrokerId, left: Option<u8>) {
+    fn kill(&mut self, broker: BrokerId, left: Option<u8>) {
         let process = self.processes.get_mut(&broker).expect("known");
         if process.is_up {
             (process.is_up, process.left) = (false, left);
@@ -289,12 +289,12 @@ impl Model {
             ..self.c.healthy_heartbeat(broker.0)
         };
         if self.c.heartbeat(&request).should_shut_down {
-            self.die(broker, None);
+            self.kill(broker, None);
         }
     }
 
-    fn pass(&mut self, detail: u8) {
-        self.c.pass(Duration::from_secs(u64::from(detail) % 8));
+    fn advance_time(&mut self, detail: u8) {
+        self.c.advance_time(Duration::from_secs(u64::from(detail) % 8));
         while !self.c.expire().is_empty() {}
         if detail == 255 {
             self.c.liveness = Liveness::new(self.c.now, SESSION);
@@ -304,7 +304,7 @@ impl Model {
     fn reassign(&mut self, id: PartitionId, detail: u8) {
         let sets: [&[i32]; 5] = [&[1, 2, 3], &[4, 3, 2], &[1], &[2, 4], &[4, 1, 3, 2]];
         let target = sets.get(usize::from(detail) % 7).copied();
-        let image = self.c.bench.controller.image();
+        let image = self.c.fixture.controller.image();
         if target.is_none_or(|target| ids(target).iter().all(|id| image.brokers().contains_key(id)))
         {
             self.c.reassign(self.names[&id], target);
@@ -318,9 +318,9 @@ impl Model {
             6 if !self.processes[&broker].is_up => {
                 // Only an operator can declare that a broker will not return.
                 let request = UnregisterBrokerRequest { broker_id: broker };
-                self.c.bench.run(|p| p.unregister_broker(&request));
+                self.c.fixture.run(|p| p.unregister_broker(&request));
             }
-            _ => drop(self.c.bench.run(|p| p.elect_unclean_leaders())),
+            _ => drop(self.c.fixture.run(|p| p.elect_unclean_leaders())),
         }
     }
 
@@ -333,16 +333,16 @@ impl Model {
             AlterConfigsResource { resource_type: 2, resource_name, configs: vec![config] };
         let request =
             IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
-        self.c.bench.run(|p| p.incremental_alter_configs(&request));
+        self.c.fixture.run(|p| p.incremental_alter_configs(&request));
     }
 
     fn min_isr(&self, id: PartitionId) -> usize {
-        self.min_isr_in(self.c.bench.controller.image(), id)
+        self.min_isr_in(self.c.fixture.controller.image(), id)
     }
 
     fn min_isr_in(&self, image: &Image, id: PartitionId) -> usize {
         let configured =
-            image.topic_config(self.names[&id], &self.c.bench.config).min_insync_replicas;
+            image.topic_config(self.names[&id], &self.c.fixture.config).min_insync_replicas;
         image
             .partition(id)
             .expect("it was created")
@@ -381,8 +381,8 @@ impl Model {
 
     /// Replays the new records of the log, and checks each.
     fn follow(&mut self) -> Outcome {
-        while self.read < self.c.bench.log.len() {
-            let records = crate::controller::record::read(&self.c.bench.log[self.read])?;
+        while self.read < self.c.fixture.log.len() {
+            let records = crate::controller::record::read(&self.c.fixture.log[self.read])?;
             let lost = records.iter().filter_map(|(_, record)| lost(record)).collect();
             for (_, record) in &records {
                 let before = self.image.clone();
@@ -450,7 +450,7 @@ impl Model {
     }
 
     fn check_all(&self) -> Outcome {
-        let image = self.c.bench.controller.image();
+        let image = self.c.fixture.controller.image();
         ensure(*image == self.image, || {
             "the log's replay and the planned image differ".to_owned()
         })?;
@@ -462,7 +462,7 @@ impl Model {
             ensure(idle.is_none(), || format!("{}: {idle:?} is in the ISR and not active", at()))?;
             let is_full = partition.isr.len() >= self.min_isr(*id);
             ensure(!is_full || partition.elr.is_empty(), || {
-                format!("{}: an ELR beside a full ISR", at())
+                format!("{}: an ELR although the ISR meets its minimum", at())
             })?;
             self.check_candidates(*id, partition)?;
         }
@@ -507,20 +507,20 @@ fn lost(record: &Record) -> Option<BrokerId> {
 fn check_shape(p: &Partition) -> Outcome {
     let is_within = |all: &[BrokerId]| all.iter().all(|id| p.replicas.contains(id));
     ensure(is_within(&p.isr) && is_within(&p.elr) && is_within(&p.last_known_elr), || {
-        format!("{p:?}: a stranger")
+        format!("{p:?}: a member is not a replica")
     })?;
     ensure(p.leader.is_none_or(|leader| p.isr.contains(&leader)), || {
         format!("{p:?}: the leader is not in sync")
     })?;
     ensure(!p.isr.iter().any(|id| p.elr.contains(id)), || format!("{p:?}: in ISR and ELR"))?;
-    ensure(p.leader.is_some() || p.isr.is_empty(), || format!("{p:?}: in sync and nobody leads"))?;
+    ensure(p.leader.is_some() || p.isr.is_empty(), || format!("{p:?}: an ISR without a leader"))?;
     ensure(p.directories.len() == p.replicas.len(), || {
         format!("{p:?}: a replica without a directory")
     })
 }
 
-fn ensure(holds: bool, words: impl FnOnce() -> String) -> Outcome {
-    if holds { Ok(()) } else { Err(words()) }
+fn ensure(holds: bool, message: impl FnOnce() -> String) -> Outcome {
+    if holds { Ok(()) } else { Err(message()) }
 }
 
 /// Runs the steps, and returns the first violation.
@@ -529,15 +529,15 @@ pub(super) fn run(words: &[u32]) -> Outcome {
     for (at, word) in words.iter().enumerate() {
         let step = Step::of(*word);
         model.take(step).map_err(|why| format!("step {at}, {step:?}: {why}"))?;
-        model.c.bench.controller.check_all();
+        model.c.fixture.controller.check_all();
     }
     let mut again = Controller::default();
-    for batch in &model.c.bench.log {
-        again.take_in(batch)?;
+    for batch in &model.c.fixture.log {
+        again.append(batch)?;
     }
     again.commit(again.end())?;
     super::check_snapshot_round_trip(again.image());
-    ensure(again.image() == model.c.bench.controller.image(), || {
+    ensure(again.image() == model.c.fixture.controller.image(), || {
         "a replay of the log gives another image".to_owned()
     })
 }
@@ -592,7 +592,7 @@ mod mutants {
         println!("first seeds: {first:?}");
         assert!(
             first.iter().all(|(_, seed)| seed.is_some()),
-            "unseen within {SEEDS} seeds: {first:?}"
+            "not detected within {SEEDS} seeds: {first:?}"
         );
     }
 }

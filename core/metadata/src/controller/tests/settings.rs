@@ -1,6 +1,6 @@
 //! Tests of which nodes' settings apply, and of stored configs that are no longer valid.
 
-use super::Bench;
+use super::Fixture;
 use crate::controller::image::{Resource, ResourceKind};
 use crate::controller::{Agreement, NodeSettings, Record};
 use crate::quorum::Voters;
@@ -19,7 +19,7 @@ fn properties(entries: &[(&str, &str)]) -> Properties {
 }
 
 /// `None` is a controller of Kafka or of an older release.
-fn register_controller(bench: &mut Bench, id: i32, fixed: Option<&[(&str, &str)]>) {
+fn register_controller(fixture: &mut Fixture, id: i32, fixed: Option<&[(&str, &str)]>) {
     let names =
         fixed.map(|fixed| NodeSettings::of_file(&properties(fixed)).features()).unwrap_or_default();
     let features = names.into_iter().map(|name| Feature { name, ..Default::default() }).collect();
@@ -28,24 +28,24 @@ fn register_controller(bench: &mut Bench, id: i32, fixed: Option<&[(&str, &str)]
         features,
         ..Default::default()
     };
-    bench.run(|it| it.register_controller(&request));
+    fixture.run(|it| it.register_controller(&request));
 }
 
-fn overrides(bench: &Bench, voters: Option<&Voters>) -> Properties {
-    Agreement::new(bench.controller.image(), voters, &bench.config, true, Uuid::ZERO)
+fn overrides(fixture: &Fixture, voters: Option<&Voters>) -> Properties {
+    Agreement::new(fixture.controller.image(), voters, &fixture.config, true, Uuid::ZERO)
         .overrides()
         .unwrap_or_default()
 }
 
 #[test]
 fn dedicated_controller_settings_apply_while_it_is_a_voter() {
-    let mut bench =
-        Bench::with(&[("log.retention.hours", "1"), ("unclean.leader.election.enable", "true")]);
-    register_controller(&mut bench, 8, None);
-    assert_eq!(overrides(&bench, None), Properties::new());
-    register_controller(&mut bench, 9, Some(&[("offsets.retention.minutes", "20000")]));
+    let mut fixture =
+        Fixture::with(&[("log.retention.hours", "1"), ("unclean.leader.election.enable", "true")]);
+    register_controller(&mut fixture, 8, None);
+    assert_eq!(overrides(&fixture, None), Properties::new());
+    register_controller(&mut fixture, 9, Some(&[("offsets.retention.minutes", "20000")]));
     assert_eq!(
-        overrides(&bench, None),
+        overrides(&fixture, None),
         properties(&[
             ("offsets.retention.minutes", "20000"),
             ("unclean.leader.election.enable", "false")
@@ -55,7 +55,7 @@ fn dedicated_controller_settings_apply_while_it_is_a_voter() {
         &[klamm_config::quorum::voter(BrokerId(8), Uuid::ZERO, &[endpoint()])],
         "CONTROLLER",
     );
-    assert_eq!(overrides(&bench, Some(&others)), Properties::new());
+    assert_eq!(overrides(&fixture, Some(&others)), Properties::new());
 }
 
 fn endpoint() -> klamm_config::Endpoint {
@@ -69,17 +69,17 @@ fn endpoint() -> klamm_config::Endpoint {
 
 #[test]
 fn only_controller_keeps_a_removed_setting_until_it_is_set_again() {
-    let (mut bench, forbidden) = (Bench::new(), [("delete.topic.enable", "false")]);
+    let (mut fixture, forbidden) = (Fixture::new(), [("delete.topic.enable", "false")]);
     for fixed in [&forbidden[..], &[], &[]] {
-        register_controller(&mut bench, 9, Some(fixed));
-        assert_eq!(overrides(&bench, None), properties(&forbidden));
-        super::check_snapshot_round_trip(bench.controller.image());
+        register_controller(&mut fixture, 9, Some(fixed));
+        assert_eq!(overrides(&fixture, None), properties(&forbidden));
+        super::check_snapshot_round_trip(fixture.controller.image());
     }
-    register_controller(&mut bench, 9, Some(&[("delete.topic.enable", "true")]));
-    assert_eq!(overrides(&bench, None), Properties::new());
+    register_controller(&mut fixture, 9, Some(&[("delete.topic.enable", "true")]));
+    assert_eq!(overrides(&fixture, None), Properties::new());
 }
 
-fn set(bench: &mut Bench, resource: &Resource, (name, value): (&str, &str)) -> E {
+fn set(fixture: &mut Fixture, resource: &Resource, (name, value): (&str, &str)) -> E {
     let configs = vec![AlterableConfig {
         name: name.to_owned(),
         config_operation: 0,
@@ -90,7 +90,7 @@ fn set(bench: &mut Bench, resource: &Resource, (name, value): (&str, &str)) -> E
         resource_name: resource.name.clone(),
         configs,
     }];
-    bench
+    fixture
         .run(|it| {
             it.incremental_alter_configs(&IncrementalAlterConfigsRequest {
                 resources,
@@ -133,15 +133,19 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
         ),
         (&Resource::broker(BrokerId(1)), ("num.partitions", "2"), ("log.retention.ms", "1000")),
     ] {
-        let mut bench = Bench::with(&[("log.cleaner.min.compaction.lag.ms", "100")]);
+        let mut fixture = Fixture::with(&[("log.cleaner.min.compaction.lag.ms", "100")]);
         let topics = vec![CreatableTopic {
             name: "t".to_owned(),
             num_partitions: 1,
             replication_factor: 1,
             ..Default::default()
         }];
-        bench.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
-        assert_ne!(set(&mut bench, resource, stored), E::NONE, "{stored:?} is refused as a change");
+        fixture.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+        assert_ne!(
+            set(&mut fixture, resource, stored),
+            E::NONE,
+            "{stored:?} is refused as a change"
+        );
         let (resource_type, resource_name) = (resource.kind.wire(), resource.name.clone());
         let record = ConfigRecord {
             resource_type,
@@ -149,7 +153,7 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
             name: stored.0.to_owned(),
             value: Some(stored.1.to_owned()),
         };
-        bench.propose(vec![Record::Config(record)]);
-        assert_eq!(set(&mut bench, resource, unrelated), E::NONE, "{stored:?}");
+        fixture.propose(vec![Record::Config(record)]);
+        assert_eq!(set(&mut fixture, resource, unrelated), E::NONE, "{stored:?}");
     }
 }

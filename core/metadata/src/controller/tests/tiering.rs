@@ -24,7 +24,7 @@ fn register(cluster: &mut Cluster, id: i32, url: Option<&str>) -> E {
         .extend(names.map(|name| broker_registration::Feature { name, ..Default::default() }));
     let code = cluster.register(&request).error_code;
     if code.is_none() {
-        cluster.beat(id);
+        cluster.send_heartbeat(id);
     }
     code
 }
@@ -46,7 +46,7 @@ fn create(cluster: &mut Cluster) -> String {
         ..Default::default()
     }];
     let response = cluster
-        .bench
+        .fixture
         .run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
     response.topics[0].error_message.clone().unwrap_or_default()
 }
@@ -63,7 +63,7 @@ fn replace(cluster: &mut Cluster, resource_type: i8, configs: &[(&str, &str)]) -
         resource_name,
         configs: configs.iter().map(config).collect(),
     }];
-    let response = cluster.bench.run(|it| {
+    let response = cluster.fixture.run(|it| {
         it.alter_configs(&whole::AlterConfigsRequest { resources, validate_only: false })
     });
     response.responses[0].error_message.clone().unwrap_or_default()
@@ -99,7 +99,7 @@ fn all_controllers_must_support_tiering() {
             features,
             ..Default::default()
         };
-        cluster.bench.run(|it| it.register_controller(&request));
+        cluster.fixture.run(|it| it.register_controller(&request));
         create(&mut cluster)
     });
     assert!(
@@ -114,7 +114,7 @@ fn all_controllers_must_support_tiering() {
 fn a_topic_keeps_its_folder_until_tiering_is_disabled_and_never_gets_it_again() {
     let mut cluster = with_bucket();
     create(&mut cluster);
-    let folder = |cluster: &Cluster| cluster.bench.controller.image().remote_id("t");
+    let folder = |cluster: &Cluster| cluster.fixture.controller.image().remote_id("t");
     let first = folder(&cluster).unwrap();
     assert!(replace(&mut cluster, TOPIC, &[]).contains("remote.log.delete.on.disable"));
     assert!(
@@ -139,7 +139,7 @@ fn folders_that_a_rolled_back_log_has_lost_never_count_as_issued() {
     let next_folder = |cluster: &mut Cluster| {
         assert_eq!(replace(cluster, TOPIC, &[("remote.log.delete.on.disable", "true")]), "");
         assert_eq!(replace(cluster, TOPIC, &[(ENABLE, "true")]), "");
-        cluster.bench.controller.image().remote_id("t").unwrap()
+        cluster.fixture.controller.image().remote_id("t").unwrap()
     };
     let [mut original, mut repaired] = [(); 2].map(|()| with_bucket());
     let [kept, same] =
@@ -149,12 +149,12 @@ fn folders_that_a_rolled_back_log_has_lost_never_count_as_issued() {
 
     let mut issued = vec![kept];
     for _ in 0..2 {
-        let closing = repaired.bench.controller.planned().close_remote_series().unwrap();
-        repaired.bench.propose(vec![closing]);
-        assert_eq!(repaired.bench.controller.planned().close_remote_series(), None);
+        let closing = repaired.fixture.controller.planned().close_remote_series().unwrap();
+        repaired.fixture.propose(vec![closing]);
+        assert_eq!(repaired.fixture.controller.planned().close_remote_series(), None);
         issued.extend([(); 2].map(|()| next_folder(&mut repaired)));
         assert_eq!(replace(&mut repaired, BROKER, &[("min.insync.replicas", "1")]), "");
-        let image = repaired.bench.controller.image();
+        let image = repaired.fixture.controller.image();
         assert!(
             issued.iter().all(|id| image.has_issued(*id))
                 && !lost.iter().any(|id| image.has_issued(*id)),
@@ -184,10 +184,12 @@ fn tiering_an_existing_topic_bumps_its_leader_epochs_once() {
         replication_factor: 1,
         ..Default::default()
     }];
-    cluster.bench.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+    cluster
+        .fixture
+        .run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
     for _ in 0..2 {
         assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
-        let partitions = cluster.bench.controller.image().topic("t").unwrap().partitions.values();
+        let partitions = cluster.fixture.controller.image().topic("t").unwrap().partitions.values();
         assert_eq!(
             partitions.map(|it| (it.leader, it.leader_epoch.0)).collect::<Vec<_>>(),
             [(Some(BrokerId(1)), 1); 2]
@@ -200,7 +202,7 @@ fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
     let mut cluster = with_bucket();
     create(&mut cluster);
     let id = PartitionId {
-        topic: cluster.bench.controller.image().topic("t").unwrap().id,
+        topic: cluster.fixture.controller.image().topic("t").unwrap().id,
         index: PartitionIndex(0),
     };
     let ask = |cluster: &mut Cluster, broker, folder, epoch, offset| {
@@ -211,11 +213,11 @@ fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
             has_manifest: true,
         };
         let request = KlammStartRequest { topic_id: id.topic, partition_index: id.index, start };
-        cluster.bench.run(|it| Plan {
+        cluster.fixture.run(|it| Plan {
             records: it.image.record_tiered_start(BrokerId(broker), &request).into_iter().collect(),
             response: (),
         });
-        cluster.bench.controller.image().tiered_start(id).map(|start| start.offset.0)
+        cluster.fixture.controller.image().tiered_start(id).map(|start| start.offset.0)
     };
     assert_eq!(ask(&mut cluster, 1, 1, 0, 10), Some(10));
     for (broker, folder, epoch, offset) in
@@ -224,7 +226,7 @@ fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
         assert_eq!(ask(&mut cluster, broker, folder, epoch, offset), Some(10));
     }
     cluster.fence(1);
-    cluster.beat(1);
+    cluster.send_heartbeat(1);
     assert_eq!(ask(&mut cluster, 1, 1, 0, 20), Some(10));
     assert_eq!(ask(&mut cluster, 1, 1, 2, 5), Some(5));
 
@@ -237,5 +239,5 @@ fn only_the_current_leader_moves_a_log_start_and_only_a_later_one_lowers_it() {
         ""
     );
     assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
-    assert_eq!(cluster.bench.controller.image().tiered_start(id), None);
+    assert_eq!(cluster.fixture.controller.image().tiered_start(id), None);
 }

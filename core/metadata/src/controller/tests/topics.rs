@@ -1,4 +1,4 @@
-use super::Bench;
+use super::Fixture;
 use crate::controller::image::Resource;
 use crate::controller::record::Record;
 use klamm_protocol::error::ErrorCode as E;
@@ -39,21 +39,21 @@ fn configured(name: &str, configs: &[(&str, Option<&str>)]) -> CreatableTopic {
     CreatableTopic { configs: configs.iter().map(config).collect(), ..topic(name, 1, 1) }
 }
 
-fn create(bench: &mut Bench, topics: Vec<CreatableTopic>) -> Vec<CreatableTopicResult> {
+fn create(fixture: &mut Fixture, topics: Vec<CreatableTopic>) -> Vec<CreatableTopicResult> {
     let request = CreateTopicsRequest { topics, timeout_ms: 1000, validate_only: false };
-    bench.run(|p| p.create_topics(&request)).topics
+    fixture.run(|p| p.create_topics(&request)).topics
 }
 
-fn refusal(bench: &mut Bench, asked: CreatableTopic) -> (E, String) {
-    let result = create(bench, vec![asked]).remove(0);
+fn creation_error(fixture: &mut Fixture, requested: CreatableTopic) -> (E, String) {
+    let result = create(fixture, vec![requested]).remove(0);
     (result.error_code, result.error_message.unwrap_or_default())
 }
 
 #[test]
 fn create_topics_creates_partitions_and_returns_configs() {
-    let mut bench = Bench::with(&[("log.retention.hours", "2"), ("num.partitions", "3")]);
+    let mut fixture = Fixture::with(&[("log.retention.hours", "2"), ("num.partitions", "3")]);
     let result = create(
-        &mut bench,
+        &mut fixture,
         vec![CreatableTopic {
             configs: configured("", &[("segment.bytes", Some(" 2000000 "))]).configs,
             ..topic("t", -1, -1)
@@ -64,7 +64,7 @@ fn create_topics_creates_partitions_and_returns_configs() {
         (result.error_code, result.num_partitions, result.replication_factor),
         (E::NONE, 3, 1)
     );
-    let settings = result.configs.expect("always told");
+    let settings = result.configs.expect("always present");
     assert_eq!(settings.len(), 33);
     let returned = |name: &str| {
         settings
@@ -75,7 +75,7 @@ fn create_topics_creates_partitions_and_returns_configs() {
     assert_eq!(returned("segment.bytes"), Some((" 2000000 ".to_owned(), 1)));
     assert_eq!(returned("retention.ms"), Some(("7200000".to_owned(), 4)));
     assert_eq!(returned("cleanup.policy"), Some(("delete".to_owned(), 5)));
-    let created = bench.controller.image().topic("t").expect("it is there");
+    let created = fixture.controller.image().topic("t").expect("it is there");
     assert_eq!(created.id, result.topic_id);
     assert_eq!(created.partitions.len(), 3);
     assert!(
@@ -84,13 +84,16 @@ fn create_topics_creates_partitions_and_returns_configs() {
             .values()
             .all(|p| p.leader == Some(BrokerId(1)) && p.directories == [Uuid([7; 16])])
     );
-    assert_eq!(bench.controller.image().topic_config("t", &bench.config).segment_bytes, 2_000_000);
+    assert_eq!(
+        fixture.controller.image().topic_config("t", &fixture.config).segment_bytes,
+        2_000_000
+    );
 }
 
 #[test]
 fn counts_are_validated_as_in_kafka() {
-    let mut bench = Bench::new();
-    let mut no = |partitions, factor| refusal(&mut bench, topic("v", partitions, factor));
+    let mut fixture = Fixture::new();
+    let mut no = |partitions, factor| creation_error(&mut fixture, topic("v", partitions, factor));
     let factor_message =
         "Replication factor must be larger than 0, or -1 to use the default value.";
     assert_eq!(
@@ -121,9 +124,9 @@ fn counts_are_validated_as_in_kafka() {
 
 #[test]
 fn names_are_validated_first() {
-    let mut bench = Bench::new();
-    assert_eq!(create(&mut bench, vec![topic("c.d", 1, 1)])[0].error_code, E::NONE);
-    let mut no = |name: &str| refusal(&mut bench, topic(name, 0, 0));
+    let mut fixture = Fixture::new();
+    assert_eq!(create(&mut fixture, vec![topic("c.d", 1, 1)])[0].error_code, E::NONE);
+    let mut no = |name: &str| creation_error(&mut fixture, topic(name, 0, 0));
     assert_eq!(no("c.d"), (E::TOPIC_ALREADY_EXISTS, "Topic 'c.d' already exists.".to_owned()));
     assert_eq!(
         no("c_d"),
@@ -140,15 +143,15 @@ fn names_are_validated_first() {
             "Creation of internal topic __cluster_metadata is prohibited.".to_owned()
         )
     );
-    let twice = create(&mut bench, vec![topic("x", 1, 1), topic("y", 1, 1), topic("x", 1, 1)]);
+    let twice = create(&mut fixture, vec![topic("x", 1, 1), topic("y", 1, 1), topic("x", 1, 1)]);
     let returned: Vec<_> = twice.iter().map(|r| (r.name.as_str(), r.error_code)).collect();
     assert_eq!(returned, [("y", E::NONE), ("x", E::INVALID_REQUEST)]);
 }
 
 #[test]
 fn assignments_are_validated_as_in_kafka() {
-    let mut bench = Bench::new();
-    let mut no = |asked| refusal(&mut bench, asked);
+    let mut fixture = Fixture::new();
+    let mut no = |requested| creation_error(&mut fixture, requested);
     let bad = |message: &str| (E::INVALID_REPLICA_ASSIGNMENT, message.to_owned());
     assert_eq!(
         no(assigned("v", &[(0, &[1, 1])])),
@@ -175,15 +178,15 @@ fn assignments_are_validated_as_in_kafka() {
         )
     );
     assert_eq!(
-        create(&mut bench, vec![assigned("v", &[(1, &[1]), (0, &[1])])])[0].num_partitions,
+        create(&mut fixture, vec![assigned("v", &[(1, &[1]), (0, &[1])])])[0].num_partitions,
         2
     );
 }
 
 #[test]
 fn invalid_configs_prevent_topic_creation() {
-    let mut bench = Bench::new();
-    let mut no = |configs| refusal(&mut bench, configured("v", configs));
+    let mut fixture = Fixture::new();
+    let mut no = |configs| creation_error(&mut fixture, configured("v", configs));
     assert_eq!(
         no(&[("nope", Some("1"))]),
         (E::INVALID_CONFIG, "Unknown topic config name: nope".to_owned())
@@ -193,37 +196,37 @@ fn invalid_configs_prevent_topic_creation() {
         (E::INVALID_CONFIG, "Null value not supported for topic configs: retention.ms".to_owned())
     );
     assert_eq!(no(&[("retention.ms", Some("x"))]).0, E::INVALID_CONFIG);
-    assert!(bench.controller.image().topic("v").is_none());
+    assert!(fixture.controller.image().topic("v").is_none());
 }
 
 #[test]
 fn validate_only_changes_nothing() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let request = CreateTopicsRequest {
         topics: vec![topic("v", 2, 1)],
         timeout_ms: 1000,
         validate_only: true,
     };
-    let result = bench.run(|p| p.create_topics(&request)).topics.remove(0);
+    let result = fixture.run(|p| p.create_topics(&request)).topics.remove(0);
     assert_eq!((result.error_code, result.num_partitions), (E::NONE, 2));
-    assert!(bench.controller.image().topic("v").is_none());
+    assert!(fixture.controller.image().topic("v").is_none());
 }
 
 #[test]
 fn uncommitted_records_are_visible_only_to_plans() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let request = CreateTopicsRequest {
         topics: vec![topic("t", 1, 1)],
         timeout_ms: 1000,
         validate_only: false,
     };
-    let first = bench.planner().create_topics(&request);
-    bench.propose(first.records);
-    let second = bench.planner().create_topics(&request);
+    let first = fixture.planner().create_topics(&request);
+    fixture.propose(first.records);
+    let second = fixture.planner().create_topics(&request);
     assert_eq!(second.response.topics[0].error_code, E::TOPIC_ALREADY_EXISTS);
-    assert!(bench.controller.image().topic("t").is_none());
-    bench.commit();
-    assert!(bench.controller.image().topic("t").is_some());
+    assert!(fixture.controller.image().topic("t").is_none());
+    fixture.commit();
+    assert!(fixture.controller.image().topic("t").is_some());
 }
 
 fn config_of_t(name: &str, value: Option<&str>) -> Record {
@@ -237,38 +240,40 @@ fn config_of_t(name: &str, value: Option<&str>) -> Record {
 
 #[test]
 fn a_deletion_also_unsets_the_configs_for_kafka() {
-    let mut bench = Bench::new();
-    create(&mut bench, vec![configured("t", &[("retention.ms", Some("5"))])]);
+    let mut fixture = Fixture::new();
+    create(&mut fixture, vec![configured("t", &[("retention.ms", Some("5"))])]);
     let request = DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() };
-    let records = bench.planner().delete_topics(5, &request).records;
+    let records = fixture.planner().delete_topics(5, &request).records;
     assert!(matches!(records[0], Record::RemoveTopic(_)));
     assert_eq!(records[1..], [config_of_t("retention.ms", None)]);
-    bench.propose(records);
-    bench.commit();
+    fixture.propose(records);
+    fixture.commit();
     assert!(
-        bench.controller.image().configured().all(|resource| *resource != Resource::topic("t"))
+        fixture.controller.image().configured().all(|resource| *resource != Resource::topic("t"))
     );
 }
 
 #[test]
 fn a_new_topic_does_not_get_the_configs_that_kafka_kept_of_a_deleted_one() {
-    let mut bench = Bench::new();
-    bench.propose(vec![
+    let mut fixture = Fixture::new();
+    fixture.propose(vec![
         config_of_t("retention.ms", Some("5")),
         config_of_t("segment.ms", Some("6")),
     ]);
-    create(&mut bench, vec![configured("t", &[("segment.ms", Some("7"))])]);
+    create(&mut fixture, vec![configured("t", &[("segment.ms", Some("7"))])]);
     assert_eq!(
-        *bench.controller.image().properties(&Resource::topic("t")),
+        *fixture.controller.image().properties(&Resource::topic("t")),
         [("segment.ms".to_owned(), "7".to_owned())].into()
     );
 }
 
 #[test]
 fn topics_are_deleted_by_name_or_by_id() {
-    let mut bench = Bench::new();
-    let created =
-        create(&mut bench, vec![configured("a", &[("retention.ms", Some("5"))]), topic("b", 1, 1)]);
+    let mut fixture = Fixture::new();
+    let created = create(
+        &mut fixture,
+        vec![configured("a", &[("retention.ms", Some("5"))]), topic("b", 1, 1)],
+    );
     let by_id = |id| DeleteTopicState { name: None, topic_id: id };
     let unknown = Uuid([9; 16]);
     let topics = vec![
@@ -278,7 +283,7 @@ fn topics_are_deleted_by_name_or_by_id() {
         DeleteTopicState { name: Some("a".to_owned()), topic_id: unknown },
     ];
     let request = DeleteTopicsRequest { topics, ..Default::default() };
-    let mut returned: Vec<_> = bench
+    let mut returned: Vec<_> = fixture
         .run(|p| p.delete_topics(6, &request))
         .responses
         .into_iter()
@@ -299,56 +304,59 @@ fn topics_are_deleted_by_name_or_by_id() {
         ..Default::default()
     };
     assert_eq!(
-        bench.run(|p| p.delete_topics(5, &names(&["a", "a"]))).responses[0].error_code,
+        fixture.run(|p| p.delete_topics(5, &names(&["a", "a"]))).responses[0].error_code,
         E::INVALID_REQUEST
     );
-    assert_eq!(bench.run(|p| p.delete_topics(5, &names(&["a"]))).responses[0].error_code, E::NONE);
     assert_eq!(
-        bench.run(|p| p.delete_topics(5, &names(&["a"]))).responses[0].error_code,
+        fixture.run(|p| p.delete_topics(5, &names(&["a"]))).responses[0].error_code,
+        E::NONE
+    );
+    assert_eq!(
+        fixture.run(|p| p.delete_topics(5, &names(&["a"]))).responses[0].error_code,
         E::UNKNOWN_TOPIC_OR_PARTITION
     );
-    assert_eq!(bench.controller.image().topics().count(), 0);
+    assert_eq!(fixture.controller.image().topics().count(), 0);
     // A later topic with the same name starts from the defaults.
     assert_eq!(
-        bench.controller.image().topic_config("a", &bench.config).retention_ms,
+        fixture.controller.image().topic_config("a", &fixture.config).retention_ms,
         Some(604_800_000)
     );
 }
 
 #[test]
 fn topic_named_by_both_name_and_id_is_not_deleted() {
-    let mut bench = Bench::new();
-    let id = create(&mut bench, vec![topic("a", 1, 1)])[0].topic_id;
+    let mut fixture = Fixture::new();
+    let id = create(&mut fixture, vec![topic("a", 1, 1)])[0].topic_id;
     let by_name = DeleteTopicState { name: Some("a".to_owned()), topic_id: Uuid::ZERO };
     let topics = vec![DeleteTopicState { name: None, topic_id: id }, by_name];
-    let responses = bench
+    let responses = fixture
         .run(|p| p.delete_topics(6, &DeleteTopicsRequest { topics, ..Default::default() }))
         .responses;
     assert_eq!(
         responses.iter().map(|r| (r.name.as_deref(), r.topic_id, r.error_code)).collect::<Vec<_>>(),
         [(Some("a"), id, E::INVALID_REQUEST)]
     );
-    assert!(bench.controller.image().topic("a").is_some());
+    assert!(fixture.controller.image().topic("a").is_some());
 }
 
 #[test]
 fn disabled_deletion_returns_an_error() {
-    let mut bench = Bench::with(&[("delete.topic.enable", "false")]);
+    let mut fixture = Fixture::with(&[("delete.topic.enable", "false")]);
     let request = DeleteTopicsRequest { topic_names: vec!["a".to_owned()], ..Default::default() };
     assert_eq!(
-        bench.run(|p| p.delete_topics(2, &request)).responses[0].error_code,
+        fixture.run(|p| p.delete_topics(2, &request)).responses[0].error_code,
         E::INVALID_REQUEST
     );
     assert_eq!(
-        bench.run(|p| p.delete_topics(3, &request)).responses[0].error_code,
+        fixture.run(|p| p.delete_topics(3, &request)).responses[0].error_code,
         E::TOPIC_DELETION_DISABLED
     );
 }
 
 #[test]
 fn partition_count_can_only_increase() {
-    let mut bench = Bench::new();
-    create(&mut bench, vec![topic("a", 2, 1)]);
+    let mut fixture = Fixture::new();
+    create(&mut fixture, vec![topic("a", 2, 1)]);
     let mut grow = |name: &str, count, assignments: Option<&[&[i32]]>| {
         let assignment = |ids: &&[i32]| CreatePartitionsAssignment {
             broker_ids: ids.iter().copied().map(BrokerId).collect(),
@@ -356,7 +364,7 @@ fn partition_count_can_only_increase() {
         let assignments = assignments.map(|all| all.iter().map(assignment).collect());
         let topics = vec![CreatePartitionsTopic { name: name.to_owned(), count, assignments }];
         let request = CreatePartitionsRequest { topics, ..Default::default() };
-        let result = bench.run(|p| p.create_partitions(&request)).results.remove(0);
+        let result = fixture.run(|p| p.create_partitions(&request)).results.remove(0);
         (result.error_code, result.error_message.unwrap_or_default())
     };
     let no = |message: &str| (E::INVALID_PARTITIONS, message.to_owned());
@@ -382,22 +390,22 @@ fn partition_count_can_only_increase() {
     assert_eq!(grow("a", 200_000, None).0, E::POLICY_VIOLATION);
     assert_eq!(grow("a", 3, Some(&[&[1]])).0, E::NONE);
     assert_eq!(grow("a", 5, None).0, E::NONE);
-    assert_eq!(bench.controller.image().topic("a").expect("it is there").partitions.len(), 5);
+    assert_eq!(fixture.controller.image().topic("a").expect("it is there").partitions.len(), 5);
 }
 
 #[test]
 fn preferred_leader_needs_no_election() {
-    let mut bench = Bench::new();
-    create(&mut bench, vec![topic("a", 1, 1)]);
-    let asked = |topic: &str| TopicPartitions {
+    let mut fixture = Fixture::new();
+    create(&mut fixture, vec![topic("a", 1, 1)]);
+    let requested = |topic: &str| TopicPartitions {
         topic: topic.to_owned(),
         partitions: vec![PartitionIndex(0)],
     };
     let request = ElectLeadersRequest {
-        topic_partitions: Some(vec![asked("a"), asked("zz")]),
+        topic_partitions: Some(vec![requested("a"), requested("zz")]),
         ..Default::default()
     };
-    let results = bench.run(|p| p.elect_leaders(&request)).replica_election_results;
+    let results = fixture.run(|p| p.elect_leaders(&request)).replica_election_results;
     assert_eq!(results[0].partition_result[0].error_code, E::ELECTION_NOT_NEEDED);
     assert_eq!(
         results[1].partition_result[0].error_message.as_deref(),
@@ -406,7 +414,7 @@ fn preferred_leader_needs_no_election() {
     let all =
         ElectLeadersRequest { topic_partitions: None, election_type: 1, ..Default::default() };
     assert!(
-        bench.run(|p| p.elect_leaders(&all)).replica_election_results[0]
+        fixture.run(|p| p.elect_leaders(&all)).replica_election_results[0]
             .partition_result
             .is_empty()
     );
@@ -414,8 +422,8 @@ fn preferred_leader_needs_no_election() {
 
 #[test]
 fn producer_id_blocks_never_overlap() {
-    let mut bench = Bench::new();
-    assert_eq!(bench.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(0), ProducerId(1000)));
-    assert_eq!(bench.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(1000), ProducerId(2000)));
-    assert_eq!(bench.controller.image().next_producer_id(), ProducerId(2000));
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(0), ProducerId(1000)));
+    assert_eq!(fixture.run(|p| p.producer_ids(BrokerId(1))), (ProducerId(1000), ProducerId(2000)));
+    assert_eq!(fixture.controller.image().next_producer_id(), ProducerId(2000));
 }

@@ -2,7 +2,7 @@
 
 use super::helpers::{election, replica, voters};
 use super::world::address;
-use crate::quorum::{Election, Voter, Voters};
+use crate::quorum::{ElectionState, Voter, Voters};
 use klamm_protocol::id::{BrokerId, Uuid};
 
 #[test]
@@ -13,7 +13,7 @@ fn election_state_round_trips() {
         election(i32::MAX, None, Some(3)),
         election(8, Some(3), Some(3)),
     ] {
-        assert_eq!(Election::decode(&state.encode()), Ok(state));
+        assert_eq!(ElectionState::decode(&state.encode()), Ok(state));
     }
     assert_eq!(
         election(5, None, Some(1)).encode(),
@@ -25,18 +25,18 @@ fn election_state_round_trips() {
 fn kafka_files_are_decoded_with_any_key_order_and_whitespace() {
     let version_0 = r#" { "clusterId":"","leaderId" : 1 ,"leaderEpoch": 4,"votedId":-1,"appliedOffset":0,
         "currentVoters":[{"voterId":1},{"voterId":2}],"data_version":0 } "#;
-    assert_eq!(Election::decode(version_0), Ok(election(4, Some(1), None)));
+    assert_eq!(ElectionState::decode(version_0), Ok(election(4, Some(1), None)));
     let version_1 = r#"{"data_version":1,"votedDirectoryId":"AgICAgICAgICAgICAgICAg","votedId":2,"leaderEpoch":9,"leaderId":-1}"#;
-    assert_eq!(Election::decode(version_1), Ok(election(9, None, Some(2))));
+    assert_eq!(ElectionState::decode(version_1), Ok(election(9, None, Some(2))));
     let escaped = r#"{"note":"a \"b\" \\","voters":[{"host":"]"}],"leaderEpoch":3}"#;
-    assert_eq!(Election::decode(escaped), Ok(election(3, None, None)));
+    assert_eq!(ElectionState::decode(escaped), Ok(election(3, None, None)));
 }
 
 #[test]
 fn invalid_state_files_are_rejected() {
     let good = election(5, None, Some(1)).encode();
     for end in 0..good.len() {
-        assert!(Election::decode(&good[..end]).is_err(), "{}", &good[..end]);
+        assert!(ElectionState::decode(&good[..end]).is_err(), "{}", &good[..end]);
     }
     let bad = [
         "{}",
@@ -48,7 +48,7 @@ fn invalid_state_files_are_rejected() {
         r#"{"leaderEpoch":}"#,
     ];
     for text in bad {
-        assert!(Election::decode(text).is_err(), "{text}");
+        assert!(ElectionState::decode(text).is_err(), "{text}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::world::{address, ms, voter};
 use crate::quorum::io::Action;
-use crate::quorum::{Config, Election, Quorum, Replica, Tail, Voters};
+use crate::quorum::{Config, ElectionState, Quorum, Replica, Tail, Voters};
 use klamm_protocol::address::Unreachable;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
@@ -14,7 +14,7 @@ use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// A quorum, and its actions that the test has not handled yet.
-pub(super) struct Solo {
+pub(super) struct Harness {
     pub(super) q: Quorum,
     pub(super) now: Instant,
     pub(super) tail: Tail,
@@ -22,7 +22,7 @@ pub(super) struct Solo {
     pub(super) replies: Vec<Response>,
     pub(super) others: Vec<Action>,
     /// Election states that are not durable yet.
-    pub(super) unsaved: Vec<(u64, Election)>,
+    pub(super) unsaved: Vec<(u64, ElectionState)>,
 }
 
 pub(super) fn replica(id: i32) -> Replica {
@@ -37,8 +37,8 @@ pub(super) fn tail(epoch: i32, end: i64) -> Tail {
     Tail { end: Offset(end), epoch: LeaderEpoch(epoch), durable: Offset(end) }
 }
 
-pub(super) fn election(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> Election {
-    Election {
+pub(super) fn election(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> ElectionState {
+    ElectionState {
         epoch: LeaderEpoch(epoch),
         leader: leader.map(BrokerId),
         voted: voted.map(replica),
@@ -48,13 +48,13 @@ pub(super) fn election(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> E
 
 pub(super) const TOKEN: Token = Token { conn: ConnId(1), seq: 0 };
 
-impl Solo {
+impl Harness {
     /// Node 1 of these voters, which has just been formatted.
     pub(super) fn fresh(ids: &[i32]) -> Self {
         Self::start(1, ids, election(0, None, None), tail(0, 0))
     }
 
-    pub(super) fn start(me: i32, ids: &[i32], election: Election, tail: Tail) -> Self {
+    pub(super) fn start(me: i32, ids: &[i32], election: ElectionState, tail: Tail) -> Self {
         let (me, directory) = replica(me);
         let config = Config {
             me,
@@ -71,7 +71,7 @@ impl Solo {
         };
         let now = Instant(1_000_000_000);
         let q = Quorum::new(config, election, voters(ids), tail, now, stream(7, "quorum"));
-        let mut solo = Self {
+        let mut node = Self {
             q,
             now,
             tail,
@@ -80,24 +80,24 @@ impl Solo {
             others: Vec::new(),
             unsaved: Vec::new(),
         };
-        solo.drain();
-        solo
+        node.drain();
+        node
     }
 
     /// A leader of epoch 1 of these voters, elected by all of them, whose first record is appended
     /// and durable.
     pub(super) fn leading(ids: &[i32]) -> Self {
-        let mut solo = Self::fresh(ids);
-        solo.wait(ms(50));
+        let mut node = Self::fresh(ids);
+        node.wait(ms(50));
         for _ in 0..2 {
-            solo.save();
-            solo.grant_all();
+            node.save();
+            node.grant_all();
         }
-        solo.save();
-        assert!(solo.q.is_leader(), "{:?}", solo.q.role());
-        solo.grow_log(1, 1);
-        solo.others.clear();
-        solo
+        node.save();
+        assert!(node.q.is_leader(), "{:?}", node.q.role());
+        node.grow_log(1, 1);
+        node.others.clear();
+        node
     }
 
     pub(super) fn drain(&mut self) {
@@ -106,11 +106,11 @@ impl Solo {
                 Action::Save { number, election } => self.unsaved.push((number, election)),
                 Action::Call { call, to, body } => self.calls.push((call, to.id, body)),
                 Action::Reply { body, .. } => self.replies.push(body),
-                Action::HangUp { .. }
+                Action::Cancel { .. }
                 | Action::Lead { .. }
                 | Action::Follow { .. }
-                | Action::High(_)
-                | Action::Change { .. } => {
+                | Action::HighWatermark(_)
+                | Action::AppendVoters { .. } => {
                     self.others.push(action);
                 }
             }
@@ -120,7 +120,7 @@ impl Solo {
     /// Completes all pending saves.
     pub(super) fn save(&mut self) {
         while let Some((number, _)) = self.unsaved.pop() {
-            self.q.saved(self.now, number);
+            self.q.on_election_saved(self.now, number);
             self.unsaved.retain(|(other, _)| *other > number);
             self.drain();
         }
@@ -147,12 +147,16 @@ impl Solo {
     /// The log holds `end` records, the last of `epoch`, all of them durable.
     pub(super) fn grow_log(&mut self, epoch: i32, end: i64) {
         self.tail = tail(epoch, end);
-        self.q.appended(self.now, self.tail);
+        self.q.on_log_changed(self.now, self.tail);
         self.drain();
     }
 
     pub(super) fn fetched(&mut self, id: i32, offset: i64) {
-        self.q.fetched(Now { at: self.now, wall: Timestamp(5) }, replica(id), Offset(offset));
+        self.q.on_replica_fetch(
+            Now { at: self.now, wall: Timestamp(5) },
+            replica(id),
+            Offset(offset),
+        );
         self.drain();
     }
 
@@ -190,12 +194,12 @@ impl Solo {
         self.replies.clear();
         self.q.vote(self.now, TOKEN, body, self.tail);
         self.drain();
-        self.vote_given()
+        self.take_vote_response()
     }
 
-    pub(super) fn vote_given(&mut self) -> Option<Result<bool, ErrorCode>> {
+    pub(super) fn take_vote_response(&mut self) -> Option<Result<bool, ErrorCode>> {
         let Response::Vote(body) = self.replies.pop()? else {
-            panic!("the answer is to another request")
+            panic!("the response is to another request")
         };
         let Some(topic) = body.topics.first() else { return Some(Err(body.error_code)) };
         let partition = &topic.partitions[0];
@@ -227,7 +231,7 @@ impl Solo {
         self.q.begin_epoch(self.now, TOKEN, body, self.tail);
         self.drain();
         self.save();
-        self.replies.pop().expect("an answer")
+        self.replies.pop().expect("a response")
     }
 
     /// Sends `EndQuorumEpoch` from node `id`.
@@ -259,15 +263,16 @@ impl Solo {
     /// Makes node 2 the leader of `epoch`, with a fetch response just received.
     pub(super) fn follow_node_two(&mut self, epoch: i32) {
         self.begin_epoch(2, epoch);
-        self.q.fetch_answered(self.now, LeaderEpoch(epoch));
+        self.q.on_fetch_success(self.now, LeaderEpoch(epoch));
         self.drain();
         self.others.clear();
     }
 
     /// Takes the reported high watermarks.
     pub(super) fn highs(&mut self) -> Vec<i64> {
-        let high =
-            |action: &Action| if let Action::High(high) = action { Some(high.0) } else { None };
+        let high = |action: &Action| {
+            if let Action::HighWatermark(high) = action { Some(high.0) } else { None }
+        };
         let highs = self.others.iter().filter_map(high).collect();
         self.others.clear();
         highs

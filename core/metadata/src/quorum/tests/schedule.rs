@@ -57,7 +57,7 @@ fn simultaneous_detection_of_leader_failure_rarely_splits_the_vote() {
     let split = epochs.iter().filter(|epochs| **epochs > 1).count();
     assert!(
         epochs.len() > 250 && split * 10 < epochs.len(),
-        "{split} of {} successions took more than one election",
+        "{split} of {} failovers took more than one election",
         epochs.len()
     );
 }
@@ -76,7 +76,7 @@ fn each_mutant_is_detected() {
         let caught = (0..seeds(2000)).find(|seed| std::panic::catch_unwind(|| run(*seed)).is_err());
         activate(None);
         println!("{}: {caught:?}", mutant.name());
-        assert!(caught.is_some(), "{} went unnoticed", mutant.name());
+        assert!(caught.is_some(), "{} was not detected", mutant.name());
     }
 }
 

@@ -1,6 +1,6 @@
 //! A model of the broker's metadata replication.
 
-use super::log::{Entry, Value, offset, place};
+use super::log::{Entry, Value, offset, position};
 use super::{Event, Message, World, ms};
 use crate::quorum::Replica;
 use klamm_protocol::address::Address;
@@ -80,9 +80,9 @@ impl World {
         let gone = self.nodes[waiting.to].quorum.is_none();
         let id = self.id(waiting.to);
         self.with(i, |quorum, now, _| {
-            quorum.fetch_failed(now.at);
+            quorum.on_fetch_failure(now.at);
             if gone {
-                quorum.gone(now.at, id);
+                quorum.on_peer_exit(now.at, id);
             }
         });
     }
@@ -90,16 +90,16 @@ impl World {
     pub(super) fn serve_fetch(&mut self, i: usize, from: usize, fetch: Fetch) {
         self.with(i, |quorum, now, _| {
             if fetch.epoch > quorum.epoch() {
-                quorum.heard(now.at, fetch.epoch, None, None);
+                quorum.on_leader_and_epoch(now.at, fetch.epoch, None, None);
             }
         });
         if !self.quorum(i).is_leader() || fetch.epoch != self.quorum(i).epoch() {
-            return self.answer_fetch(i, from, fetch.number, Outcome::Refused);
+            return self.respond_to_fetch(i, from, fetch.number, Outcome::Refused);
         }
         let disk = &self.nodes[i].disk;
         let (epoch, end) = disk.end_of(fetch.last_epoch);
         if epoch != fetch.last_epoch || offset(end) < fetch.from {
-            return self.answer_fetch(
+            return self.respond_to_fetch(
                 i,
                 from,
                 fetch.number,
@@ -107,9 +107,9 @@ impl World {
             );
         }
         let (replica, at) = (fetch.replica, fetch.from);
-        self.with(i, |quorum, now, _| quorum.fetched(now, replica, at));
+        self.with(i, |quorum, now, _| quorum.on_replica_fetch(now, replica, at));
         // The high watermark and other state may have changed, so read them again.
-        let high = self.quorum(i).high();
+        let high = self.quorum(i).high_watermark();
         let number = fetch.number;
         self.nodes[i].parked.push(Parked { from, fetch, high });
         self.after(ms(60), i, Event::Unpark(number));
@@ -119,43 +119,43 @@ impl World {
     /// Responds to the parked fetches that have new data or have timed out.
     pub(super) fn unpark(&mut self, i: usize, late: Option<u64>) {
         let Some(quorum) = &self.nodes[i].quorum else { return };
-        let (leads, epoch, high) = (quorum.is_leader(), quorum.epoch(), quorum.high());
+        let (leads, epoch, high) = (quorum.is_leader(), quorum.epoch(), quorum.high_watermark());
         let parked = std::mem::take(&mut self.nodes[i].parked);
         for Parked { from, fetch, high: parked_high } in parked {
             let disk = &self.nodes[i].disk;
             if !leads || epoch != fetch.epoch {
-                self.answer_fetch(i, from, fetch.number, Outcome::Refused);
-            } else if disk.log.len() > place(fetch.from)
+                self.respond_to_fetch(i, from, fetch.number, Outcome::Refused);
+            } else if disk.log.len() > position(fetch.from)
                 || high != parked_high
                 || late == Some(fetch.number)
             {
                 let entries =
-                    disk.log[place(fetch.from)..].iter().take(RECORDS_MAX).cloned().collect();
-                self.answer_fetch(i, from, fetch.number, Outcome::Records { entries, high });
+                    disk.log[position(fetch.from)..].iter().take(RECORDS_MAX).cloned().collect();
+                self.respond_to_fetch(i, from, fetch.number, Outcome::Records { entries, high });
             } else {
                 self.nodes[i].parked.push(Parked { from, fetch, high: parked_high });
             }
         }
     }
 
-    fn answer_fetch(&mut self, i: usize, to: usize, number: u64, outcome: Outcome) {
+    fn respond_to_fetch(&mut self, i: usize, to: usize, number: u64, outcome: Outcome) {
         let (epoch, leader) = (self.quorum(i).epoch(), self.quorum(i).leader());
         self.send(i, to, Message::Fetched(Fetched { number, epoch, leader, outcome }));
     }
 
-    pub(super) fn take_fetched(&mut self, i: usize, from: usize, fetched: Fetched) {
+    pub(super) fn on_fetch_response(&mut self, i: usize, from: usize, fetched: Fetched) {
         let Fetched { number, epoch, leader, outcome } = fetched;
         if !matches!(&self.nodes[i].waiting, Some(waiting) if waiting.number == number) {
             return;
         }
         let (id, refused) = (self.id(from), matches!(outcome, Outcome::Refused));
         let follows = self.with(i, |quorum, now, _| {
-            // This comes before `heard`, because a leader named in the response is contacted
+            // This comes before `on_leader_and_epoch`, because a leader named in the response is contacted
             // immediately.
             if refused {
-                quorum.fetch_failed(now.at);
+                quorum.on_fetch_failure(now.at);
             }
-            quorum.heard(
+            quorum.on_leader_and_epoch(
                 now.at,
                 epoch,
                 leader.as_ref().map(|(id, _)| *id),
@@ -165,36 +165,40 @@ impl World {
                 && quorum.epoch() == epoch
                 && quorum.leader().is_some_and(|(leader, _)| leader == id);
             if follows && !refused {
-                quorum.fetch_answered(now.at, epoch);
+                quorum.on_fetch_success(now.at, epoch);
             }
             follows
         });
         match outcome {
             _ if follows != Some(true) => {}
             Outcome::Refused => {}
-            Outcome::Diverging { epoch, end } => self.cut_to(i, epoch, end),
-            Outcome::Records { entries, high } => self.take_records(i, entries, high),
+            Outcome::Diverging { epoch, end } => self.truncate_to(i, epoch, end),
+            Outcome::Records { entries, high } => self.on_fetched_records(i, entries, high),
         }
         // This comes last, because the next fetch depends on this response.
         self.nodes[i].waiting = None;
         self.drain(i);
     }
 
-    fn cut_to(&mut self, i: usize, epoch: LeaderEpoch, end: Offset) {
+    fn truncate_to(&mut self, i: usize, epoch: LeaderEpoch, end: Offset) {
         let node = &mut self.nodes[i];
         let (_, mine) = node.disk.end_of(epoch);
-        let to = mine.min(place(end));
-        assert!(offset(to) >= node.high, "{i} must cut to {to}, but {} is committed", node.high);
-        node.disk.cut(to);
+        let to = mine.min(position(end));
+        assert!(
+            offset(to) >= node.high,
+            "{i} must truncate to {to}, but {} is committed",
+            node.high
+        );
+        node.disk.truncate(to);
         self.stats.truncations += 1;
-        self.note(|| format!("{i} cuts to {to}"));
+        self.note(|| format!("{i} truncates to {to}"));
         self.with(i, |quorum, now, disk| {
-            quorum.appended(now.at, disk.tail());
-            quorum.truncated(now.at, disk.tail().end);
+            quorum.on_log_changed(now.at, disk.tail());
+            quorum.on_truncation(now.at, disk.tail().end);
         });
     }
 
-    fn take_records(&mut self, i: usize, entries: Vec<Entry>, high: Option<Offset>) {
+    fn on_fetched_records(&mut self, i: usize, entries: Vec<Entry>, high: Option<Offset>) {
         if !entries.is_empty() {
             let text = entries.iter().any(|entry| matches!(entry.value, Value::Voters(_)));
             self.note(|| {
@@ -205,6 +209,6 @@ impl World {
         let node = &mut self.nodes[i];
         let reached = high.unwrap_or_default().min(offset(node.disk.log.len()));
         node.high = node.high.max(reached);
-        self.with(i, |quorum, now, _| quorum.committed(now.at, reached));
+        self.with(i, |quorum, now, _| quorum.on_leader_high_watermark(now.at, reached));
     }
 }

@@ -1,7 +1,7 @@
 //! Invariants of the whole model cluster.
 
 use super::World;
-use super::log::{Disk, Entry, offset, place};
+use super::log::{Disk, Entry, offset, position};
 use crate::quorum::{Replica, Voters};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset};
@@ -16,22 +16,28 @@ pub(super) struct History {
     /// The records that any leader has reported as committed.
     pub(super) committed: Vec<Entry>,
     /// The number of committed records, as last reported by the leader of each epoch.
-    by: SortedMap<LeaderEpoch, usize>,
+    committed_by_epoch: SortedMap<LeaderEpoch, usize>,
     /// A wiped disk, and the records that it had.
     pub(super) wiped_disk: Option<(Replica, Vec<Entry>)>,
 }
 
 impl History {
-    pub(super) fn leads(&mut self, epoch: LeaderEpoch, i: usize, incarnation: u64, disk: &Disk) {
+    pub(super) fn record_leader(
+        &mut self,
+        epoch: LeaderEpoch,
+        i: usize,
+        incarnation: u64,
+        disk: &Disk,
+    ) {
         let other = self.leaders.insert(epoch, (i, incarnation));
         assert_eq!(other, None, "epoch {epoch} has a second leader, {i}");
         // A leader of an older epoch may learn of its election late, and then lacks what a newer
         // leader has committed since.
-        let before = self.by.range(..epoch).map(|(_, len)| *len).max();
-        self.same_prefix(disk, before.unwrap_or(0), i);
+        let before = self.committed_by_epoch.range(..epoch).map(|(_, len)| *len).max();
+        self.check_committed_prefix(disk, before.unwrap_or(0), i);
     }
 
-    pub(super) fn votes(&mut self, voter: Replica, epoch: LeaderEpoch, candidate: Replica) {
+    pub(super) fn record_vote(&mut self, voter: Replica, epoch: LeaderEpoch, candidate: Replica) {
         let before = self.votes.insert((voter, epoch), candidate);
         assert!(
             before.is_none_or(|before| before == candidate),
@@ -39,7 +45,7 @@ impl History {
         );
     }
 
-    fn same_prefix(&self, disk: &Disk, len: usize, i: usize) {
+    fn check_committed_prefix(&self, disk: &Disk, len: usize, i: usize) {
         assert!(disk.log.len() >= len, "{i} has {} of {len} committed records", disk.log.len());
         for (at, entry) in self.committed.iter().enumerate().take(len) {
             assert_eq!(&disk.log[at], entry, "{i} has another committed record at {at}");
@@ -47,16 +53,16 @@ impl History {
     }
 
     /// Records a leader's high watermark.
-    pub(super) fn commits(
+    pub(super) fn record_commit(
         &mut self,
         i: usize,
         epoch: LeaderEpoch,
         high: Offset,
         disk: &Disk,
     ) -> u64 {
-        let (high, known) = (place(high), self.committed.len());
-        self.same_prefix(disk, high.min(known), i);
-        self.by.insert(epoch, high);
+        let (high, known) = (position(high), self.committed.len());
+        self.check_committed_prefix(disk, high.min(known), i);
+        self.committed_by_epoch.insert(epoch, high);
         if high <= known {
             return 0;
         }
@@ -67,8 +73,8 @@ impl History {
 
 impl World {
     /// Checks that the records of leader `i` below `high` are durable on a majority of `voters`.
-    pub(super) fn majority_has(&self, i: usize, voters: &Voters, high: Offset) {
-        let log = &self.nodes[i].disk.log[..place(high)];
+    pub(super) fn check_durable_on_majority(&self, i: usize, voters: &Voters, high: Offset) {
+        let log = &self.nodes[i].disk.log[..position(high)];
         let has = |replica: Replica| {
             let node = &self.nodes[self.index(replica.0)];
             let wiped_disk = self
@@ -84,7 +90,7 @@ impl World {
         let count = voters.iter().filter(|voter| has(voter.replica())).count();
         assert!(
             count >= voters.majority(),
-            "{i} called {high} committed, but only {count} of {voters:?} have it"
+            "{i} reported {high} as committed, but only {count} of {voters:?} have it"
         );
     }
 
@@ -96,7 +102,7 @@ impl World {
         let &[leader] = &leaders[..] else { panic!("{} leaders: {leaders:?}", leaders.len()) };
         let (quorum, disk) = (self.quorum(leader), &self.nodes[leader].disk);
         assert_eq!(
-            quorum.high(),
+            quorum.high_watermark(),
             Some(offset(disk.log.len())),
             "the leader {leader} did not commit everything"
         );
@@ -107,7 +113,7 @@ impl World {
             assert_eq!(
                 other.leader().map(|(id, _)| id),
                 Some(self.nodes[leader].replica.0),
-                "{i} follows somebody else"
+                "{i} follows another leader"
             );
             assert_eq!(node.disk.log, disk.log, "{i} has another log");
             assert_eq!(other.voters(), quorum.voters(), "{i} has other voters");

@@ -1,6 +1,6 @@
 //! A minimal model of the metadata log and its disk.
 
-use crate::quorum::{Election, Tail, Voters};
+use crate::quorum::{ElectionState, Tail, Voters};
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use std::collections::VecDeque;
 
@@ -23,17 +23,17 @@ pub(super) struct Disk {
     pub(super) log: Vec<Entry>,
     pub(super) durable: usize,
     /// Incremented by each truncation, which invalidates the syncs in flight.
-    pub(super) cuts: u64,
-    pub(super) election: Election,
+    pub(super) truncations: u64,
+    pub(super) election: ElectionState,
     /// Election states that are not durable yet.
-    pub(super) saving: VecDeque<(u64, Election)>,
+    pub(super) saving: VecDeque<(u64, ElectionState)>,
 }
 
 pub(super) fn offset(at: usize) -> Offset {
     Offset(i64::try_from(at).expect("short logs"))
 }
 
-pub(super) fn place(offset: Offset) -> usize {
+pub(super) fn position(offset: Offset) -> usize {
     usize::try_from(offset.0).expect("offsets of a log")
 }
 
@@ -56,10 +56,10 @@ impl Disk {
         (if end == 0 { LeaderEpoch(0) } else { self.log[end - 1].epoch }, end)
     }
 
-    pub(super) fn cut(&mut self, to: usize) {
+    pub(super) fn truncate(&mut self, to: usize) {
         self.log.truncate(to);
         self.durable = self.durable.min(to);
-        self.cuts += 1;
+        self.truncations += 1;
     }
 
     /// The voters records, with their offsets.

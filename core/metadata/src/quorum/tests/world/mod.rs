@@ -36,7 +36,7 @@ enum Message {
 }
 
 #[derive(Clone, Debug)]
-#[allow(clippy::large_enum_variant, reason = "most of them carry a message")]
+#[allow(clippy::large_enum_variant, reason = "most events carry a message")]
 enum Event {
     Tick,
     Saved(u64),
@@ -231,7 +231,7 @@ impl World {
         self.nodes[dead].incarnation += 1;
         (0..self.nodes.len()).for_each(|i| self.suspect(i));
         self.run_until(self.now.after(ms(2000)));
-        Some(self.quorum(leader(self).expect("a majority lives")).epoch().0 - before.0)
+        Some(self.quorum(leader(self).expect("a majority is alive")).epoch().0 - before.0)
     }
 
     fn inject_fault(&mut self) {
@@ -240,7 +240,7 @@ impl World {
             0..4 => self.crash(i),
             4..6 => (0..self.nodes.len()).for_each(|i| self.crash(i)),
             6..9 => self.nodes[i].paused = self.now.after(ms(self.rng.random_range(10..600))),
-            9..13 => self.cut_some(),
+            9..13 => self.partition_network(),
             13..17 => self.cut.clear(),
             17 if self.faults.wipe => self.wipe(i),
             // A false report of an exit: the process is alive, and only unreachable.
@@ -250,7 +250,7 @@ impl World {
         }
     }
 
-    fn cut_some(&mut self) {
+    fn partition_network(&mut self) {
         let n = self.nodes.len();
         let (one_way, isolated) = (self.rng.random_bool(0.3), self.rng.random_range(0..n));
         for j in 0..n {

@@ -4,7 +4,7 @@ use super::fetch::{Parked, Waiting};
 use super::log::{Disk, Entry, Value};
 use super::{Event, Message, World, address, ms};
 use crate::quorum::io::Action;
-use crate::quorum::{Election, Quorum, Replica};
+use crate::quorum::{ElectionState, Quorum, Replica};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, Uuid};
 use klamm_protocol::request::Token;
@@ -87,7 +87,7 @@ impl World {
         let mut quorum =
             Quorum::new(config, node.disk.election, initial, node.disk.tail(), now, rng);
         for (at, voters) in node.disk.voters() {
-            quorum.voters_changed(now, at, voters);
+            quorum.on_voters_record(now, at, voters);
         }
         assert!(
             quorum.epoch() >= node.sent_epoch,
@@ -114,9 +114,9 @@ impl World {
         self.stats.lost_records += u64::try_from(disk.log.len() - kept).expect("few");
         disk.log.truncate(kept);
         disk.durable = kept;
-        let landed = self.rng.random_range(0..=disk.saving.len());
-        self.stats.lost_elections += u64::try_from(disk.saving.len() - landed).expect("few");
-        if let Some((_, election)) = disk.saving.iter().take(landed).next_back() {
+        let persisted = self.rng.random_range(0..=disk.saving.len());
+        self.stats.lost_elections += u64::try_from(disk.saving.len() - persisted).expect("few");
+        if let Some((_, election)) = disk.saving.iter().take(persisted).next_back() {
             disk.election = *election;
         }
         disk.saving.clear();
@@ -148,7 +148,7 @@ impl World {
         let Some((leader, _)) = self.nodes[i].quorum.as_ref().and_then(Quorum::leader) else {
             return;
         };
-        self.with(i, |quorum, now, _| quorum.gone(now.at, leader));
+        self.with(i, |quorum, now, _| quorum.on_peer_exit(now.at, leader));
     }
 
     pub(super) fn resign(&mut self, i: usize) {
@@ -220,12 +220,12 @@ impl World {
                 {
                     disk.election = election;
                 }
-                self.with(i, |quorum, now, _| quorum.saved(now.at, number));
+                self.with(i, |quorum, now, _| quorum.on_election_saved(now.at, number));
             }
-            Event::Synced(end, cuts) if cuts == self.nodes[i].disk.cuts => {
+            Event::Synced(end, truncations) if truncations == self.nodes[i].disk.truncations => {
                 let disk = &mut self.nodes[i].disk;
                 disk.durable = disk.durable.max(end);
-                self.with(i, |quorum, now, disk| quorum.durable(now.at, disk.tail()));
+                self.with(i, |quorum, now, disk| quorum.on_flush(now.at, disk.tail()));
             }
             Event::Synced(_, _) => {}
             Event::Arrive { from, message } if self.nodes[i].quorum.is_some() => {
@@ -250,7 +250,7 @@ impl World {
                 });
             }
             Message::Fetch(fetch) => self.serve_fetch(i, from, fetch),
-            Message::Fetched(fetched) => self.take_fetched(i, from, fetched),
+            Message::Fetched(fetched) => self.on_fetch_response(i, from, fetched),
         }
     }
 
@@ -268,7 +268,7 @@ impl World {
             Request::Vote(body) => quorum.vote(now.at, token, body, disk.tail()),
             Request::BeginQuorumEpoch(body) => quorum.begin_epoch(now.at, token, body, disk.tail()),
             Request::EndQuorumEpoch(body) => quorum.end_epoch(now.at, token, body, disk.tail()),
-            other => panic!("nobody asks {other:?}"),
+            other => panic!("unexpected request {other:?}"),
         });
     }
 
@@ -304,17 +304,22 @@ impl World {
                 let to = self.index(to.id);
                 self.send(i, to, Message::Request { call, body });
             }
-            Action::HangUp { .. } => {}
+            Action::Cancel { .. } => {}
             Action::Reply { token, body } => self.reply(i, token, body),
             Action::Lead { epoch, .. } => {
                 self.stats.elections += 1;
-                self.history.leads(epoch, i, self.nodes[i].incarnation, &self.nodes[i].disk);
+                self.history.record_leader(
+                    epoch,
+                    i,
+                    self.nodes[i].incarnation,
+                    &self.nodes[i].disk,
+                );
                 self.append(i, vec![Entry { epoch, value: Value::LeaderChange }]);
             }
             Action::Follow { .. } => self.unpark(i, None),
-            Action::High(high) => {
+            Action::HighWatermark(high) => {
                 let voters = self.quorum(i).voters().clone();
-                self.majority_has(i, &voters, high);
+                self.check_durable_on_majority(i, &voters, high);
                 assert!(
                     high >= self.nodes[i].high,
                     "the high watermark of {i} went from {} to {high}",
@@ -322,17 +327,18 @@ impl World {
                 );
                 self.nodes[i].high = high;
                 let epoch = self.quorum(i).epoch();
-                self.stats.committed += self.history.commits(i, epoch, high, &self.nodes[i].disk);
+                self.stats.committed +=
+                    self.history.record_commit(i, epoch, high, &self.nodes[i].disk);
                 self.unpark(i, None);
             }
-            Action::Change { epoch, voters } => {
+            Action::AppendVoters { epoch, voters } => {
                 self.stats.changes += 1;
                 self.append(i, vec![Entry { epoch, value: Value::Voters(voters) }]);
             }
         }
     }
 
-    fn save(&mut self, i: usize, number: u64, election: Election) {
+    fn save(&mut self, i: usize, number: u64, election: ElectionState) {
         self.nodes[i].disk.saving.push_back((number, election));
         let delay = ms(if self.rng.random_bool(0.1) { self.rng.random_range(1..80) } else { 1 });
         self.after(delay, i, Event::Saved(number));
@@ -344,7 +350,7 @@ impl World {
             && let (Some((epoch, candidate)), true) =
                 (candidate, vote.topics.iter().any(|topic| topic.partitions[0].vote_granted))
         {
-            self.history.votes(self.nodes[i].replica, epoch, candidate);
+            self.history.record_vote(self.nodes[i].replica, epoch, candidate);
         }
         self.record_sent_epoch(i, response_epoch(&body));
         self.send(i, to, Message::Response { call, outcome: Ok(body) });
@@ -363,14 +369,14 @@ impl World {
         for entry in entries {
             let at = super::log::offset(node.disk.log.len());
             node.disk.log.push(entry.clone());
-            quorum.appended(now, node.disk.tail());
+            quorum.on_log_changed(now, node.disk.tail());
             if let Value::Voters(voters) = entry.value {
-                quorum.voters_changed(now, at, voters);
+                quorum.on_voters_record(now, at, voters);
             }
         }
-        let (end, cuts) = (node.disk.log.len(), node.disk.cuts);
+        let (end, truncations) = (node.disk.log.len(), node.disk.truncations);
         let delay = ms(if self.rng.random_bool(0.1) { self.rng.random_range(1..100) } else { 2 });
-        self.after(delay, i, Event::Synced(end, cuts));
+        self.after(delay, i, Event::Synced(end, truncations));
         self.drain(i);
         self.unpark(i, None);
     }
