@@ -451,9 +451,9 @@ pub fn altered(
             }
         };
         match value {
-            Some(value) => drop(after.insert(name, value)),
-            None => drop(after.remove(&name)),
-        }
+            Some(value) => after.insert(name, value),
+            None => after.remove(&name),
+        };
     }
     Ok(after)
 }
@@ -493,7 +493,9 @@ fn collect_result(
 /// For each resource, whether it occurs more than once.
 fn repeated(named: &[(i8, &str)]) -> Vec<bool> {
     let mut counts: SortedMap<(i8, &str), usize> = SortedMap::new();
-    named.iter().for_each(|one| *counts.entry(*one).or_default() += 1);
+    for one in named {
+        *counts.entry(*one).or_default() += 1;
+    }
     named.iter().map(|one| counts[one] > 1).collect()
 }
 

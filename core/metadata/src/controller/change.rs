@@ -131,7 +131,7 @@ pub(super) fn change(
         next.last_known_elr = formerly_eligible(partition, &next, rules);
     }
     next.last_known_elr.retain(|id| Some(*id) != emptied);
-    next.unverified = unverified(&next, crashed.filter(|_| compares_logs));
+    next.unverified = unverified(&next, if compares_logs { crashed } else { None });
     // Without reports of log ends, the replicas would wait for a comparison forever.
     let skips_comparison = !compares_logs || is_compared || election == Election::Unclean;
     let uncompared: Vec<BrokerId> =
@@ -317,14 +317,9 @@ fn formerly_eligible(partition: &Partition, next: &Partition, rules: &Rules<'_>)
         return Vec::new();
     }
     let left = partition.isr.iter().chain(&partition.elr).filter(|id| !next.elr.contains(id));
+    let last_leader = if next.isr.is_empty() { partition.leader } else { None };
     let mut members = Vec::new();
-    for id in partition
-        .leader
-        .iter()
-        .filter(|_| next.isr.is_empty())
-        .chain(&partition.last_known_elr)
-        .chain(left)
-    {
+    for id in last_leader.iter().chain(&partition.last_known_elr).chain(left) {
         if next.replicas.contains(id) && !next.isr.contains(id) && !members.contains(id) {
             members.push(*id);
         }

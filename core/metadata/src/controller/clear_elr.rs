@@ -21,16 +21,14 @@ impl Image {
         for topic in self.topics().filter(|it| topic.is_empty() || &*it.name == topic) {
             let configured =
                 self.properties(&Resource::topic(&topic.name)).get(MIN_ISR).or(cluster_default);
-            let min = configured
-                .and_then(|text| text.trim().parse().ok())
-                .filter(|_| self.has_elr())
-                .map(|min: usize| min.max(1));
+            let min: Option<usize> = configured.and_then(|text| text.trim().parse().ok());
             for (index, partition) in topic
                 .partitions
                 .iter()
                 .filter(|(_, it)| !it.elr.is_empty() || !it.last_known_elr.is_empty())
             {
-                let is_exempt = min.is_some_and(|min| partition.isr.len() < partition.min_isr(min));
+                let is_exempt = self.has_elr()
+                    && min.is_some_and(|min| partition.isr.len() < partition.min_isr(min.max(1)));
                 found.push((PartitionId { topic: topic.id, index: *index }, is_exempt));
             }
         }

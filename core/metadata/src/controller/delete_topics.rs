@@ -68,17 +68,11 @@ impl Planner<'_> {
                     responses.push(named_twice(name, id))
                 }
                 TopicRef::Name(_) | TopicRef::Id(_) | TopicRef::Neither | TopicRef::Both(..) => {
-                    records.extend(
-                        found.as_ref().ok().map(|(_, id)| {
-                            Record::RemoveTopic(RemoveTopicRecord { topic_id: *id })
-                        }),
-                    );
-                    unset.extend(
-                        found
-                            .iter()
-                            .flat_map(|(name, _)| self.unset_configs(name))
-                            .take(UNSET_MAX - unset.len()),
-                    );
+                    if let Ok((name, _)) = &found {
+                        records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: id }));
+                        let room = UNSET_MAX - unset.len();
+                        unset.extend(self.unset_configs(name).into_iter().take(room));
+                    }
                     responses.push(result(one, found));
                 }
             }

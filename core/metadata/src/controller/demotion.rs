@@ -99,15 +99,16 @@ impl Demoted {
         leaving: Option<BrokerId>,
         successor: Option<BrokerId>,
     ) {
-        if leaving.is_some() || successor.is_some() {
-            draft.demote(
-                id,
-                leaving.into_iter().fold(Target::of(partition), Target::without),
-                successor,
-            );
-            self.replicas += usize::from(leaving.is_some());
-            self.leaders += usize::from(successor.is_some());
+        if leaving.is_none() && successor.is_none() {
+            return;
         }
+        let mut target = Target::of(partition);
+        if let Some(broker) = leaving {
+            target = target.without(broker);
+            self.replicas += 1;
+        }
+        draft.demote(id, target, successor);
+        self.leaders += usize::from(successor.is_some());
     }
 }
 
@@ -143,7 +144,10 @@ impl Demotions {
             && report.dirs.iter().any(|(_, dir)| dir.condition.is_impaired());
         self.reports.insert(broker, (now, report));
         self.expire(now);
-        for id in is_due.then(|| planner.image.assigned(broker)).into_iter().flatten() {
+        if !is_due {
+            return Plan { records: Vec::new(), response: demoted };
+        }
+        for id in planner.image.assigned(broker) {
             let min_isr = draft.min_isr(id.topic);
             let Some(partition) =
                 planner.image.partition(id).filter(|partition| partition.isr.contains(&broker))
@@ -154,7 +158,8 @@ impl Demotions {
                 continue;
             }
             let healthier = self.healthier(&draft, partition, &partition.isr, broker);
-            let successor = healthier.first().copied().filter(|_| partition.leader == Some(broker));
+            let is_leader = partition.leader == Some(broker);
+            let successor = if is_leader { healthier.first().copied() } else { None };
             mutant!(DemotionBelowMin, let min_isr = 1);
             let leaves = is_enough(&healthier, partition, min_isr);
             // A stalled leader that min.insync.replicas needs still hands over: no other replica

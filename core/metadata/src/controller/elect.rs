@@ -37,19 +37,26 @@ impl Planner<'_> {
         match &request.topic_partitions {
             Some(requested) => {
                 for topic in requested {
-                    let outcomes = topic.partitions.iter().map(|index| {
-                        (*index, elect(&mut draft, ends, &topic.topic, *index, election))
-                    });
-                    results.push(result(&topic.topic, outcomes.collect()));
+                    let mut outcomes = Vec::new();
+                    for index in &topic.partitions {
+                        outcomes.push((
+                            *index,
+                            elect(&mut draft, ends, &topic.topic, *index, election),
+                        ));
+                    }
+                    results.push(result(&topic.topic, outcomes));
                 }
             }
             None => {
                 for topic in self.image.topics() {
-                    let outcomes = topic.partitions.keys().map(|index| {
-                        (*index, elect(&mut draft, ends, &topic.name, *index, election))
-                    });
-                    let reported = outcomes.filter(|(_, o)| !matches!(o, Err(error) if error.code == ErrorCode::ELECTION_NOT_NEEDED)).collect();
-                    results.push(result(&topic.name, reported));
+                    let mut outcomes = Vec::new();
+                    for index in topic.partitions.keys() {
+                        match elect(&mut draft, ends, &topic.name, *index, election) {
+                            Err(error) if error.code == ErrorCode::ELECTION_NOT_NEEDED => {}
+                            outcome => outcomes.push((*index, outcome)),
+                        }
+                    }
+                    results.push(result(&topic.name, outcomes));
                 }
             }
         }
@@ -86,8 +93,9 @@ fn elect(
             (leader.is_none(), ApiError::without_message(ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE))
         }
     };
-    if let Some(leader) =
-        leader.filter(|_| election == Election::Unclean && ends.has_fork(draft.image(), id))
+    if let Some(leader) = leader
+        && election == Election::Unclean
+        && ends.has_fork(draft.image(), id)
     {
         draft.force_leader(id, leader);
         return Ok(());

@@ -231,8 +231,9 @@ impl Planner<'_> {
                  level {METADATA_VERSION_OF_ELR}"
             ));
         }
-        if let Some(partition) =
-            self.partition_awaiting_elr().filter(|_| name == ELR_FEATURE && wanted == 0)
+        if name == ELR_FEATURE
+            && wanted == 0
+            && let Some(partition) = self.partition_awaiting_elr()
         {
             return reject(format!(
                 "{partition} has no leader, and this change would discard its eligible leader \

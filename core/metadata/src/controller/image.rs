@@ -347,9 +347,9 @@ impl Image {
             Record::ProducerIds(record) => self.advance_producer_ids(record.next_producer_id),
             Record::FeatureLevel(record) => {
                 match record.feature_level {
-                    0 => drop(self.features.remove(&record.name)),
-                    level => drop(self.features.insert(record.name.clone(), level)),
-                }
+                    0 => self.features.remove(&record.name),
+                    level => self.features.insert(record.name.clone(), level),
+                };
                 Ok(Change::Other)
             }
             Record::FenceBroker(record) => self.fence(record.id, record.epoch, true),
@@ -444,7 +444,10 @@ impl Image {
             ));
         }
         match record.fenced {
-            -1 => (broker.is_fenced, broker.last_unfenced_epoch) = (false, Some(broker.epoch)),
+            -1 => {
+                broker.is_fenced = false;
+                broker.last_unfenced_epoch = Some(broker.epoch);
+            }
             1 => broker.is_fenced = true,
             _ => {}
         }

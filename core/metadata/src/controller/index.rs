@@ -47,7 +47,9 @@ impl Index {
         after: Option<&Partition>,
     ) {
         if let Some(before) = before {
-            before.replicas.iter().for_each(|broker| remove(&mut self.assigned, *broker, id));
+            for broker in &before.replicas {
+                remove(&mut self.assigned, *broker, id);
+            }
             if let Some(leader) = before.leader {
                 remove(&mut self.led, leader, id);
             }

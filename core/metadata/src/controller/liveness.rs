@@ -313,7 +313,9 @@ impl Liveness {
     /// Gives every broker a full session, because the controller itself has been unable to respond.
     pub fn renew_all(&mut self, now: Instant) {
         self.since = now;
-        self.heartbeats.values_mut().for_each(|heartbeat| heartbeat.at = now);
+        for heartbeat in self.heartbeats.values_mut() {
+            heartbeat.at = now;
+        }
     }
 
     /// When [`Self::expire`] has to be called next.
@@ -331,14 +333,11 @@ impl Liveness {
     }
 
     fn expiry(&self, broker: BrokerId) -> Instant {
-        let discovery_deadlines = self
-            .discovery_deadlines
-            .get(&broker)
-            .filter(|_| !self.heartbeats.contains_key(&broker));
-        discovery_deadlines
-            .into_iter()
-            .copied()
-            .fold(self.last_heartbeat(broker).after(self.session), Instant::max)
+        let expiry = self.last_heartbeat(broker).after(self.session);
+        match self.discovery_deadlines.get(&broker) {
+            Some(deadline) if !self.heartbeats.contains_key(&broker) => expiry.max(*deadline),
+            Some(_) | None => expiry,
+        }
     }
 
     fn last_heartbeat(&self, broker: BrokerId) -> Instant {

@@ -124,15 +124,12 @@ impl Image {
         is_broker: bool,
         names: impl IntoIterator<Item = &'a str>,
     ) -> Vec<String> {
-        let brokers =
-            self.brokers().iter().filter(|_| is_broker).map(|(id, broker)| (*id, &broker.features));
-        let controllers = self
-            .controllers()
-            .iter()
-            .filter(|_| !is_broker)
-            .map(|(id, controller)| (*id, &controller.features));
-        let peers: Vec<(BrokerId, &Features)> =
-            brokers.chain(controllers).filter(|(_, it)| it.contains_key(MARKER)).collect();
+        let mut peers: Vec<(BrokerId, &Features)> = if is_broker {
+            self.brokers().iter().map(|(id, it)| (*id, &it.features)).collect()
+        } else {
+            self.controllers().iter().map(|(id, it)| (*id, &it.features)).collect()
+        };
+        peers.retain(|(_, features)| features.contains_key(MARKER));
         let previous = peers
             .iter()
             .find(|(peer, _)| *peer == id)

@@ -277,8 +277,7 @@ impl Controller {
             changes: std::mem::take(&mut self.unreported_changes),
             ..Committed::default()
         };
-        while self.uncommitted.front().is_some_and(|first| first.end <= high) {
-            let first = self.uncommitted.pop_front().expect("checked above");
+        while let Some(first) = self.uncommitted.pop_front_if(|first| first.end <= high) {
             for (at, record) in (first.base.0..).zip(first.records) {
                 self.replay(at, record, &mut committed.changes)?;
             }
@@ -286,8 +285,8 @@ impl Controller {
             self.applied = first.end;
             self.applied_time = first.size.time;
         }
-        while self.waiting.front().is_some_and(|(_, end)| *end <= self.applied) {
-            committed.done.extend(self.waiting.pop_front().map(|(id, _)| id));
+        while let Some((id, _)) = self.waiting.pop_front_if(|(_, end)| *end <= self.applied) {
+            committed.done.push(id);
         }
         Ok(committed)
     }
@@ -302,11 +301,9 @@ impl Controller {
             }
             (Entry::Cluster(Record::AbortTransaction(_)), _) => self.transaction = None,
             (Entry::Cluster(Record::EndTransaction(_)), _) => {
-                self.transaction
-                    .take()
-                    .into_iter()
-                    .flatten()
-                    .try_for_each(|(at, record)| self.replay(at, record, changes))?;
+                for (at, record) in self.transaction.take().unwrap_or_default() {
+                    self.replay(at, record, changes)?;
+                }
             }
             (record, Some(held)) => held.push((at, record)),
             (record, None) => changes.push(

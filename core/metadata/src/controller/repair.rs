@@ -97,13 +97,14 @@ impl Image {
         ];
         for record in self.records() {
             let Record::Partition(mut partition) = record else { continue };
-            (partition.leader_epoch.0, partition.partition_epoch) =
-                (raised(partition.leader_epoch.0)?, raised(partition.partition_epoch)?);
+            partition.leader_epoch.0 = raised(partition.leader_epoch.0)?;
+            partition.partition_epoch = raised(partition.partition_epoch)?;
             // A log on a disk that has replaced another must not count as a new one.
             partition.directories.fill(directory::MIGRATING);
             if partition.replicas.len() > 1 {
-                (partition.leader, partition.isr, partition.eligible_leader_replicas) =
-                    (BrokerId(-1), Vec::new(), None);
+                partition.leader = BrokerId(-1);
+                partition.isr.clear();
+                partition.eligible_leader_replicas = None;
                 partition.klamm_unverified.clear();
                 partition.last_known_elr = Some(partition.replicas.clone());
             }

@@ -49,10 +49,12 @@ impl Planner<'_> {
     pub(super) fn restore_default_min_isr(&self, resource: &Resource, after: &mut Properties) {
         let has_own = resource.kind == ResourceKind::Topic
             && self.image.properties(resource).contains_key(MIN_ISR);
-        let topic = self.image.topic(&resource.name).filter(|_| has_own);
-        let replicas = topic.and_then(|topic| {
-            topic.partitions.values().map(|it| it.replicas.len() - it.adding.len()).min()
-        });
+        if !has_own {
+            return;
+        }
+        let Some(topic) = self.image.topic(&resource.name) else { return };
+        let replicas =
+            topic.partitions.values().map(|it| it.replicas.len() - it.adding.len()).min();
         if let Some(replicas) = replicas {
             self.add_default_min_isr(after, replicas);
         }

@@ -156,7 +156,7 @@ fn broker_records(
     broker: &Registration,
 ) -> impl Iterator<Item = RegisterBrokerRecord> {
     let record = broker_record(id, broker);
-    let unfenced = broker.last_unfenced_epoch.filter(|_| broker.is_fenced);
+    let unfenced = if broker.is_fenced { broker.last_unfenced_epoch } else { None };
     let unfenced = unfenced.map(|epoch| RegisterBrokerRecord {
         broker_epoch: epoch,
         fenced: false,

@@ -278,7 +278,10 @@ impl Planner<'_> {
     pub(super) fn fence_followers(&self, name: &str, after: &Properties) -> Vec<Record> {
         let is_enabled_now = self.image.remote_id(name).is_none()
             && remote::is_enabled(after, self.image.layers(self.config));
-        let Some(topic) = self.image.topic(name).filter(|_| is_enabled_now) else {
+        if !is_enabled_now {
+            return Vec::new();
+        }
+        let Some(topic) = self.image.topic(name) else {
             return Vec::new();
         };
         let leaders = topic
@@ -363,7 +366,8 @@ pub(super) fn prepare_for_restore(record: &mut Record, origin: Origin) {
         (record, origin)
         && partition.partition_id.0 < partitions
     {
-        (partition.isr, partition.leader_epoch, partition.leader_recovery_state) =
-            (vec![partition.leader], leader_epoch, 1);
+        partition.isr = vec![partition.leader];
+        partition.leader_epoch = leader_epoch;
+        partition.leader_recovery_state = 1;
     }
 }

@@ -320,7 +320,7 @@ impl Quorum {
             Role::Unattached(_) | Role::Follower(_) => None,
         };
         [
-            self.role.until().filter(|_| waits),
+            if waits { self.role.until() } else { None },
             round,
             self.calls.values().map(|in_flight| in_flight.until).min(),
             self.quorum_deadline(),

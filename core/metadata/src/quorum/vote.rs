@@ -138,7 +138,8 @@ impl Quorum {
             Role::Prospective(it) if is_better && self.yielded.insert(rival.replica_id) => {
                 probe!("a prospective voter yields to a better candidate");
                 let until = it.yields_until.map_or(now, |at| at.max(now)).after(turn);
-                (it.yields_until, it.until) = (Some(until), it.until.max(until));
+                it.yields_until = Some(until);
+                it.until = it.until.max(until);
             }
             Role::Unattached(_)
             | Role::Prospective(_)

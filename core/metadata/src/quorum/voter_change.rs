@@ -293,7 +293,8 @@ impl Quorum {
 
     /// Splits `listeners` into the address that this node connects to and the rest.
     fn split_listeners(&self, mut listeners: Listeners) -> Result<(Address, Listeners), ErrorCode> {
-        Ok((listeners.remove(&self.config.listener).ok_or(ErrorCode::INVALID_REQUEST)?, listeners))
+        let address = listeners.remove(&self.config.listener).ok_or(ErrorCode::INVALID_REQUEST)?;
+        Ok((address, listeners))
     }
 
     /// Checks that a voter change may start now.

@@ -171,7 +171,9 @@ impl Acls {
     }
 
     fn toggle_fingerprint(&mut self, id: Uuid) {
-        id.0.as_chunks().0.iter().for_each(|half| self.fingerprint ^= u64::from_be_bytes(*half));
+        for half in id.0.as_chunks().0 {
+            self.fingerprint ^= u64::from_be_bytes(*half);
+        }
     }
 
     pub(crate) fn has_id(&self, id: Uuid) -> bool {
@@ -235,10 +237,8 @@ impl Acls {
             .get(&(resource, PatternType::PREFIXED))
             .into_iter()
             .flat_map(|names| prefixes(names, name.as_bytes()));
-        literal(name)
-            .into_iter()
-            .chain(literal(WILDCARD).filter(|_| name != WILDCARD))
-            .chain(prefixed)
+        let wildcard = if name == WILDCARD { None } else { literal(WILDCARD) };
+        literal(name).into_iter().chain(wildcard).chain(prefixed)
     }
 
     /// Every pattern of a kind of resource.

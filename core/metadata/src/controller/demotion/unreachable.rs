@@ -15,13 +15,11 @@ impl Demotions {
     pub fn demote_unreachable(&self, planner: &Planner<'_>, broker: BrokerId) -> Plan<Demoted> {
         let mut draft = Draft::new(planner);
         let mut demoted = Demoted::default();
+        if !self.is_unreachable(&draft, broker) {
+            return Plan { records: Vec::new(), response: demoted };
+        }
         let reporters = self.reporters(&draft, broker);
-        for id in self
-            .is_unreachable(&draft, broker)
-            .then(|| planner.image.assigned(broker))
-            .into_iter()
-            .flatten()
-        {
+        for id in planner.image.assigned(broker) {
             let Some(partition) =
                 planner.image.partition(id).filter(|partition| partition.isr.contains(&broker))
             else {
@@ -45,14 +43,10 @@ impl Demotions {
             let successor = if partition.leader == Some(broker) {
                 let is_cut_off =
                     others.iter().all(|other| self.cannot_reach(&draft, *other, broker));
-                let Some(successor) = usable
-                    .iter()
-                    .copied()
-                    .find(is_better)
-                    .filter(|_| required!(OneReportDemotes, is_cut_off))
-                else {
+                if !required!(OneReportDemotes, is_cut_off) {
                     continue;
-                };
+                }
+                let Some(successor) = usable.iter().copied().find(is_better) else { continue };
                 Some(successor)
             } else if partition.leader.is_some_and(|leader| {
                 self.cannot_reach(&draft, broker, leader) && is_better(&leader)

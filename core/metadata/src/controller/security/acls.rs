@@ -49,21 +49,24 @@ impl Planner<'_> {
         let existing = self.image.security().acls();
         let mut created = SortedSet::new();
         let mut records = Vec::new();
-        let mut result = |creation| match validate(creation) {
-            Ok(acl) => {
-                if !existing.contains(&acl) && created.insert(acl.clone()) {
-                    let id = std::iter::repeat_with(|| Uuid(self.rng.random()))
-                        .find(|id| !existing.has_id(*id))
-                        .expect("the iterator is infinite");
-                    records.push(SecurityRecord::AccessControlEntry(acl.record(id)));
+        let mut results = Vec::new();
+        for creation in &request.creations {
+            let acl = match validate(creation) {
+                Ok(acl) => acl,
+                Err(ApiError { code, message }) => {
+                    results.push(AclCreationResult { error_code: code, error_message: message });
+                    continue;
                 }
-                AclCreationResult::default()
+            };
+            if !existing.contains(&acl) && created.insert(acl.clone()) {
+                let mut id = Uuid(self.rng.random());
+                while existing.has_id(id) {
+                    id = Uuid(self.rng.random());
+                }
+                records.push(SecurityRecord::AccessControlEntry(acl.record(id)));
             }
-            Err(ApiError { code, message }) => {
-                AclCreationResult { error_code: code, error_message: message }
-            }
-        };
-        let results = request.creations.iter().map(&mut result).collect();
+            results.push(AclCreationResult::default());
+        }
         within_limits(self.image, records, CreateAclsResponse { results, throttle_time_ms: 0 })
     }
 
@@ -93,7 +96,8 @@ impl Planner<'_> {
             for (acl, id) in
                 candidates.into_iter().flatten().filter(|(acl, _)| filter.matches_entry(acl))
             {
-                (matches, bytes) = (matches + 1, bytes + acl.text_bytes());
+                matches += 1;
+                bytes += acl.text_bytes();
                 if matches > RECORDS_MAX || bytes > MATCHED_BYTES_MAX {
                     return Err(invalid(format!(
                         "Cannot remove more than {RECORDS_MAX} acls in a single delete operation."

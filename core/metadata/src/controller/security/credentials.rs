@@ -40,11 +40,15 @@ impl Planner<'_> {
             changes.insert(user, earlier.map_or(change, |earlier| earlier.and(Err(twice()))));
         }
         let mut records = Vec::new();
-        let result = |(user, change): (&String, Result<SecurityRecord, ApiError>)| {
+        let mut results = Vec::new();
+        for (user, change) in changes {
             let (error_code, error_message) = outcome(change.map(|record| records.push(record)));
-            AlterUserScramCredentialsResult { user: user.clone(), error_code, error_message }
-        };
-        let results = changes.into_iter().map(result).collect();
+            results.push(AlterUserScramCredentialsResult {
+                user: user.clone(),
+                error_code,
+                error_message,
+            });
+        }
         within_limits(
             self.image,
             records,
@@ -105,8 +109,11 @@ pub fn describe(
     image: &Image,
     request: &DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let (security, mut mentions) = (image.security(), SortedMap::<&str, usize>::new());
-    request.users.iter().flatten().for_each(|user| *mentions.entry(&user.name).or_default() += 1);
+    let security = image.security();
+    let mut mentions = SortedMap::<&str, usize>::new();
+    for user in request.users.iter().flatten() {
+        *mentions.entry(&user.name).or_default() += 1;
+    }
     if mentions.is_empty() {
         mentions.extend(security.credentials().map(|(user, _)| (user, 1)));
     }

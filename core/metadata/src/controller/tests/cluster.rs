@@ -101,7 +101,8 @@ impl Cluster {
     where
         R: Clone,
     {
-        let (now, at) = (self.now, self.fixture.controller.end());
+        let now = self.now;
+        let at = self.fixture.controller.end();
         let plan = plan(&mut self.liveness, now, &mut self.fixture.planner(), at);
         self.fixture.propose(plan.records.clone());
         self.fixture.commit();

@@ -52,7 +52,8 @@ impl Test {
         dirs: Vec<(Uuid, DirReport)>,
         unreachable: &[i32],
     ) -> (i32, Vec<i32>) {
-        let (incarnation, now) = (self.c.broker(broker).incarnation, self.c.now);
+        let incarnation = self.c.broker(broker).incarnation;
+        let now = self.c.now;
         let unreachable: Vec<_> = unreachable.iter().copied().map(BrokerId).collect();
         let report = HealthReport {
             broker: BrokerId(broker),

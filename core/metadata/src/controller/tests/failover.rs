@@ -185,7 +185,9 @@ impl Node {
 
 fn run(seed: u64) {
     let mut node = Node::new(seed);
-    (0..80).for_each(|_| node.step());
+    for _ in 0..80 {
+        node.step();
+    }
 }
 
 #[test]

@@ -272,8 +272,8 @@ fn with_a_kafka_controller_clear_elr_clears_all_but_plans_exempt_partitions_belo
     assert_eq!(set(&mut c, 4, "", Some("2")).0, E::NONE);
     assert_eq!((c.state(below).2, c.state(reached).2), (vec![2, 3], vec![]));
 
-    let (epoch, records) =
-        (c.epoch(below).1, vec![crate::controller::Record::ClearElr(Default::default())]);
+    let epoch = c.epoch(below).1;
+    let records = vec![crate::controller::Record::ClearElr(Default::default())];
     c.fixture.run(|_| crate::controller::Plan { records, response: () });
     assert_eq!((c.state(below).2, c.epoch(below).1), (vec![], epoch + 1));
 }

@@ -493,7 +493,9 @@ fn only_the_first_session_of_a_broker_that_must_find_the_controller_is_longer() 
     let mut c = Cluster::of(3);
     let until = c.now.after(3 * SESSION);
     c.liveness = Liveness::new(c.now, SESSION);
-    [2, 3].into_iter().for_each(|id| c.liveness.await_discovery(BrokerId(id), until));
+    for id in [2, 3] {
+        c.liveness.await_discovery(BrokerId(id), until);
+    }
     c.send_heartbeat(2);
     c.advance_time(SESSION);
     assert_eq!(c.expire(), ids(&[1, 2]));

@@ -36,10 +36,16 @@ fn start_uncleanly(c: &mut Cluster, id: i32, incarnation_number: u8) {
 /// their ids.
 fn after_a_crash() -> (Cluster, PartitionId, LogEnds) {
     let mut c = Cluster::empty();
-    (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
+    for id in 1..=3 {
+        start_uncleanly(&mut c, id, 1);
+    }
     let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
-    [3, 2, 1].into_iter().for_each(|id| c.fence(id));
-    (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
+    for id in [3, 2, 1] {
+        c.fence(id);
+    }
+    for id in 1..=3 {
+        start_uncleanly(&mut c, id, 2);
+    }
     assert_eq!(
         (c.state(t), &c.partition(t).last_known_elr),
         ((None, vec![], vec![]), &ids(&[1, 2, 3]))
@@ -52,8 +58,8 @@ fn log_end(
     partition: PartitionId,
     (broker, last_epoch, offset): (i32, i32, i64),
 ) -> LogEnd {
-    let (incarnation, leader_epoch) =
-        (c.broker(broker).incarnation, c.partition(partition).leader_epoch);
+    let incarnation = c.broker(broker).incarnation;
+    let leader_epoch = c.partition(partition).leader_epoch;
     LogEnd {
         conflict: None,
         partition,
@@ -98,8 +104,8 @@ fn the_longest_log_is_elected_once_all_have_reported() {
 
 #[test]
 fn a_repaired_log_yields_only_to_one_that_may_be_complete() {
-    let (repaired, corrupt) =
-        (Some(LogDefect::Repaired { min_end: Offset(7) }), Some(LogDefect::Corrupt));
+    let repaired = Some(LogDefect::Repaired { min_end: Offset(7) });
+    let corrupt = Some(LogDefect::Corrupt);
     for (logs, leader) in [
         ([(9, repaired), (9, None), (7, None)], 2),
         ([(9, repaired), (6, None), (7, None)], 3),
@@ -121,12 +127,18 @@ fn a_repaired_log_waits_for_a_running_replica_outside_the_last_known_elr() {
     for (is_running, leaders) in [(true, [None, None, Some(3)]), (false, [None, Some(1), Some(1)])]
     {
         let mut c = Cluster::empty();
-        (1..=3).for_each(|id| start_uncleanly(&mut c, id, 1));
-        let (t, mut ends) =
-            (c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]), LogEnds::default());
+        for id in 1..=3 {
+            start_uncleanly(&mut c, id, 1);
+        }
+        let t = c.topic("t", &[1, 2, 3], &[("min.insync.replicas", "2")]);
+        let mut ends = LogEnds::default();
         assert!(c.isr(t, &[1, 2]).is_none());
-        [3, 2, 1].into_iter().for_each(|id| c.fence(id));
-        (1..=3).for_each(|id| start_uncleanly(&mut c, id, 2));
+        for id in [3, 2, 1] {
+            c.fence(id);
+        }
+        for id in 1..=3 {
+            start_uncleanly(&mut c, id, 2);
+        }
         assert!(!c.partition(t).last_known_elr.contains(&BrokerId(3)));
         if !is_running {
             c.fence(3);
@@ -196,8 +208,11 @@ fn an_offline_log_is_not_awaited_if_enough_others_have_reported() {
 
 #[test]
 fn unregistering_the_only_eligible_replica_elects_no_other() {
-    let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
-    (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+    let mut c = Cluster::empty();
+    let mut ends = LogEnds::default();
+    for id in 1..=2 {
+        start_uncleanly(&mut c, id, 1);
+    }
     let t = c.topic("t", &[1, 2], &[]);
     c.isr(t, &[1]);
     c.fixture.run(|planner| {
@@ -224,8 +239,11 @@ fn assign(c: &mut Cluster, t: PartitionId, broker: i32, dirs: &[Uuid]) {
 #[test]
 fn a_written_off_replica_is_awaited_until_it_reports_its_old_log_or_a_new_one() {
     for (dirs, leader) in [(vec![directory::KEPT, dir(2)], 2), (vec![dir(2)], 1)] {
-        let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
-        (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+        let mut c = Cluster::empty();
+        let mut ends = LogEnds::default();
+        for id in 1..=2 {
+            start_uncleanly(&mut c, id, 1);
+        }
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
         assign(&mut c, t, 2, &[directory::LOST, directory::KEPT]);
         c.fence(1);
@@ -254,10 +272,15 @@ fn a_corrupt_replica_is_not_given_up_for_one_whose_log_cannot_be_compared_yet() 
 
 #[test]
 fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
-    let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
-    (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+    let mut c = Cluster::empty();
+    let mut ends = LogEnds::default();
+    for id in 1..=2 {
+        start_uncleanly(&mut c, id, 1);
+    }
     let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
-    [2, 1].into_iter().for_each(|id| c.fence(id));
+    for id in [2, 1] {
+        c.fence(id);
+    }
     for id in 1..=2 {
         let request = BrokerRegistrationRequest {
             klamm_has_crashed: true,
@@ -279,10 +302,15 @@ fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
     for (offset, defect, leader) in
         [(9, None, 1), (5, None, 2), (3, None, 2), (9, corrupt, 2), (-1, None, 2)]
     {
-        let (mut c, mut ends) = (Cluster::empty(), LogEnds::default());
-        (1..=2).for_each(|id| start_uncleanly(&mut c, id, 1));
+        let mut c = Cluster::empty();
+        let mut ends = LogEnds::default();
+        for id in 1..=2 {
+            start_uncleanly(&mut c, id, 1);
+        }
         let t = c.topic("t", &[1, 2], &[("min.insync.replicas", "2")]);
-        [2, 1].into_iter().for_each(|id| c.fence(id));
+        for id in [2, 1] {
+            c.fence(id);
+        }
         start_uncleanly(&mut c, 1, 2);
         c.register(&BrokerRegistrationRequest {
             klamm_has_crashed: true,

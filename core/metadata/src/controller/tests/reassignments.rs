@@ -271,7 +271,8 @@ proptest! {
                 prop_assert!(replicas.iter().all(|id| active.contains(id)), "a fenced broker before an active one");
             }
         }
-        let (most, least) = (leads.values().max().expect("one"), leads.values().min().expect("one"));
+    let most = leads.values().max().expect("one");
+let least = leads.values().min().expect("one");
         prop_assert!(most - least <= 1, "{:?}", leads);
     }
 }

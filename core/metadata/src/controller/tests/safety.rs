@@ -260,7 +260,9 @@ impl Model {
         if process.is_up {
             return;
         }
-        let (number, left, stored) = (process.number + 1, process.left, process.stored);
+        let number = process.number + 1;
+        let left = process.left;
+        let stored = process.stored;
         let previous = if left.is_some() { -1 } else { stored };
         let answer = self.c.start(broker.0, number, previous);
         if !answer.error_code.is_none() {
@@ -402,10 +404,8 @@ impl Model {
     ) -> Outcome {
         let Record::PartitionChange(change) = record else { return Ok(()) };
         let id = PartitionId { topic: change.topic_id, index: change.partition_id };
-        let (was, is) = (
-            before.partition(id).expect("it changes"),
-            self.image.partition(id).expect("it changed"),
-        );
+        let was = before.partition(id).expect("it changes");
+        let is = self.image.partition(id).expect("it changed");
         check_shape(is)?;
         ensure(is.partition_epoch == was.partition_epoch + 1, || {
             format!("partition epoch {} to {}", was.partition_epoch, is.partition_epoch)

@@ -69,7 +69,8 @@ fn endpoint() -> klamm_config::Endpoint {
 
 #[test]
 fn only_controller_keeps_a_removed_setting_until_it_is_set_again() {
-    let (mut fixture, forbidden) = (Fixture::new(), [("delete.topic.enable", "false")]);
+    let mut fixture = Fixture::new();
+    let forbidden = [("delete.topic.enable", "false")];
     for fixed in [&forbidden[..], &[], &[]] {
         register_controller(&mut fixture, 9, Some(fixed));
         assert_eq!(overrides(&fixture, None), properties(&forbidden));
@@ -104,8 +105,9 @@ fn set(fixture: &mut Fixture, resource: &Resource, (name, value): (&str, &str)) 
 #[test]
 fn a_stored_config_does_not_block_an_unrelated_change() {
     let of = |kind| Resource { kind, name: "t".to_owned() };
-    let (topic, group, metrics) =
-        (of(ResourceKind::Topic), of(ResourceKind::Group), of(ResourceKind::ClientMetrics));
+    let topic = of(ResourceKind::Topic);
+    let group = of(ResourceKind::Group);
+    let metrics = of(ResourceKind::ClientMetrics);
     for (resource, stored, unrelated) in [
         (&topic, ("message.format.version", "3.0-IV1"), ("retention.ms", "1000")),
         (&topic, ("message.downconversion.enable", "false"), ("retention.ms", "1000")),
@@ -146,7 +148,8 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
             E::NONE,
             "{stored:?} is refused as a change"
         );
-        let (resource_type, resource_name) = (resource.kind.wire(), resource.name.clone());
+        let resource_type = resource.kind.wire();
+        let resource_name = resource.name.clone();
         let record = ConfigRecord {
             resource_type,
             resource_name,

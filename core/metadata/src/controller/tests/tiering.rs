@@ -92,8 +92,8 @@ fn all_controllers_must_support_tiering() {
             name: (*name).to_owned(),
             ..Default::default()
         };
-        let (controller_id, features) =
-            (BrokerId(9), features[..count].iter().map(feature).collect());
+        let controller_id = BrokerId(9);
+        let features = features[..count].iter().map(feature).collect();
         let request = controller_registration::ControllerRegistrationRequest {
             controller_id,
             features,

@@ -243,7 +243,8 @@ fn update_voter_changes_the_endpoint() {
 #[test]
 fn a_leader_is_not_contacted_on_the_listener_of_another_node() {
     let mut node = Harness::leading(&[1, 2, 3]);
-    let (secure, moved) = (address(BrokerId(7)), address(BrokerId(8)));
+    let secure = address(BrokerId(7));
+    let moved = address(BrokerId(8));
     let updated = voters(&[1, 2, 3])
         .with_listeners(voter(replica(2)), [("TLS".to_owned(), secure.clone())].into());
     node.q.on_voters_record(node.now, Offset::ZERO, updated);

@@ -460,7 +460,9 @@ fn known_leader_is_retried_before_the_fetch_timeout() {
     let mut node = Harness::start(4, &[1, 2, 3], election(0, None, None), tail(0, 0));
     node.q.config.backoff_max = 10 * node.q.config.fetch_timeout;
     node.follow_node_two(1);
-    (0..20).for_each(|_| node.q.on_fetch_failure(node.now));
+    for _ in 0..20 {
+        node.q.on_fetch_failure(node.now);
+    }
     node.wait(node.q.config.fetch_timeout / 2);
     assert_eq!(node.q.fetch_target(node.now).map(|peer| peer.id), Some(BrokerId(2)));
 }

@@ -212,7 +212,8 @@ impl Harness {
 
     /// Sends `BeginQuorumEpoch` from node `id`.
     pub(super) fn begin_epoch(&mut self, id: i32, epoch: i32) -> Response {
-        let (to, me) = (self.q.config.me, self.q.config.directory);
+        let to = self.q.config.me;
+        let me = self.q.config.directory;
         let partition = begin::PartitionData {
             partition_index: PartitionIndex(0),
             voter_directory_id: me,

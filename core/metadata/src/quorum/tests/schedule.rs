@@ -19,7 +19,8 @@ fn seeds(default: u64) -> u64 {
 
 #[test]
 fn no_schedule_loses_committed_records() {
-    let (mut total, mut failed) = (Stats::default(), Vec::new());
+    let mut total = Stats::default();
+    let mut failed = Vec::new();
     let run_seeds = seeds(DEFAULT_SEEDS);
     for seed in 0..run_seeds {
         let Ok(seen) = std::panic::catch_unwind(|| run(seed)) else {

@@ -245,12 +245,17 @@ fn unescape(name: &str) -> Option<String> {
 
 /// RFC 7628, section 3.1. Extensions must be well-formed, and have no effect.
 fn bearer(text: &str) -> Option<Step> {
-    let (_, authorization_id, pairs) = gs2(text).filter(|_| text.is_ascii())?;
+    if !text.is_ascii() {
+        return None;
+    }
+    let (_, authorization_id, pairs) = gs2(text)?;
     let mut auth = None;
     for pair in pairs.strip_prefix('\x01')?.strip_suffix("\x01\x01")?.split('\x01') {
         let (key, value) =
             pair.split_once('=').filter(|(key, value)| is_bearer_pair(key, value))?;
-        auth = (key == "auth").then_some(value).or(auth);
+        if key == "auth" {
+            auth = Some(value);
+        }
     }
     let (scheme, token) = auth?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| Step::Verify {
@@ -304,5 +309,8 @@ fn scram_proof<'a>(text: &'a str, header: &str, nonce: &str) -> Option<(Vec<u8>,
     // librdkafka before 2.6.1 repeats its own nonce in front of the server's.
     let is_this_exchange = attribute(&mut parts, "c")? == STANDARD.encode(header)
         && attribute(&mut parts, "r")?.ends_with(nonce);
-    Some((STANDARD.decode(proof).ok().filter(|_| is_this_exchange)?, signed))
+    if !is_this_exchange {
+        return None;
+    }
+    Some((STANDARD.decode(proof).ok()?, signed))
 }

@@ -23,7 +23,8 @@ fn with_user(user: &str, scram: Scram, salt: &[u8]) -> Security {
 
 /// The authenticated user, or the reason in the audit log.
 fn log_in(mechanism: Mechanism, user: &str, secret: &str) -> Result<String, String> {
-    let (mut listener, security) = (Listener::default(), with_user(USER, Scram::Sha512, b"salt"));
+    let mut listener = Listener::default();
+    let security = with_user(USER, Scram::Sha512, b"salt");
     listener.add_plain_user(USER, &Secret::new("pencil"));
     let (mut client, mut message) = Client::start(
         Login { mechanism, user: user.to_owned(), secret: Secret::new(secret) },

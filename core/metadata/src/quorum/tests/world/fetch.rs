@@ -59,8 +59,9 @@ impl World {
         }
         let Some(quorum) = &mut node.quorum else { return };
         let Some(target) = quorum.fetch_target(now) else { return };
-        let (epoch, last_epoch, from) =
-            (quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
+        let epoch = quorum.epoch();
+        let last_epoch = node.disk.last_epoch();
+        let from = offset(node.disk.log.len());
         self.seq += 1;
         let fetch = Fetch { number: self.seq, replica: node.replica, epoch, from, last_epoch };
         let to = self.index_of(&target.address);
@@ -106,7 +107,8 @@ impl World {
                 Outcome::Diverging { epoch, end: offset(end) },
             );
         }
-        let (replica, at) = (fetch.replica, fetch.from);
+        let replica = fetch.replica;
+        let at = fetch.from;
         self.with(i, |quorum, now, _| quorum.on_replica_fetch(now, replica, at));
         // The high watermark and other state may have changed, so read them again.
         let high = self.quorum(i).high_watermark();
@@ -119,7 +121,9 @@ impl World {
     /// Responds to the parked fetches that have new data or have timed out.
     pub(super) fn unpark(&mut self, i: usize, late: Option<u64>) {
         let Some(quorum) = &self.nodes[i].quorum else { return };
-        let (leads, epoch, high) = (quorum.is_leader(), quorum.epoch(), quorum.high_watermark());
+        let leads = quorum.is_leader();
+        let epoch = quorum.epoch();
+        let high = quorum.high_watermark();
         let parked = std::mem::take(&mut self.nodes[i].parked);
         for Parked { from, fetch, high: parked_high } in parked {
             let disk = &self.nodes[i].disk;
@@ -139,7 +143,8 @@ impl World {
     }
 
     fn respond_to_fetch(&mut self, i: usize, to: usize, number: u64, outcome: Outcome) {
-        let (epoch, leader) = (self.quorum(i).epoch(), self.quorum(i).leader());
+        let epoch = self.quorum(i).epoch();
+        let leader = self.quorum(i).leader();
         self.send(i, to, Message::Fetched(Fetched { number, epoch, leader, outcome }));
     }
 
@@ -148,7 +153,8 @@ impl World {
         if !matches!(&self.nodes[i].waiting, Some(waiting) if waiting.number == number) {
             return;
         }
-        let (id, refused) = (self.id(from), matches!(outcome, Outcome::Refused));
+        let id = self.id(from);
+        let refused = matches!(outcome, Outcome::Refused);
         let follows = self.with(i, |quorum, now, _| {
             // This comes before `on_leader_and_epoch`, because a leader named in the response is contacted
             // immediately.

@@ -60,7 +60,8 @@ impl History {
         high: Offset,
         disk: &Disk,
     ) -> u64 {
-        let (high, known) = (position(high), self.committed.len());
+        let high = position(high);
+        let known = self.committed.len();
         self.check_committed_prefix(disk, high.min(known), i);
         self.committed_by_epoch.insert(epoch, high);
         if high <= known {
@@ -100,7 +101,8 @@ impl World {
         let leaders: Vec<usize> =
             (0..self.nodes.len()).filter(|i| self.quorum(*i).is_leader()).collect();
         let &[leader] = &leaders[..] else { panic!("{} leaders: {leaders:?}", leaders.len()) };
-        let (quorum, disk) = (self.quorum(leader), &self.nodes[leader].disk);
+        let quorum = self.quorum(leader);
+        let disk = &self.nodes[leader].disk;
         assert_eq!(
             quorum.high_watermark(),
             Some(offset(disk.log.len())),

@@ -100,7 +100,8 @@ pub(super) struct Stats {
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = stream(seed, "world");
-        let (voters, observers) = (rng.random_range(1..=5), rng.random_range(0..=2));
+        let voters = rng.random_range(1..=5);
+        let observers = rng.random_range(0..=2);
         let count = voters + observers;
         let replica = |i: usize| {
             (
@@ -208,7 +209,8 @@ impl World {
             self.work();
         }
         self.heal(seed);
-        let (busy, rest) = (self.now.after(ms(3000)), ms(600));
+        let busy = self.now.after(ms(3000));
+        let rest = ms(600);
         while self.now < busy {
             self.run_until(self.now.after(ms(50)));
             self.propose();
@@ -229,7 +231,9 @@ impl World {
         let before = self.quorum(dead).epoch();
         self.nodes[dead].quorum = None;
         self.nodes[dead].incarnation += 1;
-        (0..self.nodes.len()).for_each(|i| self.suspect(i));
+        for i in 0..self.nodes.len() {
+            self.suspect(i);
+        }
         self.run_until(self.now.after(ms(2000)));
         Some(self.quorum(leader(self).expect("a majority is alive")).epoch().0 - before.0)
     }
@@ -252,7 +256,8 @@ impl World {
 
     fn partition_network(&mut self) {
         let n = self.nodes.len();
-        let (one_way, isolated) = (self.rng.random_bool(0.3), self.rng.random_range(0..n));
+        let one_way = self.rng.random_bool(0.3);
+        let isolated = self.rng.random_range(0..n);
         for j in 0..n {
             if j == isolated || self.rng.random_bool(0.3) {
                 continue;

@@ -80,7 +80,8 @@ impl World {
 
     pub(super) fn start(&mut self, i: usize, seed: u64) {
         let config = self.config(i);
-        let (now, initial) = (self.now, self.initial.clone());
+        let now = self.now;
+        let initial = self.initial.clone();
         let node = &mut self.nodes[i];
         node.incarnation += 1;
         let rng = stream(seed ^ (node.incarnation << 8), &config.me.to_string());
@@ -165,7 +166,8 @@ impl World {
                 && self.nodes[i].quorum.as_ref().is_some_and(Quorum::is_leader)
             {
                 self.next_value += 1;
-                let (epoch, value) = (self.quorum(i).epoch(), Value::Data(self.next_value));
+                let epoch = self.quorum(i).epoch();
+                let value = Value::Data(self.next_value);
                 self.append(i, vec![Entry { epoch, value }]);
             }
         }
@@ -279,7 +281,8 @@ impl World {
             self.act(i, action);
         }
         let Some(quorum) = &self.nodes[i].quorum else { return };
-        let (epoch, before) = (quorum.epoch(), self.nodes[i].epoch);
+        let epoch = quorum.epoch();
+        let before = self.nodes[i].epoch;
         assert!(epoch >= before, "{i} went back from epoch {before} to {epoch}");
         self.nodes[i].epoch = epoch;
         self.fetch(i);
@@ -374,7 +377,8 @@ impl World {
                 quorum.on_voters_record(now, at, voters);
             }
         }
-        let (end, truncations) = (node.disk.log.len(), node.disk.truncations);
+        let end = node.disk.log.len();
+        let truncations = node.disk.truncations;
         let delay = ms(if self.rng.random_bool(0.1) { self.rng.random_range(1..100) } else { 2 });
         self.after(delay, i, Event::Synced(end, truncations));
         self.drain(i);
