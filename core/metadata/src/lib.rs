@@ -3,6 +3,7 @@
 //!
 //! It never touches a log, a socket or a disk. The image changes only by replaying records.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod controller;
 pub mod invariant;

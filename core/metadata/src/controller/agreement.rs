@@ -18,7 +18,9 @@ const NODES_SHOWN: usize = 10;
 /// A registered node whose settings are taken into account.
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
+    /// Its node id.
     pub id: BrokerId,
+    /// The incarnation id of its process.
     pub incarnation: Uuid,
     is_broker: bool,
     features: &'a Features,
@@ -149,6 +151,7 @@ impl<'a> Agreement<'a> {
             .unwrap_or(unset)
     }
 
+    /// The authorizer that results from the settings of all nodes.
     pub fn authorizer(&self) -> Authorizer {
         mutant!(OwnAuthorizerApplies, return Authorizer::new(&self.config.fixed));
         let policy = |group: &Group<'_>| {

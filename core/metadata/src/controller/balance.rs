@@ -17,14 +17,9 @@ const ELECTIONS_MAX: usize = 1000;
 impl Planner<'_> {
     /// Elects eligible preferred replicas that are not the leader, up to a limit. Returns whether
     /// more may remain. Runs every `leader.imbalance.check.interval.seconds` if
-    /// `auto.leader.rebalance.enable` is set.
-    pub fn balance_leaders(&mut self) -> Plan<bool> {
-        self.balance_leaders_with(&Demotions::default())
-    }
-
-    /// Like `balance_leaders`, but skips replicas in unhealthy log directories or on unreachable
-    /// brokers.
-    pub fn balance_leaders_with(&mut self, demotions: &Demotions) -> Plan<bool> {
+    /// `auto.leader.rebalance.enable` is set. Skips replicas in unhealthy log directories or on
+    /// unreachable brokers.
+    pub fn balance_leaders(&mut self, demotions: &Demotions) -> Plan<bool> {
         let mut draft = Draft::new(self);
         for id in self.image.imbalanced() {
             if draft.len() >= ELECTIONS_MAX {

@@ -1,18 +1,12 @@
-//! Plans for internal requests: a cluster's initial records, broker registration, and producer id
-//! blocks.
+//! The supported metadata versions, and the allocation of producer id blocks.
 
-use super::features::SUPPORTED;
 use super::plan::{Plan, Planner};
 use super::record::Record;
-use klamm_config::BrokerConfig;
-use klamm_protocol::id::{BrokerId, Offset, ProducerId, Uuid};
+use klamm_protocol::id::{BrokerId, ProducerId};
 use klamm_protocol::wire::api::allocate_producer_ids::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse,
 };
-use klamm_protocol::wire::records::metadata::{
-    BrokerEndpoint, BrokerFeature, FeatureLevelRecord, ProducerIdsRecord, RegisterBrokerRecord,
-};
-use rand::RngExt as _;
+use klamm_protocol::wire::records::metadata::ProducerIdsRecord;
 
 /// The `metadata.version` of the records that klamm writes: Kafka's 4.3-IV0.
 pub const METADATA_VERSION: i16 = 30;
@@ -22,27 +16,6 @@ pub(crate) const METADATA_VERSION_MIN: i16 = 7;
 pub(crate) const PRODUCER_ID_BLOCK: i64 = 1000;
 
 impl Planner<'_> {
-    /// A controller's first records: the feature levels, if there are none yet, and the
-    /// registration of its own broker. `at` is the offset of the first record, because a
-    /// registration's epoch is its offset.
-    pub fn start(&mut self, at: Offset) -> Vec<Record> {
-        let mut records = Vec::new();
-        if self.image.features().is_empty() {
-            let level = FeatureLevelRecord {
-                name: "metadata.version".to_owned(),
-                feature_level: METADATA_VERSION,
-            };
-            records.push(Record::FeatureLevel(level));
-        }
-        let epoch = at.plus(i64::try_from(records.len()).expect("one at most"));
-        records.push(Record::RegisterBroker(registration(
-            self.config,
-            Uuid(self.rng.random()),
-            epoch.0,
-        )));
-        records
-    }
-
     /// Plans AllocateProducerIds (KIP-730): allocates the next block if the broker epoch is
     /// current.
     pub fn allocate_producer_ids(
@@ -69,7 +42,7 @@ impl Planner<'_> {
 
     /// Allocates the next block of producer ids to `broker`. The block is handed out only once the
     /// record is committed, so it is never allocated twice.
-    pub fn producer_ids(&mut self, broker: BrokerId) -> Plan<(ProducerId, ProducerId)> {
+    pub(super) fn producer_ids(&mut self, broker: BrokerId) -> Plan<(ProducerId, ProducerId)> {
         let first = self.image.next_producer_id();
         let next = ProducerId(
             first.0.checked_add(PRODUCER_ID_BLOCK).expect("2^63 producer ids are never used up"),
@@ -77,34 +50,5 @@ impl Planner<'_> {
         let broker_epoch = self.image.brokers().get(&broker).map_or(-1, |b| b.epoch);
         let record = ProducerIdsRecord { broker_id: broker, broker_epoch, next_producer_id: next };
         Plan { records: vec![Record::ProducerIds(record)], response: (first, next) }
-    }
-}
-
-fn supported((name, min, max): &(&str, i16, i16)) -> BrokerFeature {
-    BrokerFeature {
-        name: (*name).to_owned(),
-        min_supported_version: *min,
-        max_supported_version: *max,
-    }
-}
-
-fn registration(config: &BrokerConfig, incarnation: Uuid, epoch: i64) -> RegisterBrokerRecord {
-    let endpoint = |e: &klamm_config::Endpoint| BrokerEndpoint {
-        name: e.name.clone(),
-        host: e.host.clone(),
-        port: e.port,
-        security_protocol: e.security,
-    };
-    RegisterBrokerRecord {
-        broker_id: config.id,
-        incarnation_id: incarnation,
-        broker_epoch: epoch,
-        end_points: config.advertised().map(endpoint).collect(),
-        features: SUPPORTED.iter().map(supported).collect(),
-        rack: config.rack.clone(),
-        // A single node is its own controller, so it needs no heartbeat to be unfenced.
-        fenced: false,
-        log_dirs: config.dirs.iter().map(|dir| dir.id).filter(|id| *id != Uuid::ZERO).collect(),
-        ..Default::default()
     }
 }

@@ -21,7 +21,7 @@ use klamm_protocol::{guard, mutant, probe, required};
 
 /// The kind of leader election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Election {
+pub(super) enum Election {
     /// Elects the preferred replica if it is eligible.
     Preferred,
     /// Keeps the leader if it is eligible, and otherwise elects another replica.
@@ -33,53 +33,53 @@ pub enum Election {
 }
 
 /// The constraints on a change.
-pub struct Rules<'a> {
+pub(super) struct Rules<'a> {
     /// Whether a broker is active and the replica's directory is online.
-    pub may_lead: &'a dyn Fn(BrokerId) -> bool,
+    pub(super) may_lead: &'a dyn Fn(BrokerId) -> bool,
     /// The directory of a new replica on a broker.
-    pub directory: &'a dyn Fn(BrokerId) -> Uuid,
+    pub(super) directory: &'a dyn Fn(BrokerId) -> Uuid,
     /// `min.insync.replicas` as configured; see [`Partition::min_isr`].
-    pub min_isr: usize,
+    pub(super) min_isr: usize,
     /// Whether the cluster keeps eligible leader replicas (KIP-966).
-    pub has_elr: bool,
+    pub(super) has_elr: bool,
     /// Whether replicas report their log ends (`log_ends.rs`). The last known ELR then holds all
     /// formerly eligible replicas, not only the last leader.
-    pub compares_logs: bool,
+    pub(super) compares_logs: bool,
 }
 
 /// The requested state of a partition.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub(super) struct Target {
     /// The in-sync replicas.
-    pub isr: Vec<BrokerId>,
+    pub(super) isr: Vec<BrokerId>,
     /// The assigned replicas.
-    pub replicas: Vec<BrokerId>,
+    pub(super) replicas: Vec<BrokerId>,
     /// The replicas that a reassignment is removing.
-    pub removing: Vec<BrokerId>,
+    pub(super) removing: Vec<BrokerId>,
     /// The replicas that a reassignment is adding.
-    pub adding: Vec<BrokerId>,
+    pub(super) adding: Vec<BrokerId>,
     /// Whether the leader has not recovered from an unclean election yet.
-    pub is_recovering: bool,
+    pub(super) is_recovering: bool,
     /// A replica that may have lost records.
-    pub lost: Option<BrokerId>,
+    pub(super) lost: Option<BrokerId>,
     /// A replica that has started without a clean shutdown.
-    pub crashed: Option<BrokerId>,
+    pub(super) crashed: Option<BrokerId>,
     /// The candidate was chosen by comparing the replicas' logs.
-    pub is_compared: bool,
+    pub(super) is_compared: bool,
     /// A replica that starts with a new log, because the disk of its old one is gone.
-    pub emptied: Option<BrokerId>,
+    pub(super) emptied: Option<BrokerId>,
     /// A replica that is now in another directory.
-    pub moved: Option<(BrokerId, Uuid)>,
+    pub(super) moved: Option<(BrokerId, Uuid)>,
     /// The kind of election allowed.
-    pub election: Election,
+    pub(super) election: Election,
     /// Bumps the partition epoch even if nothing else changes.
-    pub bumps_partition_epoch: bool,
+    pub(super) bumps_partition_epoch: bool,
 }
 
 impl Target {
     /// The partition's current state, which causes only the changes that the rules require.
     #[must_use]
-    pub fn of(partition: &Partition) -> Self {
+    pub(super) fn of(partition: &Partition) -> Self {
         Self {
             isr: partition.isr.clone(),
             replicas: partition.replicas.clone(),
@@ -98,7 +98,7 @@ impl Target {
 
     /// Removes `broker` from the ISR.
     #[must_use]
-    pub fn without(mut self, broker: BrokerId) -> Self {
+    pub(super) fn without(mut self, broker: BrokerId) -> Self {
         self.isr.retain(|member| *member != broker);
         self
     }

@@ -9,13 +9,13 @@ use klamm_protocol::wire::records::metadata::ConfigRecord;
 const KEY: &str = "cordoned.log.dirs";
 
 /// Whether this dynamic config of a broker cordons it.
-#[doc(hidden)]
 #[must_use]
 pub fn is_cordon(key: &str, value: &str) -> bool {
     key == KEY && value.trim() == "*"
 }
 
 impl Image {
+    /// Whether `broker` gets no replicas of new partitions.
     pub fn is_cordoned(&self, broker: BrokerId) -> bool {
         self.properties(&Resource::broker(broker))
             .get(KEY)

@@ -26,7 +26,7 @@ use rand::RngExt as _;
 use std::collections::BTreeMap;
 
 /// The maximum number of new partitions per request (Kafka's `MAX_PARTITIONS_PER_BATCH`).
-pub const PARTITIONS_MAX: i64 = 10_000;
+pub(super) const PARTITIONS_MAX: i64 = 10_000;
 
 /// How many more partitions the cluster may have (KIP-578).
 pub(super) struct PartitionBudget {
@@ -64,14 +64,9 @@ impl PartitionBudget {
 }
 
 impl Planner<'_> {
-    /// Plans the valid topics, and rejects the others individually.
-    pub fn create_topics(&mut self, request: &CreateTopicsRequest) -> Plan<CreateTopicsResponse> {
-        self.create_topics_with(request, self.image.brokers().len())
-    }
-
-    /// Like `create_topics`, with the defaults for a cluster of `brokers` brokers, which need not
-    /// all have registered yet.
-    pub fn create_topics_with(
+    /// Plans the valid topics, and rejects the others individually. The defaults are those for a
+    /// cluster of `brokers` brokers, which need not all have registered yet.
+    pub fn create_topics(
         &mut self,
         request: &CreateTopicsRequest,
         brokers: usize,

@@ -58,23 +58,29 @@ impl DirCondition {
         }
     }
 
+    /// Whether the directory is full, slow or stalled.
     pub fn is_impaired(self) -> bool {
         self > Self::Probation
     }
 }
 
+/// The reported health of one log directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirReport {
+    /// Its condition.
     pub condition: DirCondition,
     /// How long its writes have recently waited.
     pub wait: Duration,
 }
 
-/// A directory that is not listed is healthy and fast.
+/// A broker's report of its health. A directory that is not listed is healthy and fast.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthReport {
+    /// The reporting broker.
     pub broker: BrokerId,
+    /// The incarnation id of its process.
     pub incarnation: Uuid,
+    /// Its log directories, by id.
     pub dirs: Vec<(Uuid, DirReport)>,
     /// The brokers from which it cannot fetch.
     pub unreachable: Vec<BrokerId>,
@@ -86,7 +92,9 @@ pub struct HealthReport {
 /// How many replicas a plan takes out of their ISRs, and how many leaderships it moves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Demoted {
+    /// The number of replicas removed from their ISRs.
     pub replicas: usize,
+    /// The number of leaderships moved.
     pub leaders: usize,
 }
 
@@ -112,6 +120,7 @@ impl Demoted {
     }
 }
 
+/// The brokers' latest health reports, on the active controller.
 #[derive(Clone, Debug, Default)]
 pub struct Demotions {
     activated: Instant,
@@ -119,6 +128,7 @@ pub struct Demotions {
 }
 
 impl Demotions {
+    /// Creates the state of a controller that has just become active.
     pub fn new(now: Instant) -> Self {
         Self { activated: now, reports: SortedMap::new() }
     }
@@ -169,6 +179,7 @@ impl Demotions {
         Plan { records: draft.finish(), response: demoted }
     }
 
+    /// Drops the reports that are too old.
     pub fn expire(&mut self, now: Instant) {
         self.reports.retain(|_, (at, _)| now.since(*at) < REPORT_LIFETIME);
     }

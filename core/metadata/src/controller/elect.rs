@@ -14,13 +14,8 @@ use klamm_protocol::wire::api::elect_leaders::{
 
 impl Planner<'_> {
     /// Plans the elections that are possible. The response to a request for all partitions omits
-    /// those that need no election.
-    pub fn elect_leaders(&mut self, request: &ElectLeadersRequest) -> Plan<ElectLeadersResponse> {
-        self.elect_leaders_with(request, &LogEnds::default())
-    }
-
-    /// Like `elect_leaders`, but an unclean election chooses the longest of the reported logs.
-    pub fn elect_leaders_with(
+    /// those that need no election. An unclean election chooses the longest of the reported logs.
+    pub fn elect_leaders(
         &mut self,
         request: &ElectLeadersRequest,
         ends: &LogEnds,

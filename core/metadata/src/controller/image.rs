@@ -28,13 +28,16 @@ pub use super::resource::{Resource, ResourceKind};
 /// One topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Topic {
+    /// The topic id.
     pub id: Uuid,
+    /// The topic name.
     pub name: Arc<str>,
     /// Its partitions, numbered consecutively from 0.
     pub partitions: BTreeMap<PartitionIndex, Partition>,
 }
 
 impl Topic {
+    /// The number of partitions.
     pub fn partition_count(&self) -> i32 {
         i32::try_from(self.partitions.len()).expect("partition indexes have 32 bits")
     }

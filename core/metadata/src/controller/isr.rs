@@ -18,16 +18,8 @@ use klamm_protocol::{guard, probe, required};
 
 impl Planner<'_> {
     /// Plans the valid ISR changes, and rejects the others individually. The response has each
-    /// partition's resulting state.
+    /// partition's resulting state. Demoted replicas are not added.
     pub fn alter_partition(
-        &mut self,
-        request: &AlterPartitionRequest,
-    ) -> Plan<AlterPartitionResponse> {
-        self.alter_partition_with(request, &Demotions::default())
-    }
-
-    /// Like `alter_partition`, but does not add demoted replicas.
-    pub fn alter_partition_with(
         &mut self,
         request: &AlterPartitionRequest,
         demotions: &Demotions,

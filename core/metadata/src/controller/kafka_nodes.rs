@@ -13,10 +13,12 @@ pub fn is_kafka(features: &BTreeMap<String, (i16, i16)>) -> bool {
 }
 
 impl Image {
+    /// Whether share groups are enabled, and every broker serves them.
     pub fn has_share_groups(&self) -> bool {
         self.is_served(SHARE_FEATURE, SHARE_GROUPS.0)
     }
 
+    /// Whether streams groups are enabled, and every broker serves them.
     pub fn has_streams_groups(&self) -> bool {
         self.is_served(STREAMS_FEATURE, STREAMS_GROUPS.0)
     }
@@ -31,6 +33,7 @@ impl Image {
                 .all(|it| it.features.contains_key(marker) || is_kafka(&it.features))
     }
 
+    /// Whether the broker `id` runs Apache Kafka.
     pub fn is_kafka_broker(&self, id: BrokerId) -> bool {
         self.brokers().get(&id).is_some_and(|broker| is_kafka(&broker.features))
     }
@@ -44,6 +47,7 @@ impl Image {
             || self.brokers().values().any(|broker| is_kafka(&broker.features))
     }
 
+    /// Whether the controller `id` runs Apache Kafka.
     pub fn is_kafka_controller(&self, id: BrokerId) -> bool {
         self.controllers().get(&id).is_some_and(|controller| is_kafka(&controller.features))
     }

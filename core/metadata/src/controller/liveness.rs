@@ -114,7 +114,7 @@ impl Liveness {
 
     /// Whether `broker` is unfenced and its session has not expired.
     #[must_use]
-    pub fn has_session(&self, now: Instant, image: &Image, broker: BrokerId) -> bool {
+    fn has_session(&self, now: Instant, image: &Image, broker: BrokerId) -> bool {
         image.brokers().get(&broker).is_some_and(|b| !b.is_fenced)
             && now.since(self.last_heartbeat(broker)) < self.session
     }

@@ -26,7 +26,9 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 /// a conflict with the leader's.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
+    /// The partition.
     pub partition: PartitionId,
+    /// The broker that holds the replica.
     pub broker: BrokerId,
     /// The process that reported it. A later incarnation may have a shorter log.
     pub incarnation: Uuid,
@@ -36,6 +38,7 @@ pub struct LogEnd {
     pub last_epoch: LeaderEpoch,
     /// `Offset::UNKNOWN` if the log is offline.
     pub offset: Offset,
+    /// Why the log lacks records before its end, if it does.
     pub defect: Option<LogDefect>,
     /// `None` if the partition has no leader.
     pub conflict: Option<Conflict>,
@@ -54,6 +57,7 @@ pub enum Conflict {
 /// Why a log lacks records before its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogDefect {
+    /// They are corrupt.
     Corrupt,
     /// `klamm repair` has dropped them.
     Repaired {

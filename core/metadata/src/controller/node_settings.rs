@@ -25,6 +25,7 @@ const ACCESS_KEYS: [&str; 3] = [AUTHORIZER, SUPER_USERS, ALLOW_EVERYONE];
 
 pub(super) type Features = BTreeMap<String, (i16, i16)>;
 
+/// One node's values of the settings that control data deletion and access.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeSettings {
     /// By broker key, including the kept ones.
@@ -34,6 +35,7 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
+    /// Reads the settings from a node's config file.
     pub fn of_file(fixed: &Properties) -> Self {
         let deletion_settings = SETTINGS
             .iter()

@@ -27,7 +27,7 @@ type Candidate<'a> = (BrokerId, Option<&'a str>);
 ///
 /// # Errors
 /// There are too few usable brokers. The message is Kafka's.
-pub fn place(
+pub(super) fn place(
     image: &Image,
     partitions: usize,
     factor: i16,
@@ -113,7 +113,7 @@ fn spread(
 ///
 /// # Errors
 /// INVALID_REPLICA_ASSIGNMENT.
-pub fn validate_assignment(
+pub(super) fn validate_assignment(
     image: &Image,
     replicas: &[BrokerId],
     factor: Option<usize>,

@@ -32,6 +32,7 @@ pub struct Planner<'a> {
 /// An expected error of an admin request: an error code and its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError {
+    /// The error code.
     pub code: ErrorCode,
     /// Kafka's message. `None` where Kafka sends null.
     pub message: Option<String>,
@@ -53,7 +54,7 @@ impl ApiError {
 
 /// The error code and message of a result.
 #[must_use]
-pub fn outcome(result: Result<(), ApiError>) -> (ErrorCode, Option<String>) {
+pub(super) fn outcome(result: Result<(), ApiError>) -> (ErrorCode, Option<String>) {
     match result {
         Ok(()) => (ErrorCode::NONE, None),
         Err(error) => (error.code, error.message),

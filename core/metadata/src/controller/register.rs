@@ -26,7 +26,7 @@ use klamm_protocol::{guard, probe, required};
 impl Planner<'_> {
     /// Plans a registration. `at` is the offset of the first record, because a new registration's
     /// epoch is its record's offset. `is_live` says whether the broker that holds the id has a
-    /// session ([`super::Liveness::has_session`]).
+    /// session.
     ///
     /// A new process is fenced until its heartbeats show that it has caught up. The logs of its
     /// previous incarnation are trusted only if it presents the epoch of that registration, or of

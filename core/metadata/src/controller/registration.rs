@@ -18,6 +18,7 @@ pub struct Registration {
     pub is_fenced: bool,
     /// Whether it is in controlled shutdown.
     pub is_stopping: bool,
+    /// Its `broker.rack`.
     pub rack: Option<String>,
     /// Name, host, port and security protocol of its listeners.
     pub endpoints: Vec<(String, String, u16, i16)>,

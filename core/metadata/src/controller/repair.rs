@@ -25,6 +25,7 @@ impl Image {
             .filter_map(|(start, end)| Some(Offset(start.parse().ok()?)..Offset(end.parse().ok()?)))
     }
 
+    /// Whether `klamm repair` has ever dropped committed metadata.
     pub fn was_repaired(&self) -> bool {
         self.skipped_offsets().next().is_some()
     }

@@ -47,6 +47,7 @@ impl ResourceKind {
 /// A config resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource {
+    /// Its type.
     pub kind: ResourceKind,
     /// Empty for the default of all brokers.
     pub name: String,

@@ -43,6 +43,7 @@ fn generations_record(generations: &Generations) -> Record {
 }
 
 impl Image {
+    /// The bucket's generations, as recorded in the cluster's configs.
     pub fn generations(&self) -> Generations {
         self.properties(&Resource::all_brokers())
             .get(GENERATIONS)

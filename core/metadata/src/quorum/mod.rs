@@ -262,12 +262,6 @@ impl Quorum {
         self.voters.range(..end).next_back().map(|(_, voters)| voters)
     }
 
-    /// Whether no request is in flight or held back, so that a resigned node may stop.
-    #[must_use]
-    pub fn is_idle(&self) -> bool {
-        self.calls.is_empty() && self.held.is_empty()
-    }
-
     /// Panics if an invariant is violated.
     pub fn check(&self) {
         let ElectionState { epoch, leader, voted, .. } = self.election;

@@ -104,12 +104,12 @@ impl Voters {
     }
 
     /// Returns a copy with `voter` added or updated.
-    #[must_use]
-    pub fn with(&self, voter: Voter) -> Self {
+    #[cfg(test)]
+    pub(super) fn with(&self, voter: Voter) -> Self {
         self.with_listeners(voter, Listeners::new())
     }
 
-    /// Like `with`, for a voter with the additional listeners `others`.
+    /// Returns a copy with `voter` added or updated. `others` are its additional listeners.
     pub(crate) fn with_listeners(&self, voter: Voter, others: Listeners) -> Self {
         let mut voters = self.without(voter.id);
         if !others.is_empty() {

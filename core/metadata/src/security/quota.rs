@@ -99,9 +99,11 @@ impl<T: Default + PartialEq> Level<T> {
 /// The quota that applies to a client, and who shares it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Applied {
+    /// The value of the quota.
     pub limit: f64,
     /// Whether each user has its own allowance. Otherwise all users with the client id share one.
     pub is_per_user: bool,
+    /// Whether each client id has its own allowance.
     pub is_per_client_id: bool,
 }
 

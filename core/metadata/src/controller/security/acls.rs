@@ -44,7 +44,7 @@ macro_rules! filter_of {
 }
 
 impl Planner<'_> {
-    /// An ACL that exists already succeeds without a record.
+    /// Plans `CreateAcls`. An ACL that exists already succeeds without a record.
     pub fn create_acls(&mut self, request: &CreateAclsRequest) -> Planned {
         let existing = self.image.security().acls();
         let mut created = SortedSet::new();
@@ -70,7 +70,7 @@ impl Planner<'_> {
         within_limits(self.image, records, CreateAclsResponse { results, throttle_time_ms: 0 })
     }
 
-    /// Every filter sees the ACLs as they were before the request.
+    /// Plans `DeleteAcls`. Every filter sees the ACLs as they were before the request.
     pub fn delete_acls(&self, request: &DeleteAclsRequest) -> Planned {
         let mut removed = SortedSet::new();
         let mut filter_results = Vec::new();
@@ -123,6 +123,7 @@ impl Planner<'_> {
     }
 }
 
+/// Handles `DescribeAcls`.
 pub fn describe(image: &Image, request: &DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = filter_of!(request);
     let description = |acl: &Acl| AclDescription {

@@ -22,7 +22,7 @@ use klamm_protocol::wire::records::security::RemoveUserScramCredentialRecord;
 const SECRET_BYTES_MAX: usize = 1024;
 
 impl Planner<'_> {
-    /// A request can make one change for each user.
+    /// Plans `AlterUserScramCredentials`. A request can make one change for each user.
     pub fn alter_credentials(&self, request: &AlterUserScramCredentialsRequest) -> Planned {
         let deletions =
             request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
@@ -105,6 +105,7 @@ fn unacceptable(message: &str) -> ApiError {
     ApiError::new(ErrorCode::UNACCEPTABLE_CREDENTIAL, message)
 }
 
+/// Handles `DescribeUserScramCredentials`.
 pub fn describe(
     image: &Image,
     request: &DescribeUserScramCredentialsRequest,

@@ -31,7 +31,7 @@ const KEYS: [&str; 5] = [
 ];
 
 impl Planner<'_> {
-    /// The changes to one entity are made together or not at all.
+    /// Plans `AlterClientQuotas`. The changes to one entity are made together or not at all.
     pub fn alter_quotas(&self, request: &AlterClientQuotasRequest) -> Planned {
         let mut records = Vec::new();
         let mut results = SortedMap::new();
@@ -127,6 +127,7 @@ fn check_op(entity: &Entity, OpData { key, value, remove }: &OpData) -> Result<(
     }
 }
 
+/// Handles `DescribeClientQuotas`.
 pub fn describe(
     image: &Image,
     request: &DescribeClientQuotasRequest,

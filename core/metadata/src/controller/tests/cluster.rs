@@ -237,7 +237,7 @@ impl Cluster {
         };
         let request =
             CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, validate_only: false };
-        let result = self.fixture.run(|p| p.create_topics(&request)).topics.remove(0);
+        let result = self.fixture.run(|p| p.create_with_defaults(&request)).topics.remove(0);
         assert_eq!(result.error_code, ErrorCode::NONE, "{:?}", result.error_message);
         PartitionId { topic: result.topic_id, index: PartitionIndex(0) }
     }
@@ -277,7 +277,7 @@ impl Cluster {
     }
 
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
-        self.fixture.run(|p| p.alter_partition(request))
+        self.fixture.run(|p| p.alter_partition(request, &Default::default()))
     }
 
     /// Requests the ISR `isr` as the leader, and returns the error code.
@@ -311,9 +311,11 @@ impl Cluster {
             partitions: vec![PartitionIndex(0)],
         }]);
         let request = ElectLeadersRequest { election_type, topic_partitions, ..Default::default() };
-        self.fixture.run(|p| p.elect_leaders(&request)).replica_election_results[0].partition_result
-            [0]
-        .error_code
+        self.fixture
+            .run(|p| p.elect_leaders(&request, &Default::default()))
+            .replica_election_results[0]
+            .partition_result[0]
+            .error_code
     }
 
     pub(super) fn epoch(&self, id: PartitionId) -> (LeaderEpoch, i32) {

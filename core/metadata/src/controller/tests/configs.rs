@@ -15,7 +15,7 @@ fn fixture() -> Fixture {
         ..Default::default()
     }];
     fixture.run(|p| {
-        p.create_topics(&CreateTopicsRequest { topics, timeout_ms: 0, validate_only: false })
+        p.create_with_defaults(&CreateTopicsRequest { topics, timeout_ms: 0, validate_only: false })
     });
     fixture
 }

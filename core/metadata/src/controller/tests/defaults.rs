@@ -34,8 +34,7 @@ fn create(
         ..Default::default()
     };
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-    let result =
-        c.fixture.run(|planner| planner.create_topics_with(&request, brokers)).topics.remove(0);
+    let result = c.fixture.run(|planner| planner.create_topics(&request, brokers)).topics.remove(0);
     if !result.error_code.is_none() {
         return Err(result.error_code);
     }

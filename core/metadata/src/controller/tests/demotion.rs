@@ -74,7 +74,7 @@ impl Test {
         let request = self.c.isr_request(self.t, isr);
         self.demotions.expire(self.c.now);
         let response =
-            self.c.fixture.run(|planner| planner.alter_partition_with(&request, &self.demotions));
+            self.c.fixture.run(|planner| planner.alter_partition(&request, &self.demotions));
         (response.topics[0].partitions[0].error_code, self.c.state(self.t).1)
     }
 }
@@ -114,7 +114,7 @@ fn only_a_leader_that_runs_kafka_gets_a_new_epoch_when_its_follower_is_demoted()
 fn the_isr_never_falls_below_its_minimum_and_the_leadership_moves_once() {
     let mut t = Test::new("3");
     assert_eq!(t.report(1, Stalled, 2_000), (2, vec![1, 2, 3]));
-    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(2), "the preferred leader is still stalled");
     assert_eq!(t.report(2, Stalled, 2_000), (3, vec![1, 2, 3]));
     assert_eq!(t.report(3, Stalled, 2_000), (3, vec![1, 2, 3]));
@@ -186,10 +186,10 @@ fn a_leader_that_no_follower_reaches_is_replaced_until_they_reach_it_again() {
     let mut t = Test::new("3");
     t.cannot_reach(2, &[1]);
     assert_eq!(t.cannot_reach(3, &[1]), (2, vec![1, 2, 3]));
-    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(2));
     t.cannot_reach(3, &[]);
-    t.c.fixture.run(|planner| planner.balance_leaders_with(&t.demotions));
+    t.c.fixture.run(|planner| planner.balance_leaders(&t.demotions));
     assert_eq!(t.c.state(t.t).0, Some(1));
 }
 

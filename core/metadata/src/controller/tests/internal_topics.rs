@@ -31,8 +31,10 @@ fn create(fixture: &mut Fixture, name: &str, configs: &[(&str, &str)]) -> E {
     };
     fixture
         .run(|planner| {
-            planner
-                .create_topics(&CreateTopicsRequest { topics: vec![topic], ..Default::default() })
+            planner.create_with_defaults(&CreateTopicsRequest {
+                topics: vec![topic],
+                ..Default::default()
+            })
         })
         .topics[0]
         .error_code

@@ -351,7 +351,7 @@ fn fencing_scales_to_many_partitions() {
             timeout_ms: 0,
             validate_only: false,
         };
-        let records = c.fixture.planner().create_topics(&request).records;
+        let records = c.fixture.planner().create_with_defaults(&request).records;
         c.fixture.propose(records);
     }
     let records = c.fixture.planner().fence_brokers(&[BrokerId(1)]);

@@ -193,7 +193,7 @@ fn an_operator_can_stop_waiting_for_a_replica() {
                 topic_partitions: None,
                 ..Default::default()
             };
-            c.fixture.run(|planner| planner.elect_leaders_with(&request, &ends));
+            c.fixture.run(|planner| planner.elect_leaders(&request, &ends));
         }
         assert_eq!(c.state(t).0, Some(2));
     }

@@ -16,6 +16,8 @@ mod settings;
 mod tiering;
 mod topics;
 
+use super::bootstrap::METADATA_VERSION;
+use super::features::{METADATA_FEATURE, SUPPORTED};
 use super::plan::{Plan, Planner};
 use super::snapshot::{Contents, decode, encode};
 use super::{Controller, Image, Record};
@@ -23,8 +25,13 @@ use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::create_topics::{CreateTopicsRequest, CreateTopicsResponse};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::control::QuorumOf;
+use klamm_protocol::wire::records::metadata::{
+    BrokerEndpoint, BrokerFeature, FeatureLevelRecord, RegisterBrokerRecord,
+};
+use rand::RngExt as _;
 
 /// Checks that an image survives a round trip through a snapshot.
 pub(super) fn check_snapshot_round_trip(image: &Image) {
@@ -58,9 +65,13 @@ impl Fixture {
         let fixed: Properties =
             fixed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut fixture = Self::bare(fixed);
-        let at = fixture.controller.end();
-        let records = fixture.planner().start(at);
-        fixture.propose(records);
+        let level = FeatureLevelRecord {
+            name: METADATA_FEATURE.to_owned(),
+            feature_level: METADATA_VERSION,
+        };
+        // A registration's epoch is its offset.
+        let registration = registration(&fixture.config, Uuid(fixture.rng.random()), 1);
+        fixture.propose(vec![Record::FeatureLevel(level), Record::RegisterBroker(registration)]);
         fixture.commit();
         fixture
     }
@@ -108,5 +119,44 @@ impl Fixture {
         self.propose(records);
         self.commit();
         response
+    }
+}
+
+impl Planner<'_> {
+    /// Plans `CreateTopics` in a cluster whose brokers have all registered.
+    fn create_with_defaults(
+        &mut self,
+        request: &CreateTopicsRequest,
+    ) -> Plan<CreateTopicsResponse> {
+        self.create_topics(request, self.image.brokers().len())
+    }
+}
+
+fn supported((name, min, max): &(&str, i16, i16)) -> BrokerFeature {
+    BrokerFeature {
+        name: (*name).to_owned(),
+        min_supported_version: *min,
+        max_supported_version: *max,
+    }
+}
+
+fn registration(config: &BrokerConfig, incarnation: Uuid, epoch: i64) -> RegisterBrokerRecord {
+    let endpoint = |e: &Endpoint| BrokerEndpoint {
+        name: e.name.clone(),
+        host: e.host.clone(),
+        port: e.port,
+        security_protocol: e.security,
+    };
+    RegisterBrokerRecord {
+        broker_id: config.id,
+        incarnation_id: incarnation,
+        broker_epoch: epoch,
+        end_points: config.advertised().map(endpoint).collect(),
+        features: SUPPORTED.iter().map(supported).collect(),
+        rack: config.rack.clone(),
+        // A single node is its own controller, so it needs no heartbeat to be unfenced.
+        fenced: false,
+        log_dirs: config.dirs.iter().map(|dir| dir.id).filter(|id| *id != Uuid::ZERO).collect(),
+        ..Default::default()
     }
 }

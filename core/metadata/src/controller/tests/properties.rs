@@ -96,7 +96,7 @@ fn take(fixture: &mut Fixture, step: Step) {
                 timeout_ms: 0,
                 validate_only,
             };
-            fixture.planner().create_topics(&request).records
+            fixture.planner().create_with_defaults(&request).records
         }
         Step::Delete { names, by_id } => {
             let planned = fixture.controller.planned();

@@ -1,5 +1,5 @@
 use super::cluster::{Cluster, SESSION, ids};
-use crate::controller::{directory, lists, place};
+use crate::controller::{directory, lists, placement};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, PartitionIndex, ProducerId};
@@ -162,10 +162,10 @@ fn preferred_election_needs_an_in_sync_replica() {
     c.send_heartbeat(1);
     assert_eq!(c.state(t), (Some(2), vec![2, 3], vec![]));
     assert_eq!(c.elect("t", 0), E::PREFERRED_LEADER_NOT_AVAILABLE);
-    assert_eq!(c.fixture.planner().balance_leaders().records, []);
+    assert_eq!(c.fixture.planner().balance_leaders(&Default::default()).records, []);
     c.isr(t, &[2, 3, 1]);
     assert!(c.fixture.controller.image().imbalanced().contains(&t));
-    assert!(!c.fixture.run(|p| p.balance_leaders()));
+    assert!(!c.fixture.run(|p| p.balance_leaders(&Default::default())));
     assert_eq!(c.state(t).0, Some(1));
     assert_eq!(c.elect("t", 0), E::ELECTION_NOT_NEEDED);
     assert_eq!(c.elect("t", 1), E::ELECTION_NOT_NEEDED);

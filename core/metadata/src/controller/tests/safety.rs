@@ -143,7 +143,7 @@ impl Model {
             28 => self.reassign(id, step.detail),
             29 => drop(self.c.elect(self.names[&id], 0)),
             30 => self.administer(id, broker, step.detail),
-            _ => drop(self.c.fixture.run(|p| p.balance_leaders())),
+            _ => drop(self.c.fixture.run(|p| p.balance_leaders(&Default::default()))),
         }
         self.follow()?;
         self.acknowledge();

@@ -142,7 +142,9 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
             replication_factor: 1,
             ..Default::default()
         }];
-        fixture.run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+        fixture.run(|it| {
+            it.create_with_defaults(&CreateTopicsRequest { topics, ..Default::default() })
+        });
         assert_ne!(
             set(&mut fixture, resource, stored),
             E::NONE,

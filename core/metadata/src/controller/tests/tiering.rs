@@ -47,7 +47,7 @@ fn create(cluster: &mut Cluster) -> String {
     }];
     let response = cluster
         .fixture
-        .run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+        .run(|it| it.create_with_defaults(&CreateTopicsRequest { topics, ..Default::default() }));
     response.topics[0].error_message.clone().unwrap_or_default()
 }
 
@@ -186,7 +186,7 @@ fn tiering_an_existing_topic_bumps_its_leader_epochs_once() {
     }];
     cluster
         .fixture
-        .run(|it| it.create_topics(&CreateTopicsRequest { topics, ..Default::default() }));
+        .run(|it| it.create_with_defaults(&CreateTopicsRequest { topics, ..Default::default() }));
     for _ in 0..2 {
         assert_eq!(replace(&mut cluster, TOPIC, &[(ENABLE, "true")]), "");
         let partitions = cluster.fixture.controller.image().topic("t").unwrap().partitions.values();

@@ -41,7 +41,7 @@ fn configured(name: &str, configs: &[(&str, Option<&str>)]) -> CreatableTopic {
 
 fn create(fixture: &mut Fixture, topics: Vec<CreatableTopic>) -> Vec<CreatableTopicResult> {
     let request = CreateTopicsRequest { topics, timeout_ms: 1000, validate_only: false };
-    fixture.run(|p| p.create_topics(&request)).topics
+    fixture.run(|p| p.create_with_defaults(&request)).topics
 }
 
 fn creation_error(fixture: &mut Fixture, requested: CreatableTopic) -> (E, String) {
@@ -207,7 +207,7 @@ fn validate_only_changes_nothing() {
         timeout_ms: 1000,
         validate_only: true,
     };
-    let result = fixture.run(|p| p.create_topics(&request)).topics.remove(0);
+    let result = fixture.run(|p| p.create_with_defaults(&request)).topics.remove(0);
     assert_eq!((result.error_code, result.num_partitions), (E::NONE, 2));
     assert!(fixture.controller.image().topic("v").is_none());
 }
@@ -220,9 +220,9 @@ fn uncommitted_records_are_visible_only_to_plans() {
         timeout_ms: 1000,
         validate_only: false,
     };
-    let first = fixture.planner().create_topics(&request);
+    let first = fixture.planner().create_with_defaults(&request);
     fixture.propose(first.records);
-    let second = fixture.planner().create_topics(&request);
+    let second = fixture.planner().create_with_defaults(&request);
     assert_eq!(second.response.topics[0].error_code, E::TOPIC_ALREADY_EXISTS);
     assert!(fixture.controller.image().topic("t").is_none());
     fixture.commit();
@@ -405,7 +405,8 @@ fn preferred_leader_needs_no_election() {
         topic_partitions: Some(vec![requested("a"), requested("zz")]),
         ..Default::default()
     };
-    let results = fixture.run(|p| p.elect_leaders(&request)).replica_election_results;
+    let results =
+        fixture.run(|p| p.elect_leaders(&request, &Default::default())).replica_election_results;
     assert_eq!(results[0].partition_result[0].error_code, E::ELECTION_NOT_NEEDED);
     assert_eq!(
         results[1].partition_result[0].error_message.as_deref(),
@@ -414,7 +415,7 @@ fn preferred_leader_needs_no_election() {
     let all =
         ElectLeadersRequest { topic_partitions: None, election_type: 1, ..Default::default() };
     assert!(
-        fixture.run(|p| p.elect_leaders(&all)).replica_election_results[0]
+        fixture.run(|p| p.elect_leaders(&all, &Default::default())).replica_election_results[0]
             .partition_result
             .is_empty()
     );

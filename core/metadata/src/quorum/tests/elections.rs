@@ -551,7 +551,7 @@ fn a_wiped_voter_counts_as_empty_until_it_has_caught_up_also_after_a_restart() {
 
     let mut restarted = Harness::start(1, &[1, 2, 3], stored, tail(1, 10));
     restarted.q.distrust_log();
-    assert_eq!(restarted.q.trusts.own(), Trust::Empty);
+    assert_eq!(restarted.q.trust.own(), Trust::Empty);
     restarted.q.trust_log();
     restarted.drain();
     assert_eq!(restarted.unsaved.last().unwrap().1, election(4, Some(2), None));

@@ -150,7 +150,7 @@ fn stopping_node_resigns_and_starts_no_election() {
     node.q.resign(node.now);
     node.drain();
     assert_eq!((node.q.role(), node.calls.len()), (State::Resigned, 2));
-    assert!(!node.q.is_idle());
+    assert!(!node.q.calls.is_empty());
     node.wait(ms(10_000));
     assert_eq!(node.q.role(), State::Resigned);
 }

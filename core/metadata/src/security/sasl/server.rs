@@ -43,10 +43,12 @@ impl Listener {
         self.plain_users.get(name) == Some(&password.digest())
     }
 
+    /// The enabled mechanisms.
     pub fn mechanisms(&self) -> impl Iterator<Item = Mechanism> {
         self.mechanisms.keys().copied()
     }
 
+    /// The longest lifetime of a session of this mechanism, if it is limited.
     pub fn session_max(&self, mechanism: Mechanism) -> Option<Duration> {
         self.mechanisms.get(&mechanism).copied().flatten()
     }
@@ -64,17 +66,24 @@ pub struct Verified {
 /// What the server expects next.
 #[derive(Clone, Debug)]
 pub enum Exchange {
+    /// The first message of this mechanism.
     First(Mechanism),
+    /// The final SCRAM message, with the proof.
     ScramProof {
+        /// The hash function.
         scram: Scram,
+        /// The user that the first message named.
         user: String,
         /// The GS2 header, which the last message repeats.
         header: String,
+        /// The combined nonce of client and server.
         nonce: String,
+        /// The messages so far, which the proof signs.
         transcript: String,
     },
     /// The client acknowledges the error that it was sent.
     TokenRejected {
+        /// Why the token was rejected, for the audit log.
         reason: String,
     },
 }
@@ -82,24 +91,36 @@ pub enum Exchange {
 /// The outcome of one message.
 #[derive(Debug)]
 pub enum Step {
+    /// The exchange continues.
     Challenge {
+        /// The challenge for the client.
         message: String,
+        /// What the server expects next.
         next: Exchange,
     },
     /// The driver has to verify the token. [`Step::after_verification`] continues.
     Verify {
+        /// The bearer token.
         token: Secret,
+        /// The requested authorization id. Empty if there is none.
         authorization_id: String,
     },
+    /// The client is authenticated.
     Accepted {
+        /// The principal's name.
         user: String,
+        /// The final message for the client.
         message: String,
+        /// When the credential expires, if it does.
         expires: Option<Timestamp>,
     },
-    /// `message` is for the client, and `reason` for the audit log.
+    /// Authentication has failed.
     Rejected {
+        /// The user that the client named, if any.
         user: Option<String>,
+        /// The error for the client.
         message: String,
+        /// The reason for the audit log.
         reason: String,
     },
 }
