@@ -95,8 +95,8 @@ impl Planner<'_> {
     ) -> Result<Vec<Vec<BrokerId>>, ApiError> {
         if assigned.len() != additional {
             let message = format!(
-                "Attempted to add {additional} additional partition(s), but only {} assignment(s) were \
-                 specified.",
+                "Attempted to add {additional} additional partition(s), but only {} \
+                 assignment(s) were specified.",
                 assigned.len()
             );
             return Err(ApiError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));

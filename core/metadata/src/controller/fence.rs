@@ -152,8 +152,8 @@ impl Draft<'_> {
             .collect()
     }
 
-    /// Changes each partition to the target that `update_target` derives from its current state, with the
-    /// kind of election that its topic allows.
+    /// Changes each partition to the target that `update_target` derives from its current state,
+    /// with the kind of election that its topic allows.
     pub(super) fn update_partitions(
         &mut self,
         ids: Vec<PartitionId>,

@@ -6,7 +6,7 @@
 
 use super::index::Index;
 use super::preserved::Preserved;
-use super::record::{Entry, Record};
+use super::record::Record;
 use crate::security::Security;
 use klamm_config::{BrokerConfig, Layers, Properties, TopicConfig, remote};
 use klamm_protocol::collections::SortedMap;
@@ -316,28 +316,13 @@ impl Image {
         TopicConfig::new(self.properties(&Resource::topic(name)), self.layers(config))
     }
 
-    /// Like [`replay`](Self::replay), for a record of any kind.
-    ///
-    /// # Errors
-    /// The record contradicts the image, which is left unchanged.
-    pub fn apply(&mut self, entry: &Entry) -> Result<Change, ReplayError> {
-        match entry {
-            Entry::Cluster(record) => self.replay(record),
-            Entry::Security(record) => {
-                self.security.replay(record).map(|()| Change::Other).map_err(ReplayError)
-            }
-            Entry::Preserved(record) => {
-                self.preserved.replay(record);
-                Ok(Change::Other)
-            }
-        }
-    }
-
     /// Applies one record.
     ///
     /// # Errors
     /// The record contradicts the image, which is left unchanged.
     pub fn replay(&mut self, record: &Record) -> Result<Change, ReplayError> {
+        let other =
+            |result: Result<(), String>| result.map(|()| Change::Other).map_err(ReplayError);
         match record {
             Record::RegisterBroker(record) => Ok(self.register(record)),
             Record::UnregisterBroker(record) => self.unregister(record),
@@ -361,6 +346,29 @@ impl Image {
             Record::RegisterController(record) => Ok(self.register_controller(record)),
             Record::NoOp(record) if !record.klamm_handovers.is_empty() => {
                 Ok(Change::HandoversRequested { leaderships: record.klamm_handovers.clone() })
+            }
+            Record::AccessControlEntry(record) => other(self.security.add_acl(record)),
+            Record::RemoveAccessControlEntry(record) => other(self.security.remove_acl(record.id)),
+            Record::UserScramCredential(record) => other(self.security.set_credential(record)),
+            Record::RemoveUserScramCredential(record) => {
+                self.security.remove_credential(record);
+                Ok(Change::Other)
+            }
+            Record::ClientQuota(record) => {
+                self.security.set_quota(record);
+                Ok(Change::Other)
+            }
+            Record::DelegationToken(record) => {
+                self.preserved.set_token(record);
+                Ok(Change::Other)
+            }
+            Record::RemoveDelegationToken(record) => {
+                self.preserved.remove_token(&record.token_id);
+                Ok(Change::Other)
+            }
+            Record::ZkMigrationState(record) => {
+                self.preserved.set_zk_migration(record);
+                Ok(Change::Other)
             }
             // `Controller::commit` holds back the records of a transaction until it has ended.
             Record::NoOp(_)

@@ -66,7 +66,7 @@ pub use node_settings::NodeSettings;
 pub use pending::{CommitId, Committed, Controller};
 pub use plan::{ApiError, Plan, Planner};
 pub use preserved::Preserved;
-pub use record::{Entry, Record};
+pub use record::Record;
 pub use replication_defaults::DEFAULT_REPLICAS;
 pub use tiering::bucket_feature;
 

@@ -9,7 +9,7 @@
 //! It does no I/O: the owner of the log reports appends, truncations and commits.
 
 use super::image::{Change, Image, ReplayError};
-use super::record::{self, Entry, Record};
+use super::record::{self, Record};
 use klamm_protocol::id::Offset;
 use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
@@ -28,7 +28,7 @@ struct Uncommitted {
     /// The batch is committed when the high watermark reaches this offset.
     end: Offset,
     size: Size,
-    records: Vec<Entry>,
+    records: Vec<Record>,
 }
 
 /// A batch's size in the log, and its timestamp.
@@ -65,7 +65,7 @@ pub struct Controller {
     uncommitted: VecDeque<Uncommitted>,
     /// The committed records of a transaction that has not ended (KIP-868), with their offsets.
     /// Only Kafka begins one.
-    transaction: Option<Vec<(i64, Entry)>>,
+    transaction: Option<Vec<(i64, Record)>>,
     active: Option<Active>,
     /// The pending proposals, each with the offset that must be committed. They stay pending when
     /// this node loses the leadership.
@@ -145,7 +145,7 @@ impl Controller {
         let base = batch.header().base_offset;
         let end = batch.header().next_offset();
         assert!(base >= self.end, "a batch at {base} of a metadata log that ends at {}", self.end);
-        let records = record::read_entries(batch)?.into_iter().map(|(_, record)| record).collect();
+        let records = record::read(batch)?.into_iter().map(|(_, record)| record).collect();
         self.uncommitted.push_back(Uncommitted {
             base,
             end,
@@ -236,22 +236,13 @@ impl Controller {
     /// If this is not the active controller, or if the records contradict the planned image. That
     /// is a bug, since plans are made from that image.
     pub fn propose(&mut self, records: Vec<Record>, at: Timestamp) -> (CommitId, Option<Batch>) {
-        self.propose_entries(records.into_iter().map(Entry::from).collect(), at)
-    }
-
-    /// Like [`propose`](Self::propose), for records of any kind.
-    pub fn propose_entries(
-        &mut self,
-        records: Vec<Entry>,
-        at: Timestamp,
-    ) -> (CommitId, Option<Batch>) {
         let active = self.active.as_mut().expect("only the active controller proposes");
         for record in &records {
-            if let Err(ReplayError(why)) = active.planned.apply(record) {
+            if let Err(ReplayError(why)) = active.planned.replay(record) {
                 panic!("a plan contradicts the image it was made from: {why}");
             }
         }
-        let batch = (!records.is_empty()).then(|| record::entry_batch(&records, at));
+        let batch = (!records.is_empty()).then(|| record::batch(&records, at));
         let base = self.end;
         self.end = base.plus(i64::try_from(records.len()).expect("few records"));
         let id = CommitId(self.next);
@@ -291,16 +282,14 @@ impl Controller {
         Ok(committed)
     }
 
-    fn replay(&mut self, at: i64, record: Entry, changes: &mut Vec<Change>) -> Result<(), String> {
+    fn replay(&mut self, at: i64, record: Record, changes: &mut Vec<Change>) -> Result<(), String> {
         match (record, &mut self.transaction) {
-            (Entry::Cluster(Record::BeginTransaction(_)), None) => {
-                self.transaction = Some(Vec::new())
-            }
-            (Entry::Cluster(Record::BeginTransaction(_)), Some(_)) => {
+            (Record::BeginTransaction(_), None) => self.transaction = Some(Vec::new()),
+            (Record::BeginTransaction(_), Some(_)) => {
                 return Err(format!("at offset {at}: a transaction begins within another"));
             }
-            (Entry::Cluster(Record::AbortTransaction(_)), _) => self.transaction = None,
-            (Entry::Cluster(Record::EndTransaction(_)), _) => {
+            (Record::AbortTransaction(_), _) => self.transaction = None,
+            (Record::EndTransaction(_), _) => {
                 for (at, record) in self.transaction.take().unwrap_or_default() {
                     self.replay(at, record, changes)?;
                 }
@@ -308,7 +297,7 @@ impl Controller {
             (record, Some(held)) => held.push((at, record)),
             (record, None) => changes.push(
                 self.committed
-                    .apply(&record)
+                    .replay(&record)
                     .map_err(|ReplayError(why)| format!("at offset {at}: {why}"))?,
             ),
         }

@@ -1,10 +1,9 @@
 //! The metadata of features that klamm does not serve. It is replayed and written to snapshots, and
 //! never acted on.
 
+use super::record::Record;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::wire::records::metadata::{
-    DelegationTokenRecord, PreservedRecord, ZkMigrationStateRecord,
-};
+use klamm_protocol::wire::records::metadata::{DelegationTokenRecord, ZkMigrationStateRecord};
 
 /// Delegation tokens, and the state of a migration from ZooKeeper.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -14,21 +13,21 @@ pub struct Preserved {
 }
 
 impl Preserved {
-    pub(super) fn replay(&mut self, record: &PreservedRecord) {
-        match record {
-            PreservedRecord::DelegationToken(token) => {
-                drop(self.tokens.insert(token.token_id.clone(), token.clone()))
-            }
-            PreservedRecord::RemoveDelegationToken(removed) => {
-                drop(self.tokens.remove(&removed.token_id))
-            }
-            PreservedRecord::ZkMigrationState(state) => self.zk_migration = Some(state.clone()),
-        }
+    pub(super) fn set_token(&mut self, token: &DelegationTokenRecord) {
+        self.tokens.insert(token.token_id.clone(), token.clone());
     }
 
-    pub(super) fn records(&self) -> impl Iterator<Item = PreservedRecord> {
-        let state = self.zk_migration.clone().map(PreservedRecord::ZkMigrationState);
-        state.into_iter().chain(self.tokens.values().cloned().map(PreservedRecord::DelegationToken))
+    pub(super) fn remove_token(&mut self, id: &str) {
+        self.tokens.remove(id);
+    }
+
+    pub(super) fn set_zk_migration(&mut self, state: &ZkMigrationStateRecord) {
+        self.zk_migration = Some(state.clone());
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+        let state = self.zk_migration.clone().map(Record::ZkMigrationState);
+        state.into_iter().chain(self.tokens.values().cloned().map(Record::DelegationToken))
     }
 
     /// The number of delegation tokens.

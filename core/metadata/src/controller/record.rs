@@ -2,61 +2,14 @@
 //!
 //! The record schemas are in `wire`; the image interprets them.
 
-use bytes::Bytes;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::primitive::Malformed;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
 pub use klamm_protocol::wire::records::metadata::MetadataRecord as Record;
-use klamm_protocol::wire::records::metadata::{PreservedRecord, SecurityRecord};
 
 /// The maximum uncompressed size of the records in one batch of the metadata log.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-
-/// A record of any kind. [`Record`] is exhaustive and has only the kinds of the first release.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Entry {
-    /// Brokers, topics, configs and features.
-    Cluster(Record),
-    /// ACLs, SCRAM credentials and quotas.
-    Security(SecurityRecord),
-    /// Features that klamm does not serve.
-    Preserved(PreservedRecord),
-}
-
-impl From<Record> for Entry {
-    fn from(record: Record) -> Self {
-        Self::Cluster(record)
-    }
-}
-
-impl From<SecurityRecord> for Entry {
-    fn from(record: SecurityRecord) -> Self {
-        Self::Security(record)
-    }
-}
-
-impl Entry {
-    /// Decodes a record's value.
-    ///
-    /// # Errors
-    /// The value is malformed, or of an unknown type.
-    pub fn decode(value: &Bytes) -> Result<Self, Malformed> {
-        Record::decode(value.clone())
-            .map(Self::Cluster)
-            .or_else(|why| SecurityRecord::decode(value.clone()).map(Self::Security).or(Err(why)))
-            .or_else(|why| PreservedRecord::decode(value.clone()).map(Self::Preserved).or(Err(why)))
-    }
-
-    fn encode(&self) -> Bytes {
-        match self {
-            Self::Cluster(record) => record.encode(version(record)),
-            Self::Security(record) => record.encode(0),
-            Self::Preserved(record) => record.encode(0),
-        }
-    }
-}
 
 /// The record version to write at `metadata.version` 4.3-IV0: the lowest that has all of the
 /// record's fields.
@@ -83,7 +36,15 @@ fn version(record: &Record) -> i16 {
         | Record::EndTransaction(_)
         | Record::AbortTransaction(_)
         | Record::RegisterController(_)
-        | Record::ClearElr(_) => 0,
+        | Record::ClearElr(_)
+        | Record::UserScramCredential(_)
+        | Record::RemoveUserScramCredential(_)
+        | Record::ClientQuota(_)
+        | Record::AccessControlEntry(_)
+        | Record::RemoveAccessControlEntry(_)
+        | Record::DelegationToken(_)
+        | Record::RemoveDelegationToken(_)
+        | Record::ZkMigrationState(_) => 0,
     }
 }
 
@@ -98,20 +59,12 @@ fn elr_version(has_elr: bool) -> i16 {
 /// If `records` is empty.
 #[must_use]
 pub fn batch(records: &[Record], at: Timestamp) -> Batch {
-    batch_of(records.iter().map(|record| record.encode(version(record))), at)
-}
-
-/// Like [`batch`], for records of any kind.
-pub(crate) fn entry_batch(entries: &[Entry], at: Timestamp) -> Batch {
-    batch_of(entries.iter().map(Entry::encode), at)
-}
-
-fn batch_of(values: impl ExactSizeIterator<Item = Bytes>, at: Timestamp) -> Batch {
-    assert!(values.len() > 0, "a batch has records");
+    assert!(!records.is_empty(), "a batch has records");
     let mut builder = BatchBuilder::new(Compression::None, None);
-    values.for_each(|value| {
-        builder.push(at, &Payload { key: None, value: Some(value), headers: Vec::new() })
-    });
+    for record in records {
+        let value = Some(record.encode(version(record)));
+        builder.push(at, &Payload { key: None, value, headers: Vec::new() });
+    }
     builder.finish(Identity::NONE)
 }
 
@@ -120,21 +73,6 @@ fn batch_of(values: impl ExactSizeIterator<Item = Bytes>, at: Timestamp) -> Batc
 /// # Errors
 /// The batch cannot be decoded. The message is for the operator.
 pub fn read(batch: &Batch) -> Result<Vec<(Offset, Record)>, String> {
-    read_with(batch, Record::decode)
-}
-
-/// Like [`read`], for records of any kind.
-///
-/// # Errors
-/// The batch cannot be decoded. The message is for the operator.
-pub fn read_entries(batch: &Batch) -> Result<Vec<(Offset, Entry)>, String> {
-    read_with(batch, |value| Entry::decode(&value))
-}
-
-fn read_with<T>(
-    batch: &Batch,
-    decode: fn(Bytes) -> Result<T, Malformed>,
-) -> Result<Vec<(Offset, T)>, String> {
     if batch.header().is_control() {
         return Ok(Vec::new());
     }
@@ -148,7 +86,7 @@ fn read_with<T>(
             .payload
             .value
             .ok_or_else(|| format!("the record at offset {} has no value", record.offset))?;
-        let decoded = decode(value)
+        let decoded = Record::decode(value)
             .map_err(|why| format!("the record at offset {}: {why}", record.offset))?;
         all.push((record.offset, decoded));
     }

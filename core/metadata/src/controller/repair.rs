@@ -4,7 +4,7 @@
 use super::bootstrap::PRODUCER_ID_BLOCK;
 use super::draft::directory;
 use super::image::{Image, ReplayError, Resource, ResourceKind, replay_error};
-use super::record::{Entry, Record, read_entries};
+use super::record::{self, Record};
 use klamm_config::quorum::SKIPPED_OFFSETS;
 use klamm_config::remote;
 use klamm_protocol::id::{BrokerId, Offset, ProducerId};
@@ -33,12 +33,18 @@ impl Image {
     /// Applies the configs, ACLs, credentials and quotas of a batch that follows a gap. A former
     /// retention limit would delete records, and a former ACL would grant access.
     pub fn salvage_settings(&mut self, batch: &Batch) {
-        for (_, entry) in read_entries(batch).unwrap_or_default() {
-            if matches!(&entry, Entry::Security(_))
-                || matches!(&entry, Entry::Cluster(Record::Config(it)) if self.can_salvage(it))
-            {
+        for (_, record) in record::read(batch).unwrap_or_default() {
+            let is_security = matches!(
+                record,
+                Record::AccessControlEntry(_)
+                    | Record::RemoveAccessControlEntry(_)
+                    | Record::UserScramCredential(_)
+                    | Record::RemoveUserScramCredential(_)
+                    | Record::ClientQuota(_)
+            );
+            if is_security || matches!(&record, Record::Config(it) if self.can_salvage(it)) {
                 // It may refer to something that was created in the gap.
-                drop(self.apply(&entry));
+                drop(self.replay(&record));
             }
         }
     }

@@ -4,7 +4,7 @@
 //! Source: Kafka's `MetadataImage.write`, with the same record order.
 
 use super::image::{Change, Image, Registration, ReplayError, Resource, Topic};
-use super::record::{self, Entry, Record};
+use super::record::{self, Record};
 use super::registration::ControllerRegistration;
 use bytes::Bytes;
 use klamm_protocol::collections::SharedSort as _;
@@ -37,18 +37,8 @@ pub struct Contents {
 #[must_use]
 pub fn encode(image: &Image, quorum: &QuorumOf, epoch: LeaderEpoch, time: Timestamp) -> Bytes {
     let records = image.records();
-    let others = image
-        .security()
-        .records()
-        .map(Entry::from)
-        .chain(image.preserved().records().map(Entry::Preserved));
-    let entries: Vec<Entry> = records.into_iter().map(Entry::from).chain(others).collect();
-    control::checkpoint(
-        quorum,
-        epoch,
-        time,
-        entries.chunks(BATCH_RECORDS).map(|entries| record::entry_batch(entries, time)),
-    )
+    let batches = records.chunks(BATCH_RECORDS).map(|records| record::batch(records, time));
+    control::checkpoint(quorum, epoch, time, batches)
 }
 
 /// Decodes a snapshot.
@@ -66,10 +56,10 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
                 }
             }
         }
-        for (at, record) in record::read_entries(&batch)? {
+        for (at, record) in record::read(&batch)? {
             contents
                 .image
-                .apply(&record)
+                .replay(&record)
                 .map_err(|ReplayError(why)| format!("at offset {at}: {why}"))?;
         }
     }
@@ -77,10 +67,8 @@ pub fn decode(snapshot: &Bytes) -> Result<Contents, String> {
 }
 
 impl Image {
-    /// Records whose replay makes this image, without its [`security`](Self::security) and
-    /// [`preserved`](Self::preserved) parts.
-    #[must_use]
-    pub fn records(&self) -> Vec<Record> {
+    /// The records whose replay gives this image.
+    pub(super) fn records(&self) -> Vec<Record> {
         let level = |(name, level): (&String, &i16)| FeatureLevelRecord {
             name: name.clone(),
             feature_level: *level,
@@ -101,7 +89,15 @@ impl Image {
         let ids = ProducerIdsRecord { broker_id: BrokerId(-1), broker_epoch: -1, next_producer_id };
         let ids =
             guard!(SnapshotForgetsIds, next_producer_id.0 > 0).then_some(Record::ProducerIds(ids));
-        features.chain(brokers).chain(controllers).chain(topics).chain(configs).chain(ids).collect()
+        features
+            .chain(brokers)
+            .chain(controllers)
+            .chain(topics)
+            .chain(configs)
+            .chain(ids)
+            .chain(self.security().records())
+            .chain(self.preserved().records())
+            .collect()
     }
 
     fn config_records<'a>(&'a self, resource: &'a Resource) -> impl Iterator<Item = Record> + 'a {

@@ -52,8 +52,8 @@ pub struct Tail {
 /// An action for the broker. Actions must be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write the election state durably, then call `on_election_saved(number)`. Each save replaces the previous
-    /// one, so they must reach the disk in order.
+    /// Write the election state durably, then call `on_election_saved(number)`. Each save replaces
+    /// the previous one, so they must reach the disk in order.
     Save {
         /// The number to pass to `on_election_saved`.
         number: u64,

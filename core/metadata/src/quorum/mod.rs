@@ -19,14 +19,14 @@
 //! - Finish handling a fetch response (truncating, appending) before calling `fetch_target` again.
 //! - Send a fetch in `epoch()`, and use its response only if it comes from `leader()` in that same
 //!   epoch.
-//! - Report any fetch with a newer epoch through `on_leader_and_epoch`, without a leader. Otherwise its sender
-//!   could never fetch again.
-//! - For one response, call `on_fetch_failure` before `on_leader_and_epoch`, because a leader named in it is
-//!   contacted immediately.
-//! - Replace the log with a snapshot only through `on_snapshot_restored`, and only while this node is not a
-//!   leader or running for election.
-//! - After a truncation, call `on_log_changed`, then `on_truncation`. After an append, call `on_log_changed`, then
-//!   `on_voters_record` for each voters record.
+//! - Report any fetch with a newer epoch through `on_leader_and_epoch`, without a leader. Otherwise
+//!   its sender could never fetch again.
+//! - For one response, call `on_fetch_failure` before `on_leader_and_epoch`, because a leader named
+//!   in it is contacted immediately.
+//! - Replace the log with a snapshot only through `on_snapshot_restored`, and only while this node
+//!   is not a leader or running for election.
+//! - After a truncation, call `on_log_changed`, then `on_truncation`. After an append, call
+//!   `on_log_changed`, then `on_voters_record` for each voters record.
 
 mod calls;
 mod describe;
@@ -111,8 +111,8 @@ pub struct Quorum {
 
 impl Quorum {
     /// Creates the state of a node that has just started. `voters` come from formatting, the
-    /// configuration or the snapshot. The caller then calls `on_voters_record` for each voters record
-    /// in the log.
+    /// configuration or the snapshot. The caller then calls `on_voters_record` for each voters
+    /// record in the log.
     #[must_use]
     pub fn new(
         config: Config,

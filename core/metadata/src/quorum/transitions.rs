@@ -289,8 +289,8 @@ impl Quorum {
         self.config.election_timeout.mul_f64(self.rng.random_range(1.0..2.0))
     }
 
-    /// The backoff after a lost election that followed `lost_elections` others: random, below a bound that
-    /// doubles.
+    /// The backoff after a lost election that followed `lost_elections` others: random, below a
+    /// bound that doubles.
     fn election_backoff(&mut self, lost_elections: u32) -> Duration {
         let bound = ELECTION_BACKOFF_INITIAL
             .saturating_mul(1 << lost_elections.min(20))

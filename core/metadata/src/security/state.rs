@@ -5,13 +5,17 @@ use super::quota::{Entity, Quotas};
 use super::scram::{Credential, Scram};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::guard;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
-use klamm_protocol::wire::records::security::ClientQuotaRecord;
+use klamm_protocol::id::Uuid;
+use klamm_protocol::wire::records::metadata::MetadataRecord as Record;
+use klamm_protocol::wire::records::security::{
+    AccessControlEntryRecord, ClientQuotaRecord, RemoveUserScramCredentialRecord,
+    UserScramCredentialRecord,
+};
 
 /// Estimated memory of one ACL, credential or quota, without its names.
 const ENTRY_BYTES: usize = 256;
 
-/// The result of replaying all [`SecurityRecord`]s.
+/// The result of replaying the records of ACLs, SCRAM credentials and quotas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Security {
     acls: Acls,
@@ -50,68 +54,73 @@ impl Security {
     }
 
     /// The estimated memory of what a record adds.
-    pub(crate) fn bytes_of(record: &SecurityRecord) -> usize {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other records add nothing here")]
+    pub(crate) fn bytes_of(record: &Record) -> usize {
         match record {
-            SecurityRecord::AccessControlEntry(record) => {
-                ENTRY_BYTES + Acl::of_record(record).text_bytes()
-            }
-            SecurityRecord::UserScramCredential(record) => {
-                ENTRY_BYTES + record.name.len() + record.salt.len()
-            }
-            SecurityRecord::ClientQuota(record) if !record.remove => {
+            Record::AccessControlEntry(record) => ENTRY_BYTES + Acl::of_record(record).text_bytes(),
+            Record::UserScramCredential(record) => credential_bytes(&record.name, &record.salt),
+            Record::ClientQuota(record) if !record.remove => {
                 ENTRY_BYTES + Entity::of(&record.entity).text_bytes()
             }
-            SecurityRecord::ClientQuota(_)
-            | SecurityRecord::RemoveAccessControlEntry(_)
-            | SecurityRecord::RemoveUserScramCredential(_) => 0,
+            _ => 0,
         }
     }
 
-    /// Applies one record.
-    ///
-    /// # Errors
-    /// It contradicts the current state, which is then unchanged.
-    pub(crate) fn replay(&mut self, record: &SecurityRecord) -> Result<(), String> {
-        let freed = match record {
-            SecurityRecord::AccessControlEntry(record) if self.acls.has_id(record.id) => {
-                return Err(format!("cannot create ACL {}: it already exists", record.id));
-            }
-            SecurityRecord::AccessControlEntry(record) => {
-                self.acls.insert(record.id, Acl::of_record(record));
-                None
-            }
-            SecurityRecord::RemoveAccessControlEntry(record) => Some(
-                self.acls
-                    .remove(record.id)
-                    .ok_or_else(|| format!("cannot remove ACL {}: it does not exist", record.id))?
-                    .text_bytes(),
-            ),
-            SecurityRecord::UserScramCredential(record) => {
-                let credential = Credential::of_record(record)
-                    .ok_or_else(|| format!("unknown SCRAM mechanism {}", record.mechanism))?;
-                self.credentials
-                    .insert((record.name.clone(), credential.scram()), credential)
-                    .map(|old| record.name.len() + old.salt().len())
-            }
-            SecurityRecord::RemoveUserScramCredential(record) => {
-                let removed = Scram::of_code(record.mechanism)
-                    .and_then(|scram| self.credentials.remove(&(record.name.clone(), scram)));
-                removed.map(|old| record.name.len() + old.salt().len())
-            }
-            SecurityRecord::ClientQuota(record) => {
-                let entity = Entity::of(&record.entity);
-                self.quotas
-                    .set(&entity, &record.key, (!record.remove).then_some(record.value))
-                    .map(|_| entity.text_bytes())
-            }
-        };
-        self.bytes =
-            self.bytes + Self::bytes_of(record) - freed.map_or(0, |text| ENTRY_BYTES + text);
+    pub(crate) fn add_acl(&mut self, record: &AccessControlEntryRecord) -> Result<(), String> {
+        if self.acls.has_id(record.id) {
+            return Err(format!("cannot create ACL {}: it already exists", record.id));
+        }
+        let acl = Acl::of_record(record);
+        self.bytes += ENTRY_BYTES + acl.text_bytes();
+        self.acls.insert(record.id, acl);
         Ok(())
     }
 
+    pub(crate) fn remove_acl(&mut self, id: Uuid) -> Result<(), String> {
+        let Some(acl) = self.acls.remove(id) else {
+            return Err(format!("cannot remove ACL {id}: it does not exist"));
+        };
+        self.bytes -= ENTRY_BYTES + acl.text_bytes();
+        Ok(())
+    }
+
+    pub(crate) fn set_credential(
+        &mut self,
+        record: &UserScramCredentialRecord,
+    ) -> Result<(), String> {
+        let Some(credential) = Credential::of_record(record) else {
+            return Err(format!("unknown SCRAM mechanism {}", record.mechanism));
+        };
+        self.bytes += credential_bytes(&record.name, &record.salt);
+        let key = (record.name.clone(), credential.scram());
+        if let Some(old) = self.credentials.insert(key, credential) {
+            self.bytes -= credential_bytes(&record.name, old.salt());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove_credential(&mut self, record: &RemoveUserScramCredentialRecord) {
+        if let Some(scram) = Scram::of_code(record.mechanism)
+            && let Some(old) = self.credentials.remove(&(record.name.clone(), scram))
+        {
+            self.bytes -= credential_bytes(&record.name, old.salt());
+        }
+    }
+
+    /// Sets or removes one value of a quota.
+    pub(crate) fn set_quota(&mut self, record: &ClientQuotaRecord) {
+        let entity = Entity::of(&record.entity);
+        let value = (!record.remove).then_some(record.value);
+        if value.is_some() {
+            self.bytes += ENTRY_BYTES + entity.text_bytes();
+        }
+        if self.quotas.set(&entity, &record.key, value).is_some() {
+            self.bytes -= ENTRY_BYTES + entity.text_bytes();
+        }
+    }
+
     /// The records whose replay gives this state.
-    pub(crate) fn records(&self) -> impl Iterator<Item = SecurityRecord> {
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let quotas = self.quotas.iter().flat_map(|(entity, values)| {
             values.iter().map(move |(key, value)| ClientQuotaRecord {
                 entity: entity.parts(),
@@ -120,12 +129,15 @@ impl Security {
                 remove: false,
             })
         });
-        let acls =
-            self.acls.iter().map(|(id, acl)| SecurityRecord::AccessControlEntry(acl.record(id)));
+        let acls = self.acls.iter().map(|(id, acl)| Record::AccessControlEntry(acl.record(id)));
         let acls: Vec<_> = guard!(SnapshotForgetsAcls, acls.collect());
         let credentials = self
             .credentials()
-            .map(|(user, credential)| SecurityRecord::UserScramCredential(credential.record(user)));
-        quotas.map(SecurityRecord::ClientQuota).chain(acls).chain(credentials)
+            .map(|(user, credential)| Record::UserScramCredential(credential.record(user)));
+        quotas.map(Record::ClientQuota).chain(acls).chain(credentials)
     }
+}
+
+fn credential_bytes(user: &str, salt: &[u8]) -> usize {
+    ENTRY_BYTES + user.len() + salt.len()
 }

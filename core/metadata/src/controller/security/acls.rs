@@ -2,7 +2,7 @@
 
 use super::{Planned, RECORDS_MAX, invalid, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{ApiError, Image, Planner};
+use crate::controller::{ApiError, Image, Planner, Record};
 use crate::security::acl::{
     Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType,
 };
@@ -19,7 +19,6 @@ use klamm_protocol::wire::api::delete_acls::{
 use klamm_protocol::wire::api::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::RemoveAccessControlEntryRecord;
 use rand::RngExt as _;
 
@@ -63,7 +62,7 @@ impl Planner<'_> {
                 while existing.has_id(id) {
                     id = Uuid(self.rng.random());
                 }
-                records.push(SecurityRecord::AccessControlEntry(acl.record(id)));
+                records.push(Record::AccessControlEntry(acl.record(id)));
             }
             results.push(AclCreationResult::default());
         }
@@ -112,9 +111,9 @@ impl Planner<'_> {
                 matching_acls,
             });
         }
-        let records = removed.into_iter().map(|id| {
-            SecurityRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id })
-        });
+        let records = removed
+            .into_iter()
+            .map(|id| Record::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id }));
         within_limits(
             self.image,
             records.collect(),

@@ -2,7 +2,7 @@
 
 use super::{Planned, check_length, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{ApiError, Image, Planner};
+use crate::controller::{ApiError, Image, Planner, Record};
 use crate::security::Secret;
 use crate::security::scram::{Credential, ITERATIONS, Scram};
 use klamm_protocol::collections::SortedMap;
@@ -15,7 +15,6 @@ use klamm_protocol::wire::api::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
 };
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::RemoveUserScramCredentialRecord;
 
 /// The longest salt or salted password.
@@ -26,7 +25,7 @@ impl Planner<'_> {
     pub fn alter_credentials(&self, request: &AlterUserScramCredentialsRequest) -> Planned {
         let deletions =
             request.deletions.iter().map(|deletion| (&deletion.name, delete(self.image, deletion)));
-        let mut changes = SortedMap::<&String, Result<SecurityRecord, ApiError>>::new();
+        let mut changes = SortedMap::<&String, Result<Record, ApiError>>::new();
         for (user, change) in deletions
             .chain(request.upsertions.iter().map(|upsertion| (&upsertion.name, upsert(upsertion))))
         {
@@ -70,20 +69,20 @@ fn mechanism(user: &str, code: i8) -> Result<Scram, ApiError> {
 fn delete(
     image: &Image,
     ScramCredentialDeletion { name, mechanism: code }: &ScramCredentialDeletion,
-) -> Result<SecurityRecord, ApiError> {
+) -> Result<Record, ApiError> {
     if image.security().credential(name, mechanism(name, *code)?).is_none() {
         return Err(ApiError::new(
             ErrorCode::RESOURCE_NOT_FOUND,
             "Attempt to delete a user credential that does not exist",
         ));
     }
-    Ok(SecurityRecord::RemoveUserScramCredential(RemoveUserScramCredentialRecord {
+    Ok(Record::RemoveUserScramCredential(RemoveUserScramCredentialRecord {
         name: name.clone(),
         mechanism: *code,
     }))
 }
 
-fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, ApiError> {
+fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<Record, ApiError> {
     let ScramCredentialUpsertion { name, iterations, salt, salted_password, .. } = upsertion;
     let scram = mechanism(name, upsertion.mechanism)?;
     if !ITERATIONS.contains(iterations) {
@@ -96,7 +95,7 @@ fn upsert(upsertion: &ScramCredentialUpsertion) -> Result<SecurityRecord, ApiErr
     if salted_password.is_empty() || salt.len().max(salted_password.len()) > SECRET_BYTES_MAX {
         return Err(unacceptable("The salted password is empty, or it or the salt is too long"));
     }
-    Ok(SecurityRecord::UserScramCredential(
+    Ok(Record::UserScramCredential(
         Credential::new(scram, &Secret::new(&salted_password[..]), salt, *iterations).record(name),
     ))
 }

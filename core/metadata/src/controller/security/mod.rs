@@ -9,12 +9,11 @@ pub mod quotas;
 pub use bootstrap::{BOOTSTRAP_FILE, bootstrap_checkpoint, bootstrap_records};
 
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
-use super::{ApiError, Image};
+use super::{ApiError, Image, Record};
 use crate::security::Security;
 use crate::security::sasl::NAME_BYTES_MAX;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use std::collections::BTreeMap;
 
 /// The limit on the estimated memory of all ACLs, credentials and quotas.
@@ -25,7 +24,7 @@ const REQUEST_BYTES_MAX: usize = 8 << 20;
 const RECORDS_MAX: usize = 10_000;
 
 /// The records of a request and its response, or why all of it fails.
-pub type Planned = Result<(Vec<SecurityRecord>, Response), ApiError>;
+pub type Planned = Result<(Vec<Record>, Response), ApiError>;
 
 /// Refuses security records while a node is registered that would stop on reading one.
 pub fn check_support(image: &Image) -> Result<(), ApiError> {
@@ -46,11 +45,7 @@ pub fn check_support(image: &Image) -> Result<(), ApiError> {
 }
 
 /// Applies the limits on size to a plan.
-fn within_limits(
-    image: &Image,
-    records: Vec<SecurityRecord>,
-    response: impl Into<Response>,
-) -> Planned {
+fn within_limits(image: &Image, records: Vec<Record>, response: impl Into<Response>) -> Planned {
     let bytes: usize = records.iter().map(Security::bytes_of).sum();
     let why = if records.len() > RECORDS_MAX || bytes > REQUEST_BYTES_MAX {
         format!(
@@ -83,7 +78,6 @@ fn invalid(message: impl Into<String>) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::Record;
     use klamm_protocol::wire::records::metadata::{ControllerFeature, RegisterControllerRecord};
 
     #[test]

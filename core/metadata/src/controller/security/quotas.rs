@@ -2,7 +2,7 @@
 
 use super::{Planned, check_length, invalid, within_limits};
 use crate::controller::plan::outcome;
-use crate::controller::{ApiError, Image, Planner};
+use crate::controller::{ApiError, Image, Planner, Record};
 use crate::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, Entity, IP,
     PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
@@ -15,7 +15,6 @@ use klamm_protocol::wire::api::alter_client_quotas::{
 use klamm_protocol::wire::api::describe_client_quotas::{
     ComponentData, DescribeClientQuotasRequest, DescribeClientQuotasResponse, EntryData, ValueData,
 };
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::ClientQuotaRecord;
 use std::net::IpAddr;
 
@@ -64,7 +63,7 @@ impl Planner<'_> {
                 value: op.value,
                 remove: op.remove,
             };
-            records.extend(changes.map(record).map(SecurityRecord::ClientQuota));
+            records.extend(changes.map(record).map(Record::ClientQuota));
             results.insert(entity, result);
         }
         let result = |(entity, result): (Entity, _)| {

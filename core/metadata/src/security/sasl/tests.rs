@@ -4,7 +4,6 @@ use crate::security::{Secret, Security};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use proptest::prelude::*;
 
 const USER: &str = "a,b=c";
@@ -17,7 +16,7 @@ fn with_user(user: &str, scram: Scram, salt: &[u8]) -> Security {
         salt,
         4096,
     );
-    security.replay(&SecurityRecord::UserScramCredential(credential.record(user))).unwrap();
+    security.set_credential(&credential.record(user)).unwrap();
     security
 }
 

@@ -156,8 +156,8 @@ impl World {
         let id = self.id(from);
         let refused = matches!(outcome, Outcome::Refused);
         let follows = self.with(i, |quorum, now, _| {
-            // This comes before `on_leader_and_epoch`, because a leader named in the response is contacted
-            // immediately.
+            // This comes before `on_leader_and_epoch`, because a leader named in the response is
+            // contacted immediately.
             if refused {
                 quorum.on_fetch_failure(now.at);
             }
