@@ -86,7 +86,7 @@ macro_rules! metadata_records {
 }
 
 metadata_records! {
-    /// One record of the metadata log, of the kinds that the first release knows.
+    /// One record of the metadata log, with its type number and newest version.
     MetadataRecord;
     0 RegisterBroker(RegisterBrokerRecord) ..=4;
     1 UnregisterBroker(UnregisterBrokerRecord) ..=0;
@@ -97,34 +97,23 @@ metadata_records! {
     7 FenceBroker(FenceBrokerRecord) ..=0;
     8 UnfenceBroker(UnfenceBrokerRecord) ..=0;
     9 RemoveTopic(RemoveTopicRecord) ..=0;
+    10 DelegationToken(DelegationTokenRecord) ..=0;
+    11 UserScramCredential(UserScramCredentialRecord) ..=0;
     12 FeatureLevel(FeatureLevelRecord) ..=0;
+    14 ClientQuota(ClientQuotaRecord) ..=0;
     15 ProducerIds(ProducerIdsRecord) ..=0;
     17 BrokerRegistrationChange(BrokerRegistrationChangeRecord) ..=3;
+    18 AccessControlEntry(AccessControlEntryRecord) ..=0;
+    19 RemoveAccessControlEntry(RemoveAccessControlEntryRecord) ..=0;
     20 NoOp(NoOpRecord) ..=0;
+    21 ZkMigrationState(ZkMigrationStateRecord) ..=0;
+    22 RemoveUserScramCredential(RemoveUserScramCredentialRecord) ..=0;
     23 BeginTransaction(BeginTransactionRecord) ..=0;
     24 EndTransaction(EndTransactionRecord) ..=0;
     25 AbortTransaction(AbortTransactionRecord) ..=0;
+    26 RemoveDelegationToken(RemoveDelegationTokenRecord) ..=0;
     27 RegisterController(RegisterControllerRecord) ..=0;
     28 ClearElr(ClearElrRecord) ..=0;
-}
-
-metadata_records! {
-    /// A record of the metadata log about ACLs, SCRAM credentials or quotas.
-    SecurityRecord;
-    11 UserScramCredential(UserScramCredentialRecord) ..=0;
-    14 ClientQuota(ClientQuotaRecord) ..=0;
-    18 AccessControlEntry(AccessControlEntryRecord) ..=0;
-    19 RemoveAccessControlEntry(RemoveAccessControlEntryRecord) ..=0;
-    22 RemoveUserScramCredential(RemoveUserScramCredentialRecord) ..=0;
-}
-
-metadata_records! {
-    /// A record of a feature that klamm does not serve. It is kept so that Kafka can take the
-    /// cluster back.
-    PreservedRecord;
-    10 DelegationToken(DelegationTokenRecord) ..=0;
-    21 ZkMigrationState(ZkMigrationStateRecord) ..=0;
-    26 RemoveDelegationToken(RemoveDelegationTokenRecord) ..=0;
 }
 
 message! {
