@@ -10,9 +10,9 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::Response;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::api::alter_partition::{
     AlterPartitionRequest, BrokerState, PartitionData, TopicData,
 };
@@ -157,9 +157,7 @@ impl AlterPartitionManager {
         match self.timers.pop_expired(cx) {
             Some(Timer::Retry) => self.send(cx, replicas),
             Some(Timer::ShrinkIsrs) => {
-                if !mutant!(LaggardsStay) {
-                    self.start(cx);
-                }
+                guard!(LaggardsStay, self.start(cx));
                 replicas.shrink_isrs(cx, image);
             }
             None => {}

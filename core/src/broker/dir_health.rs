@@ -17,7 +17,7 @@ use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, DirId};
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::time::Duration;
 
 /// The probation grows up to this many times `log.dir.probation.ms`. Relapses are forgotten after
@@ -137,13 +137,10 @@ impl DirHealthMonitor {
         if !dirs.is_empty() || self.has_reported {
             cx.disks_mut().schedule_check(now);
         }
-        if !cx
-            .property::<String>(image, "log.dir.demotion.enable")
-            .trim()
-            .eq_ignore_ascii_case("true")
-            || mutant!(DemotionMissing)
-        {
-            return self.has_reported = false;
+        let demotion: String = cx.property(image, "log.dir.demotion.enable");
+        if !guard!(DemotionMissing, demotion.trim().eq_ignore_ascii_case("true")) {
+            self.has_reported = false;
+            return;
         }
         let is_behind = cx.is_metadata_stalled();
         let report = HealthReport {
@@ -198,10 +195,11 @@ impl DirHealthMonitor {
         let Ok(Response::Vote(response)) = outcome else { return };
         if response.error_code != ErrorCode::NONE {
             self.unsupported = cx.controller().map(|(id, _)| (*id, cx.now()));
-        } else if !mutant!(DemotedLeaderStays) {
-            health_reports::decode_leaders(&response).for_each(|(id, current)| {
-                replicas.on_leader_ahead_of_metadata(cx, image, id, current)
-            });
+            return;
+        }
+        mutant!(DemotedLeaderStays, return);
+        for (id, current) in health_reports::decode_leaders(&response) {
+            replicas.on_leader_ahead_of_metadata(cx, image, id, current);
         }
     }
 }

@@ -18,8 +18,8 @@ use klamm_log::store::op::Stored;
 use klamm_metadata::controller::Change;
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_protocol::Response;
+use klamm_protocol::guard;
 use klamm_protocol::id::CallId;
-use klamm_protocol::mutant;
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 
 impl Broker {
@@ -108,7 +108,7 @@ impl Broker {
     fn refresh_limits(&mut self) {
         let (cx, image) = (&mut self.cx, self.metadata.image());
         let limits = Limits::new(image.layers(cx.config()));
-        if limits != self.replicas.limits() && !mutant!(LimitsReadOnce) {
+        if guard!(LimitsReadOnce, limits != self.replicas.limits()) {
             self.replicas.set_limits(limits);
             self.groups.run(cx, image, &mut self.replicas, |groups, _| groups.set_limits(limits));
             self.transactions.run(cx, image, &mut self.replicas, |transactions, _| {

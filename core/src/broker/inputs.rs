@@ -11,7 +11,6 @@ use klamm_log::remote::RemoteOutcome;
 use klamm_log::store::StoreFault;
 use klamm_protocol::RequestHeader;
 use klamm_protocol::id::{CallId, ConnId, CorrelationId, Ticket};
-use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
@@ -67,9 +66,7 @@ impl Broker {
             &self.replicas,
             &mut self.api.connections,
         );
-        if !(mutant!(RemoteSearchBlocks) && self.replicas.has_remote_searches()) {
-            has_run |= self.drain(Self::handle_next_request);
-        }
+        has_run |= self.drain(Self::handle_next_request);
         has_run |= self.run_share_work();
         has_run |= self.api.verifier.send_ready(
             &mut self.cx,

@@ -24,6 +24,7 @@ use klamm_metadata::controller::security::{Planned, credentials, quotas};
 use klamm_metadata::controller::{Plan, Planner, features, lists};
 use klamm_metadata::security::Identity;
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::api::metadata::MetadataRequest;
@@ -38,10 +39,16 @@ impl Broker {
             self.describe_topics(origin, restricted.as_ref(), &body);
             return true;
         }
-        let next = self.api.forwarder.poll_taken_back().or_else(|| {
+        let Some((token, request)) = self.next_request() else { return false };
+        self.handle_request(token, request);
+        true
+    }
+
+    fn next_request(&mut self) -> Option<(Token, QueuedRequest)> {
+        mutant!(RemoteSearchBlocks, (!self.replicas.has_remote_searches()).then_some(())?);
+        self.api.forwarder.poll_taken_back().or_else(|| {
             self.api.next_request(&mut self.cx, &self.metadata, &self.replicas, &self.groups)
-        });
-        next.map(|(token, request)| self.handle_request(token, request)).is_some()
+        })
     }
 
     pub(super) fn handle_request(&mut self, token: Token, mut request: QueuedRequest) {

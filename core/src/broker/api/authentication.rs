@@ -28,7 +28,7 @@ use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateResponse;
 use klamm_protocol::wire::api::sasl_handshake::SaslHandshakeResponse;
 use klamm_protocol::{ApiKey, Request, Response};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -149,7 +149,7 @@ impl Authentication {
         };
         match session.state {
             State::Authenticated { expires: Some(at), .. }
-                if at <= cx.now() && !mutant!(SessionNeverExpires) =>
+                if guard!(SessionNeverExpires, at <= cx.now()) =>
             {
                 Sender::Suspended
             }
@@ -193,7 +193,7 @@ impl Authentication {
         };
         let outdated: SortedSet<(String, Scram)> =
             self.credentials.extract_if(.., is_outdated).map(|(key, _)| key).collect();
-        if outdated.is_empty() || mutant!(DeletedUserStays) {
+        if required!(DeletedUserStays, outdated.is_empty()) {
             return;
         }
         let mut kept = None;

@@ -17,7 +17,7 @@ use klamm_protocol::id::{ConnId, CorrelationId, ListenerId};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::{ApiKey, Request, RequestHeader, Response};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -290,7 +290,7 @@ impl Connections {
         let Some(connection) = self
             .open
             .get_mut(&conn)
-            .filter(|it| it.throttled_until < Some(until) && !mutant!(ThrottleNotEnforced))
+            .filter(|it| guard!(ThrottleNotEnforced, it.throttled_until < Some(until)))
         else {
             return;
         };

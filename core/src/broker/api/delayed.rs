@@ -2,8 +2,8 @@
 
 use crate::broker::context::{Context, Deadline};
 use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::guard;
 use klamm_protocol::id::ConnId;
-use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use std::ops::{RangeBounds, RangeInclusive};
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// timeout is. Kafka does that I/O before the timeout starts, so clients use a timeout of 0 and
 /// expect success.
 pub(super) fn local_deadline(cx: &Context) -> Instant {
-    cx.now().after(Duration::from_secs(if mutant!(LocalDiskTimesOut) { 0 } else { 10 }))
+    cx.now().after(guard!(LocalDiskTimesOut, Duration::from_secs(10)))
 }
 
 #[derive(Clone, Debug)]

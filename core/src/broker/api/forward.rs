@@ -18,7 +18,7 @@ use klamm_protocol::{
     ApiKey, RequestHeader, Response, decode_request, decode_response, encode_request,
     encode_response,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -237,7 +237,7 @@ impl Forwarder {
             return None;
         };
         self.incoming.insert(token, (header.correlation, header.version));
-        let forwarded_for = (!mutant!(ForwardAsBroker)).then_some(identity);
+        let forwarded_for = guard!(ForwardAsBroker, Some(identity));
         Some(QueuedRequest { forwarded_for, ..QueuedRequest::new(cx, header, body, Vec::new()) })
     }
 

@@ -25,7 +25,7 @@ use klamm_protocol::wire::api::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     OffsetForLeaderTopicResult,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 
 // Timestamps with a special meaning.
 const LATEST: i64 = -1;
@@ -60,7 +60,7 @@ struct Search {
 
 impl Search {
     fn error_code(&self, cx: &Context, replicas: &ReplicaManager, fault: &StoreFault) -> ErrorCode {
-        if *fault != StoreFault::Gone || mutant!(SearchBlamesDisk) {
+        if required!(SearchBlamesDisk, *fault != StoreFault::Gone) {
             ErrorCode::KAFKA_STORAGE_ERROR
         } else if replicas.leader(self.id).is_some_and(|leader| leader.epoch == self.epoch) {
             if cx.now() >= self.deadline {
@@ -178,8 +178,7 @@ impl ListOffsetsHandler {
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
                         let may_bisect = request.timestamp.0 == MAX_TIMESTAMP
-                            && otherwise.is_none()
-                            && !mutant!(MaxTimestampDeleted);
+                            && guard!(MaxTimestampDeleted, otherwise.is_none());
                         let (at, max) =
                             (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
                         let search = Search {
@@ -387,9 +386,7 @@ pub(crate) fn offset_for_leader_epoch(
                 Ok((_, leader)) if epoch == leader.epoch => {
                     (end.leader_epoch, end.end_offset) = (epoch, leader.high())
                 }
-                Ok((_, leader))
-                    if epoch.0 != -1 && epoch < leader.epoch && !mutant!(EpochEndWrong) =>
-                {
+                Ok((_, leader)) if epoch.0 != -1 && guard!(EpochEndWrong, epoch < leader.epoch) => {
                     (end.leader_epoch, end.end_offset) =
                         leader.log.epochs().end_of(epoch, leader.log.end())
                 }

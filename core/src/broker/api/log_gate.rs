@@ -20,7 +20,7 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 use std::time::Duration;
 
 /// How long a request may wait, unless it has a longer timeout.
@@ -104,10 +104,11 @@ impl LogGate {
         visit_logs(image, request, |id, wait| {
             let written = follows_writes.then(|| replicas.leader(id)).flatten();
             let wait = written.map_or(wait, |leader| Wait::HighWatermark(id, leader.log.end()));
-            waits
-                .extend((wait.is_pending(cx, image, replicas) && may_describe(id)).then_some(wait));
+            if wait.is_pending(cx, image, replicas) && may_describe(id) {
+                waits.extend([wait]);
+            }
         });
-        if waits.is_empty() || mutant!(LogNotAwaited) {
+        if required!(LogNotAwaited, waits.is_empty()) {
             return true;
         }
         let deadline = *request.log_deadline.get_or_insert_with(|| {

@@ -231,19 +231,17 @@ fn describe_topic(cluster: &ClusterView<'_>, version: i16, topic: &Topic) -> Met
             Err(ErrorCode::LISTENER_NOT_FOUND) if version < 6 => ErrorCode::LEADER_NOT_AVAILABLE,
             Err(code) => code,
         };
+        let replicas = state.replicas.clone();
         let isr = cluster.isr(id, state);
-        let (replicas, isr) = if mutant!(ReplicasAndIsrSwapped) {
-            (&isr, &state.replicas)
-        } else {
-            (&state.replicas, &isr)
-        };
+        mutant!(ReplicasAndIsrSwapped, let replicas = isr.clone());
+        mutant!(ReplicasAndIsrSwapped, let isr = state.replicas.clone());
         MetadataResponsePartition {
             error_code,
             partition_index: *index,
             leader_id: leader.unwrap_or(BrokerId(-1)),
             leader_epoch: cluster.replicas.current_leader(id, state).epoch,
-            replica_nodes: replicas.clone(),
-            isr_nodes: isr.clone(),
+            replica_nodes: replicas,
+            isr_nodes: isr,
             offline_replicas: cluster.offline_replicas(id, state),
         }
     };

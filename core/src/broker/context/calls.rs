@@ -11,7 +11,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId, ConnId};
 use klamm_protocol::time::Instant;
 use klamm_protocol::{Request, Response};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -146,8 +146,7 @@ impl Context {
         let soon = self.now().after(PREVIOUS_CONTROLLER_TIMEOUT);
         for (call, open) in &mut self.network.in_flight {
             if open.controller.is_some_and(|target| target != leader)
-                && open.deadline > soon
-                && !mutant!(FormerControllerAwaited)
+                && guard!(FormerControllerAwaited, open.deadline > soon)
             {
                 probe!("a call still waits for a former controller");
                 self.network.timeouts.cancel(std::mem::replace(&mut open.deadline, soon), *call);

@@ -8,7 +8,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::CLOCK_TOLERANCE_MS;
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 use std::time::Duration;
 
 /// A smaller lead of the cluster's time over this node's clock is an error of measurement.
@@ -82,12 +82,14 @@ impl ClusterTime {
 
     /// The time with which to stamp what will expire. It is not before the true time.
     pub(crate) fn latest(&self) -> Timestamp {
-        self.time_of(if mutant!(StampsByOwnClock) { self.own() } else { self.range().1 })
+        mutant!(StampsByOwnClock, return self.time_of(self.own()));
+        self.time_of(self.range().1)
     }
 
     /// The time by which things expire. It is not after the true time.
     pub(crate) fn earliest(&self) -> Timestamp {
-        self.time_of(if mutant!(ExpiryByOwnClock) { self.own() } else { self.range().0 })
+        mutant!(ExpiryByOwnClock, return self.time_of(self.own()));
+        self.time_of(self.range().0)
     }
 
     /// The time by which a token is valid: this node's clock, unless other nodes overrule it.
@@ -116,11 +118,8 @@ impl ClusterTime {
     /// The time for a batch of the metadata log. A restart continues from it, so it never follows a
     /// clock that is in doubt.
     pub(crate) fn trusted(&self) -> Timestamp {
-        self.time_of(if agree(self.own(), self.steady) || mutant!(RestartTrustsJump) {
-            self.own()
-        } else {
-            self.steady
-        })
+        let is_trusted = required!(RestartTrustsJump, agree(self.own(), self.steady));
+        self.time_of(if is_trusted { self.own() } else { self.steady })
     }
 
     /// The time to pass on to other nodes, if several clocks have agreed on it.
@@ -225,7 +224,7 @@ impl ClusterTime {
             return;
         }
         if let Some(jump) =
-            self.jump.take_if(|jump| jump.age_ms >= probation_ms || mutant!(LoneJumpBelieved))
+            self.jump.take_if(|jump| required!(LoneJumpBelieved, jump.age_ms >= probation_ms))
         {
             (self.steady, self.confirmed_at) = (self.steady.saturating_add(jump.lead_ms), None);
         }

@@ -55,6 +55,7 @@ impl Status {
     /// Whether this process has applied at least as much metadata as any earlier one. Until then, a
     /// replica that looks new may already have a log in a directory that failed to open.
     pub(crate) fn has_caught_up(&self) -> bool {
-        self.has_served || (self.phase == Phase::Stopping && mutant!(StoppedEarly))
+        mutant!(StoppedEarly, return self.has_served || self.phase == Phase::Stopping);
+        self.has_served
     }
 }

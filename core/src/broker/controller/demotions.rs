@@ -10,7 +10,7 @@ use klamm_metadata::controller::{Demoted, HealthReport, Plan};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
 use klamm_protocol::wire::api::vote::VoteResponse;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 impl QuorumController {
     /// The response does not wait for the commit. The broker's next report gets the new leaders.
@@ -58,7 +58,7 @@ impl QuorumController {
             ));
             metadata.propose(cx, replicas, records);
         }
-        for id in unreachable.into_iter().filter(|_| !mutant!(UnreachableLeaderStays)) {
+        for id in guard!(UnreachableLeaderStays, unreachable) {
             let Plan { records, response: Demoted { replicas: removed, leaders } } =
                 self.demotions.demote_unreachable(&cx.planner(metadata.planned()), id);
             if !records.is_empty() {

@@ -10,7 +10,7 @@ use crate::broker::replica::ReplicaManager;
 use klamm_metadata::controller::{LogEnd, Plan, Record};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::vote::VoteResponse;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 /// The delay before the next batch, if one proposal could not hold all elections.
@@ -88,9 +88,7 @@ impl QuorumController {
         }
         let delay =
             if has_more { NEXT_BATCH } else { period(cx.config().leader_imbalance_check_ms) };
-        if !mutant!(BalancedOnce) {
-            self.timers.reset(cx, delay, Timer::ElectPreferredLeaders);
-        }
+        guard!(BalancedOnce, self.timers.reset(cx, delay, Timer::ElectPreferredLeaders));
     }
 
     pub(super) fn elect_unclean_leaders(

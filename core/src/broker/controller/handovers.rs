@@ -24,7 +24,7 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
 use klamm_protocol::wire::api::broker_heartbeat::{BrokerHeartbeatRequest, KlammHandover};
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
 use klamm_protocol::wire::records::metadata::NoOpRecord;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 /// How long a change waits for handovers. It is then made without the partitions that are not
@@ -206,11 +206,11 @@ impl QuorumController {
                     leader_epoch: epoch,
                 });
             }
-            if !requested[&id].is_confirmed && !mutant!(ElectionWithoutHandover) {
+            if guard!(ElectionWithoutHandover, !requested[&id].is_confirmed) {
                 unconfirmed.insert(id);
             }
         }
-        if !klamm_handovers.is_empty() && !mutant!(ElectionWithoutHandover) {
+        if guard!(ElectionWithoutHandover, !klamm_handovers.is_empty()) {
             metadata.propose(
                 cx,
                 replicas,

@@ -17,7 +17,7 @@ use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_protocol::wire::api::broker_registration::BrokerRegistrationRequest;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 /// The delay before the next probe of a broker that accepted the connection and closed it. An
@@ -45,13 +45,8 @@ impl Sessions {
             .map(|voter| voter.id)
             .collect();
         let until = cx.now().after(discovery_time(cx, voters.len()));
-        for broker in metadata
-            .image()
-            .brokers()
-            .keys()
-            .filter(|id| !voters.contains(id) && !mutant!(ObserverGetsNoGrace))
-        {
-            liveness.await_discovery(*broker, until);
+        for broker in metadata.image().brokers().keys().filter(|id| !voters.contains(id)) {
+            guard!(ObserverGetsNoGrace, liveness.await_discovery(*broker, until));
         }
         Self { liveness, connections: SortedMap::new() }
     }
@@ -242,10 +237,10 @@ impl QuorumController {
                     self.expire_sessions(cx, metadata, replicas);
                 }
             }
-            Err(Unreachable::Lost) if !mutant!(DialOnce) => {
-                self.timers.set(cx, PROBE_RETRY, Timer::ProbeBroker(broker));
+            Err(Unreachable::Lost) => {
+                guard!(DialOnce, self.timers.set(cx, PROBE_RETRY, Timer::ProbeBroker(broker)));
             }
-            Ok(_) | Err(Unreachable::Lost | Unreachable::TimedOut) => {}
+            Ok(_) | Err(Unreachable::TimedOut) => {}
         }
     }
 }

@@ -202,24 +202,20 @@ impl MarkerSender {
             tasks.extend(self.queues.remove(&broker).unwrap_or_default());
             Vec::new()
         };
-        let mut codes = Vec::new();
-        for marker in &markers {
-            for topic in &marker.topics {
-                codes.extend(topic.partitions.iter().map(|it| {
+        let results = markers.iter().flat_map(|marker| {
+            marker.topics.iter().flat_map(|topic| {
+                topic.partitions.iter().map(|it| {
                     ((marker.producer_id, topic.name.as_str(), it.partition_index), it.error_code)
-                }));
-            }
-        }
+                })
+            })
+        });
         // Kafka returns them in any order.
-        let by_key: SortedMap<_, _> = codes.iter().copied().collect();
-        for (at, task) in tasks.into_iter().enumerate() {
+        let codes: SortedMap<_, _> = results.collect();
+        for task in tasks {
             let Some(ending) = self.endings.get(&task.ending) else { continue };
-            let code = by_key.get(&(ending.marker.producer_id, &*task.topic, task.index)).copied();
-            match if mutant!(MarkersByPosition) {
-                codes.get(at).map(|(_, code)| *code)
-            } else {
-                code
-            } {
+            let code = codes.get(&(ending.marker.producer_id, &*task.topic, task.index));
+            mutant!(MarkersByPosition, let code = codes.values().next());
+            match code.copied() {
                 // A later epoch has reached the partition, so this transaction has ended there.
                 Some(ErrorCode::NONE | ErrorCode::INVALID_PRODUCER_EPOCH) => self.finish(&task),
                 _ => {

@@ -7,9 +7,9 @@ use klamm_coordinator::groups::decision::Decision;
 use klamm_coordinator::groups::{Mark, partition_for};
 use klamm_coordinator::transaction::{Config, Event, TransactionCoordinator};
 use klamm_metadata::controller::{Image, is_kafka};
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, ProducerId};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Now;
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
@@ -24,7 +24,7 @@ pub(crate) fn are_transactions_supported(image: &Image) -> bool {
     let mut features = image.brokers().values().map(|broker| &broker.features);
     features.all(|features| {
         features.contains_key(TRANSACTION_FEATURE)
-            || (is_kafka(features) && !mutant!(TransactionsNeedFeature))
+            || guard!(TransactionsNeedFeature, is_kafka(features))
     })
 }
 

@@ -17,7 +17,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, ProducerId};
 use klamm_protocol::wire::api::fetch::PartitionData;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// What a follower does with fetched batches.
 pub(super) enum Step {
@@ -60,7 +60,7 @@ pub(super) fn next_step(
     let is_at_risk = replicas.may_miss_tombstones(cx, image, id, offset)
         || (replicas.may_predate_repair(cx, image, id)
             && is_transaction_open_at(log, batches, offset));
-    if is_out_of_sync && is_at_risk && !mutant!(CatchUpMissesTombstones) {
+    if is_out_of_sync && guard!(CatchUpMissesTombstones, is_at_risk) {
         Step::Restart
     } else {
         Step::Append

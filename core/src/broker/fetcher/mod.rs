@@ -28,7 +28,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -101,9 +101,8 @@ impl Fetcher {
 
     /// Holds back the partition, or else the next request, until its log is durable.
     fn await_flush(&mut self, cx: &Context, replicas: &ReplicaManager, id: PartitionId) {
-        if replicas.get(id).is_some_and(|partition| cx.disks().verdict(partition.dir).is_lagging())
-            && !mutant!(FetcherAwaitsStall)
-        {
+        let is_lagging = replicas.get(id).is_some_and(|it| cx.disks().verdict(it.dir).is_lagging());
+        if guard!(FetcherAwaitsStall, is_lagging) {
             probe!("a follower fetches without the partitions in a stalled or slow directory");
             self.detach(id);
         } else {
@@ -168,9 +167,7 @@ impl ReplicaFetchers {
         fetcher.outdated.insert(id);
         fetcher.delayed.remove(&id);
         fetcher.source_checks.remove(&id);
-        if replicas.log(id).is_some_and(Log::may_lack_producers)
-            && !mutant!(RestartForgetsProducers)
-        {
+        if guard!(RestartForgetsProducers, replicas.log(id).is_some_and(Log::may_lack_producers)) {
             fetcher.missing_producers.insert(id);
         }
         if replicas.log(id).is_some_and(|log| log.durable() < log.end()) {

@@ -12,7 +12,7 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
 use klamm_protocol::wire::api::fetch::{
     FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// The maximum wait of a fetch that leaves out a partition which will be needed soon. That
 /// partition has to wait as long.
@@ -221,7 +221,7 @@ impl Fetcher {
             }
             // Kafka would add it first, and then forget it. After the next request, the leader
             // reports all its offsets again.
-            if self.forgotten.contains(id) && !mutant!(ForgetsAndAdds) {
+            if guard!(ForgetsAndAdds, self.forgotten.contains(id)) {
                 postponed.partition = true;
                 return true;
             }

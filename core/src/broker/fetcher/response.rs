@@ -18,7 +18,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::fetch::{FetchResponse, PartitionData};
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::time::Duration;
 
 /// How long a leader that refuses connections is suspected to be down. The controller finds out in
@@ -176,11 +176,10 @@ impl ReplicaFetchers {
         else {
             return;
         };
+        let (end, high) = (follower.log.end(), data.high_watermark);
         let requested = fetcher.partitions.get(&id).copied().flatten();
         if follower.leader != Some(leader)
-            || requested.is_none_or(|at| {
-                (at.offset, at.leader_epoch) != (follower.log.end(), follower.epoch)
-            })
+            || requested.is_none_or(|at| (at.offset, at.leader_epoch) != (end, follower.epoch))
         {
             // The response is out of date. The session must not assume that its offsets have
             // arrived.
@@ -197,7 +196,11 @@ impl ReplicaFetchers {
             replicas.count_fetched(cx, image, id, size_of_all(batches));
             return self.on_source_read(cx, replicas, leader, id, batches);
         }
-        if data.diverging_epoch.epoch.0 >= 0 {
+        // KAFKA-14704: the divergent tail must not count as committed before it is truncated,
+        // because clients read from followers.
+        let diverges = data.diverging_epoch.epoch.0 >= 0;
+        mutant!(HwBeforeTrunc, let diverges = diverges && follower.high() >= high.min(end));
+        if diverges {
             return self.on_divergence(cx, image, replicas, leader, id, data);
         }
         if !batches.is_empty() && replicas.are_appends_paused(id) {
@@ -207,7 +210,7 @@ impl ReplicaFetchers {
         if !is_in_order(follower, batches) {
             return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
         }
-        let shared_start = data.log_start_offset.clamp(follower.log.start(), follower.log.end());
+        let shared_start = data.log_start_offset.clamp(follower.log.start(), end);
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
         match compacted::next_step(cx, image, replicas, id, data, batches) {
             Step::Append => {}
@@ -228,15 +231,10 @@ impl ReplicaFetchers {
         }
         append_batches(cx, replicas, id, batches);
         replicas.count_fetched(cx, image, id, size_of_all(batches));
-        replicas.follow_high_watermark(id, data.high_watermark);
+        replicas.follow_high_watermark(id, high);
         replicas.follow_log_start(cx, id, data.log_start_offset);
-        if replicas.log(id).is_some_and(|log| log.durable() < log.end())
-            && let Some(fetcher) = self.fetchers.get_mut(&leader)
-        {
-            fetcher.await_flush(cx, replicas, id);
-            if replicas.log(id).is_some_and(|log| log.end() < data.high_watermark) {
-                fetcher.catching_up.insert(id);
-            }
+        if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+            fetcher.on_appended(cx, replicas, id, high);
         }
     }
 
@@ -280,8 +278,21 @@ impl Fetcher {
             Some(PartitionId { topic: topic.topic_id, index: served.partition_index })
         });
         (self.session_epoch, self.served_first) = (0, served_first.or(self.served_first));
-        if mutant!(SessionlessForgotten) {
-            self.reset_session();
+        mutant!(SessionlessForgotten, self.reset_session());
+    }
+
+    /// The next fetch offset must be durable, so unflushed appends hold back the next request.
+    fn on_appended(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        leader_high: Offset,
+    ) {
+        let Some(log) = replicas.log(id).filter(|log| log.durable() < log.end()) else { return };
+        self.await_flush(cx, replicas, id);
+        if log.end() < leader_high {
+            self.catching_up.insert(id);
         }
     }
 
@@ -307,9 +318,8 @@ fn size_of_all(batches: &[Batch]) -> u64 {
 /// the log. If two batches contradict each other, either may be the corrupt one, so none is
 /// appended.
 fn is_in_order(follower: &Follower, batches: &[Batch]) -> bool {
-    if follower.log.epochs().followed_by(batches, follower.epoch) < batches.len()
-        && !mutant!(FetchedEpochTaken)
-    {
+    let valid = follower.log.epochs().followed_by(batches, follower.epoch);
+    if guard!(FetchedEpochTaken, valid < batches.len()) {
         probe!("a fetched batch has an impossible leader epoch");
         return false;
     }

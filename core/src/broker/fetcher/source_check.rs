@@ -12,7 +12,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 
 /// So many failed reads of one offset are not a transient I/O error.
 const FAILURES_MAX: u32 = 10;
@@ -40,8 +40,8 @@ impl ReplicaFetchers {
         id: PartitionId,
         from: Offset,
     ) -> SourceCheck {
-        if image.partition(id).is_some_and(|state| state.isr.len() > 1) || mutant!(SourceUnchecked)
-        {
+        let has_other_copies = image.partition(id).is_some_and(|state| state.isr.len() > 1);
+        if required!(SourceUnchecked, has_other_copies) {
             return SourceCheck::Intact;
         }
         let fetcher = self.fetchers.get_mut(&leader).expect("it has a response");

@@ -23,12 +23,6 @@ impl ReplicaFetchers {
         id: PartitionId,
         data: &PartitionData,
     ) {
-        // KAFKA-14704: the divergent tail must not count as committed before it is truncated,
-        // because clients read from followers. In Kafka other threads run between the two steps. To
-        // let time pass here, the mutant truncates only on the next response.
-        if mutant!(HwBeforeTrunc) && replicas.follow_high_watermark(id, data.high_watermark) {
-            return self.delay_partition(cx, leader, id);
-        }
         let Some((partition, follower)) =
             replicas.get(id).and_then(|partition| Some((partition, partition.follower()?)))
         else {
@@ -75,11 +69,8 @@ impl ReplicaFetchers {
         // The records deleted here were committed, and the leader was elected without them. The two
         // logs have nothing in common.
         probe!("a log starts above everything that an unclean leader has");
-        if mutant!(DivergedForEver) {
-            self.delay_partition(cx, leader, id)
-        } else {
-            replicas.restart_at(cx, id, data.log_start_offset)
-        }
+        mutant!(DivergedForEver, return self.delay_partition(cx, leader, id));
+        replicas.restart_at(cx, id, data.log_start_offset);
     }
 }
 

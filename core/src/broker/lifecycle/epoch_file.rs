@@ -14,7 +14,7 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::op::StoreOp;
 use klamm_metadata::controller::image::Registration;
 use klamm_protocol::id::Ticket;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 #[derive(Clone, Debug)]
 pub(super) struct EpochFile {
@@ -90,7 +90,7 @@ impl EpochFile {
     /// Removes the file if data may have been lost since it was written. Otherwise a clean shutdown
     /// before the next registration would make it valid again. A removal works even on a full disk.
     pub(super) fn withdraw_if_unclean(&self, cx: &mut Context) {
-        if self.previous.is_none() && self.was_found && !mutant!(LossForgotten) {
+        if self.previous.is_none() && guard!(LossForgotten, self.was_found) {
             cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: EPOCH_FILE.to_owned() });
         }
     }

@@ -129,11 +129,8 @@ impl Lifecycle {
         } else {
             period(cx.config().heartbeat_interval_ms.into())
         };
-        self.timers.reset(
-            cx,
-            if mutant!(HeartbeatsLate) { 5 * delay } else { delay },
-            Timer::Heartbeat,
-        );
+        mutant!(HeartbeatsLate, let delay = 5 * delay);
+        self.timers.reset(cx, delay, Timer::Heartbeat);
         self.serve_if_unfenced(cx, metadata, replicas);
     }
 

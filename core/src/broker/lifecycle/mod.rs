@@ -22,7 +22,7 @@ use klamm_metadata::controller::image::Registration;
 use klamm_metadata::controller::{Change, Image};
 use klamm_metadata::security::MISSING_AUTHORIZER;
 use klamm_protocol::id::CallId;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -252,7 +252,7 @@ impl Lifecycle {
 }
 
 fn lacks_authorizer(cx: &Context, image: &Image) -> bool {
-    !cx.authorizer().is_configured() && image.has_acls() && !mutant!(OwnAuthorizerApplies)
+    !cx.authorizer().is_configured() && guard!(OwnAuthorizerApplies, image.has_acls())
 }
 
 /// This broker's current registration, once it is in the committed metadata.

@@ -11,7 +11,7 @@ use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::time::Instant;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 use std::time::Duration;
 
 /// How long a controlled shutdown waits for followers. With the default
@@ -98,13 +98,11 @@ impl Lifecycle {
     ) {
         let Shutdown::Controlled { awaits, until } = self.shutdown else { return };
         let led: Vec<PartitionId> = leaders(replicas).map(|(id, _)| id).collect();
-        for id in led.into_iter().filter(|_| !mutant!(ShutdownWithoutHandover)) {
+        for id in guard!(ShutdownWithoutHandover, led) {
             replicas.hand_over(cx, image, id, until);
         }
-        if awaits == Awaited::Followers
-            && (mutant!(ShutdownWithoutHandover)
-                || leaders(replicas).all(|(_, it)| it.is_replaceable()))
-        {
+        let are_replaceable = || leaders(replicas).all(|(_, it)| it.is_replaceable());
+        if awaits == Awaited::Followers && required!(ShutdownWithoutHandover, are_replaceable()) {
             self.await_controller(cx, Awaited::Controller, CONTROLLED_SHUTDOWN_MAX);
         }
     }
@@ -171,9 +169,7 @@ impl Lifecycle {
         if cx.phase() == Phase::Loading {
             probe!("a broker is stopped while it loads its metadata");
             // `join` has not done this yet, and the shutdown is about to look clean.
-            if !mutant!(CleanWhileLoading) {
-                self.epoch_file.withdraw_if_unclean(cx);
-            }
+            guard!(CleanWhileLoading, self.epoch_file.withdraw_if_unclean(cx));
         }
         cx.status_mut().set_phase(Phase::Stopping);
         self.shutdown = Shutdown::Draining { why, since: cx.now(), has_saved: false };
@@ -186,12 +182,12 @@ impl Lifecycle {
     /// and again for a log that has changed since.
     pub(crate) fn halt_if_drained(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         let Shutdown::Draining { why, since, has_saved } = &mut self.shutdown else { return };
-        if cx.is_store_idle() || mutant!(SavedBeforeDrain) {
+        if required!(SavedBeforeDrain, cx.is_store_idle()) {
             let changed = cx.take_changed_logs();
             if !std::mem::replace(has_saved, true) {
                 replicas.save_for_shutdown(cx);
-            } else if !mutant!(SavedBeforeDrain) {
-                replicas.save_logs(cx, |log| changed.contains(&log.id()));
+            } else {
+                guard!(SavedBeforeDrain, replicas.save_logs(cx, |log| changed.contains(&log.id())));
             }
         }
         if cx.is_store_idle() {

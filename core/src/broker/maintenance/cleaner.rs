@@ -221,9 +221,9 @@ fn is_candidate(
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
     let log = partition.open_log()?;
-    let stable =
-        if mutant!(CleanPastLso) { partition.high() } else { log.compactable(partition.high()) };
-    let limit = if mutant!(CleanPastHigh) { log.end() } else { stable };
+    let limit = log.compactable(partition.high());
+    mutant!(CleanPastLso, let limit = partition.high());
+    mutant!(CleanPastHigh, let limit = log.end());
     log.dirt(limit, &partition.config, cx.time().earliest())
         .filter(|dirt| dirt.is_due(&partition.config))
 }

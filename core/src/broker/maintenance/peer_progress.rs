@@ -8,9 +8,9 @@ use crate::broker::io::Lane;
 use crate::broker::replica::ReplicaManager;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, Offset};
-use klamm_protocol::mutant;
 
 /// A broker is logged when it has left this many requests in a row unanswered. A restart explains
 /// fewer.
@@ -89,6 +89,6 @@ impl PeerProgress {
 fn peers(me: BrokerId, image: &Image, id: PartitionId) -> impl Iterator<Item = BrokerId> {
     let replicas = image.partition(id).into_iter().flat_map(|state| state.replicas.iter().copied());
     replicas.filter(move |broker| {
-        *broker != me && !image.is_kafka_broker(*broker) && !mutant!(HorizonIgnoresReplicas)
+        *broker != me && guard!(HorizonIgnoresReplicas, !image.is_kafka_broker(*broker))
     })
 }

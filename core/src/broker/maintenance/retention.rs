@@ -37,12 +37,12 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
         if retains_nothing || log.segments().active_aged(&config, wall) {
             log.roll_segment(ops);
         }
-        let limit = if mutant!(RetentionPastHw) { log.end() } else { high };
-        let start = Some(log.segments().retained_from(log.start(), limit, &config, wall))
+        mutant!(RetentionPastHw, let high = log.end());
+        let start = Some(log.segments().retained_from(log.start(), high, &config, wall))
             .filter(|from| *from > log.start())?;
         let by_time = log.segments().retained_from(
             log.start(),
-            limit,
+            high,
             &TopicConfig { retention_bytes: None, ..(*config).clone() },
             wall,
         );
@@ -75,8 +75,7 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
 /// one accepts.
 pub(super) fn expire_producers(cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
     let expiration_ms: i64 = cx.property(image, "producer.id.expiration.ms");
-    let expiration_ms =
-        if mutant!(ProducerExpiryEarly) { expiration_ms / 2 } else { expiration_ms };
+    mutant!(ProducerExpiryEarly, let expiration_ms = expiration_ms / 2);
     replicas.expire_producers(
         cx,
         Timestamp(cx.time().earliest().0.saturating_sub(expiration_ms.max(0))),

@@ -16,7 +16,7 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, Ticket, Uuid};
 use klamm_protocol::time::{Instant, Timestamp};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -245,7 +245,7 @@ impl Scrubber {
                 next = batches
                     .last()
                     .map(|batch| batch.header().next_offset())
-                    .filter(|next| *next > from && !mutant!(ScrubEndsEarly));
+                    .filter(|next| guard!(ScrubEndsEarly, *next > from));
             }
             Err(fault @ StoreFault::Damaged { .. }) if is_current => {
                 probe!("a scrub finds corruption");

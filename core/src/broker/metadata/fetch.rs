@@ -270,13 +270,12 @@ impl MetadataManager {
         }
         self.with_quorum(cx, replicas, |quorum, now, tail| quorum.appended(now.at, tail));
         replicas.follow_high_watermark(METADATA, leader_high);
-        let Some((high, end)) =
-            replicas.follower(METADATA).map(|follower| (follower.high(), follower.log.end()))
-        else {
+        let Some(high) = replicas.follower(METADATA).map(|follower| follower.high()) else {
             return;
         };
         self.with_quorum(cx, replicas, |quorum, now, _| quorum.committed(now.at, high));
-        self.apply_committed(cx, replicas, if mutant!(ActBeforeCommit) { end } else { high });
+        mutant!(ActBeforeCommit, let high = replicas.log(METADATA).map_or(high, Log::end));
+        self.apply_committed(cx, replicas, high);
         // A new leader's high watermark may be behind until it has committed a record of its own
         // epoch.
         let has_applied_epoch = |log: &Log| {

@@ -36,11 +36,11 @@ use klamm_metadata::quorum::Quorum;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, LeaderEpoch, Offset, Ticket};
-use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::metadata::AbortTransactionRecord;
+use klamm_protocol::{mutant, required};
 use std::collections::VecDeque;
 
 #[derive(Clone, Debug)]
@@ -200,7 +200,7 @@ impl MetadataManager {
     /// revoked ACLs and credentials.
     pub(crate) fn is_caught_up(&self, cx: &Context) -> bool {
         // A running broker has applied its own registration.
-        self.has_caught_up || cx.phase() == Phase::Running || mutant!(ServeBeforeAcls)
+        self.has_caught_up || required!(ServeBeforeAcls, cx.phase() == Phase::Running)
     }
 
     /// Allows `propose`, after `MetadataEvent::ReadyToActivate`. Aborts a transaction that a Kafka
@@ -239,7 +239,8 @@ impl MetadataManager {
             );
         }
         if let Some(leader) = replicas.leader(METADATA) {
-            let high = if mutant!(ActBeforeCommit) { leader.log.end() } else { leader.high() };
+            let high = leader.high();
+            mutant!(ActBeforeCommit, let high = leader.log.end());
             self.apply_committed(cx, replicas, high);
         }
         id

@@ -239,9 +239,7 @@ impl MetadataManager {
             id.end
         ));
         self.snapshots.schedule_restore(id, contents);
-        if mutant!(SnapshotKeepsLog) {
-            return self.continue_from_snapshot(cx, replicas, id.end);
-        }
+        mutant!(SnapshotKeepsLog, return self.continue_from_snapshot(cx, replicas, id.end));
         replicas.restart_at(cx, METADATA, id.end);
     }
 

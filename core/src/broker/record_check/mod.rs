@@ -125,9 +125,7 @@ impl ProduceBatches {
     /// batches of a log stay in memory, so one that is a small part of the buffer is copied.
     #[must_use]
     pub fn take(request: &mut ProduceRequest, buffer_bytes: usize, work: &mut Work) -> Self {
-        if mutant!(DecompressionUnbounded) {
-            *work = Work::unlimited();
-        }
+        mutant!(DecompressionUnbounded, *work = Work::unlimited());
         let mut submitted = |records: Option<Records>| {
             // KIP-98: a produce request holds exactly one batch for each partition.
             let bytes = records

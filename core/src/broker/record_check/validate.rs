@@ -14,7 +14,7 @@ use klamm_protocol::wire::record::BadRecords;
 use klamm_protocol::wire::scan::{self, Body, Head, Origin, Output, ScanError, finished};
 use klamm_protocol::wire::structure::{PLAIN_BYTES_MAX, Summary};
 use klamm_protocol::wire::work::{OverBudget, Work};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// The rejection of one partition's batch.
 #[derive(Clone, Debug)]
@@ -167,12 +167,8 @@ impl Rules<'_> {
         };
         let output = Output { codec, level, bytes_max: self.config.max_message_bytes as usize };
         let sent = batch.header();
-        let attributes = codec.bits()
-            | if mutant!(RecompressionEndsTxn) {
-                0
-            } else {
-                sent.attributes & batch::TRANSACTIONAL
-            };
+        let attributes =
+            codec.bits() | guard!(RecompressionEndsTxn, sent.attributes & batch::TRANSACTIONAL);
         let mut header = BatchHeader {
             attributes,
             leader_epoch: LeaderEpoch(-1),

@@ -17,9 +17,9 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Ticket};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{guard, mutant};
 
 /// Where a batch is in the log. For a duplicate, where the original is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,13 +103,10 @@ impl ReplicaManager {
         if !is_acks_all {
             leader.acks_one_end = leader.acks_one_end.max(next);
         }
-        let (reached, waits) = if is_acks_all && !mutant!(AckBeforeHw) {
+        let is_sole_replica = || leader.commits_alone(next) && !leader.has_candidates();
+        let (reached, waits) = if guard!(AckBeforeHw, is_acks_all) {
             (leader.acknowledged(), &mut leader.until_high)
-        } else if leader.commits_alone(next)
-            && !leader.has_candidates()
-            && !mutant!(AckBeforeReadable)
-            && !mutant!(AckBeforeHw)
-        {
+        } else if guard!(AckBeforeReadable, guard!(AckBeforeHw, is_sole_replica())) {
             // As in Kafka, the records are then readable as soon as they are acknowledged.
             (leader.log.durable(), &mut leader.until_durable)
         } else {
@@ -242,9 +239,7 @@ impl ReplicaManager {
         let Some(partition) = self.table.get_mut(id) else { return };
         let Some(log) = partition.open_log_mut() else { return };
         log.wrote(end);
-        if mutant!(FlushAckNone) {
-            log.synced_to(end);
-        }
+        mutant!(FlushAckNone, log.synced_to(end));
         let is_coordinator_log_written = log.written() == log.end()
             && partition.owner == Owner::Groups
             && partition.leader().is_some();
@@ -257,11 +252,8 @@ impl ReplicaManager {
                         .into_iter()
                         .map(acknowledged),
                 );
-                if !mutant!(FollowersSleep) {
-                    self.events.extend(
-                        leader.replica_fetches.iter().copied().map(ReplicaEvent::FetchWoken),
-                    );
-                }
+                let woken = leader.replica_fetches.iter().copied().map(ReplicaEvent::FetchWoken);
+                guard!(FollowersSleep, self.events.extend(woken));
             }
             Role::Follower(follower) => {
                 self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken))
@@ -443,9 +435,7 @@ impl ReplicaManager {
             cx.store(StoreOp::Remove { dir, name });
         }
         // If the log starts beyond the last compacted segment, so does its dirty section.
-        if !mutant!(CleanedShown) {
-            self.tails.forget_below(log.id(), cleaned.until.max(cleaned.dirty));
-        }
+        guard!(CleanedShown, self.tails.forget_below(log.id(), cleaned.until.max(cleaned.dirty)));
     }
 }
 

@@ -33,7 +33,7 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(500);
@@ -187,7 +187,7 @@ impl ReplicaManager {
         id: PartitionId,
     ) -> bool {
         let Some((state, partition)) = image.partition(id).zip(self.get(id)) else { return false };
-        state.needs(cx.me(), min_isr(&partition.config)) && !mutant!(GivenUpInNeed)
+        guard!(GivenUpInNeed, state.needs(cx.me(), min_isr(&partition.config)))
     }
 
     /// The replicas in whose logs a corrupt batch was found.

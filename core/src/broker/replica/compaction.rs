@@ -12,7 +12,7 @@ use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::Offset;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 use klamm_protocol::time::Instant;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) struct Compaction {
 
 impl ReplicaManager {
     pub(crate) fn may_compact(&self, id: PartitionId) -> bool {
-        !self.moves.contains(id) || mutant!(MoveWhileCompacting)
+        required!(MoveWhileCompacting, !self.moves.contains(id))
     }
 
     /// Whether a replica may still have to fetch offsets below `until`. A leader knows that before

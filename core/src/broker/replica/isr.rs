@@ -17,7 +17,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::alter_partition::PartitionResult;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -95,21 +95,17 @@ impl ReplicaManager {
         if self.defers_expansion(cx, id) {
             return;
         }
-        let required = if mutant!(IsrJoinBelowEpochStart) {
-            leader.high()
-        } else {
-            leader.high().max(leader.epoch_start)
-        };
+        let required = leader.high().max(leader.epoch_start);
+        mutant!(IsrJoinBelowEpochStart, let required = leader.high());
         let is_lost = |replica| {
-            image.partition(id).and_then(|state| state.directory(replica)) == Some(directory::LOST)
-                && !mutant!(GivenUpFollows)
+            let dir = image.partition(id).and_then(|state| state.directory(replica));
+            guard!(GivenUpFollows, dir == Some(directory::LOST))
         };
         // Below `min.insync.replicas` the high watermark stays where the last members left. One
         // that is still silent or lagging has reached it, but would be removed again.
         let lags = |replica| {
-            isr.is_under_min()
+            guard!(LaggardRejoins, isr.is_under_min())
                 && isr.lags(replica, cx.now(), max_lag(cx), readable_end(leader))
-                && !mutant!(LaggardRejoins)
         };
         let is_behind = |replica| isr.is_silent(replica, cx.now(), max_lag(cx)) || lags(replica);
         let may_join = |replica, epoch| {
@@ -135,7 +131,8 @@ impl ReplicaManager {
         self.deferred_expansions.retain(|_, until| cx.now() < *until);
         let leaders =
             || self.table.values().filter_map(|p| Some((p.id, p.leader()?, p.leader()?.isr()?)));
-        let max_lag = if mutant!(IsrShrinkLate) { 4 * max_lag(cx) } else { max_lag(cx) };
+        let max_lag = max_lag(cx);
+        mutant!(IsrShrinkLate, let max_lag = 4 * max_lag);
         let shrunk: Vec<_> = leaders()
             .filter_map(|(id, leader, isr)| {
                 Some((id, isr.shrunk(cx.now(), max_lag, readable_end(leader))?))
@@ -261,9 +258,7 @@ impl ReplicaManager {
         }
         // KAFKA-13091: a removed member no longer holds back the high watermark, and there may be
         // no further fetch to move it.
-        if !mutant!(HwStuckAfterShrink) {
-            self.advance_high_watermark(cx, id);
-        }
+        guard!(HwStuckAfterShrink, self.advance_high_watermark(cx, id));
         self.sync_if_under_min_isr(cx, id);
     }
 }
@@ -271,7 +266,8 @@ impl ReplicaManager {
 /// Followers can fetch only what the leader has written, so the leader's own disk never makes them
 /// lag.
 fn readable_end(leader: &Leader) -> Offset {
-    if mutant!(UnwrittenCountsAsLag) { leader.log.end() } else { leader.log.written() }
+    mutant!(UnwrittenCountsAsLag, return leader.log.end());
+    leader.log.written()
 }
 
 /// `replica.lag.time.max.ms`

@@ -17,7 +17,7 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::DirId;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// The replicas for which startup found no log after the loss of a directory, with their folder
 /// names.
@@ -37,7 +37,7 @@ impl ReplicaManager {
         // This process has applied all earlier metadata before it is unfenced, so a replica that
         // appears later is new.
         let is_new = is_registered(cx, image) && image.is_active(cx.me());
-        if self.storage.has_lost_dir() && !is_new && !mutant!(MoveUntold) {
+        if self.storage.has_lost_dir() && guard!(MoveUntold, !is_new) {
             self.not_found.0.insert(id, folder.to_owned());
         }
         self.not_found.0.contains_key(&id)

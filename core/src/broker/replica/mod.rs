@@ -69,8 +69,8 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
+use klamm_protocol::{guard, required};
 use std::collections::VecDeque;
 
 /// The metadata log, with the topic id that Kafka gives it.
@@ -170,7 +170,7 @@ pub(crate) fn check_leader_epoch(
     requested: LeaderEpoch,
     current: LeaderEpoch,
 ) -> Result<(), ErrorCode> {
-    if requested.0 == -1 || requested == current || mutant!(FetchWithoutEpoch) {
+    if requested.0 == -1 || required!(FetchWithoutEpoch, requested == current) {
         return Ok(());
     }
     Err(if requested < current {
@@ -274,9 +274,7 @@ impl ReplicaManager {
     /// store also closes deleted segments.
     pub(crate) fn start_without_broker(&mut self, cx: &mut Context, image: &Image) {
         self.checkpoint_all(cx, image);
-        if !mutant!(ControllerKeepsDeletedFiles) {
-            self.storage.start(cx);
-        }
+        guard!(ControllerKeepsDeletedFiles, self.storage.start(cx));
     }
 
     pub(crate) fn storage(&self) -> &LogManager {

@@ -30,7 +30,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, LogId, Offset, PartitionIndex};
 use klamm_protocol::topic::name;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::time::Duration;
 
 /// Bytes per read.
@@ -311,12 +311,10 @@ impl ReplicaManager {
             .map(|(base, bytes)| (index_path(future.name(), base), bytes))
             .collect();
         // A shutdown during the switch does not save this one.
-        indexes.extend(
-            (attempt.stage == Stage::SavingProducers).then(|| future.active_index()).flatten(),
-        );
-        if mutant!(MoveForgetsAborts) {
-            indexes.clear();
+        if attempt.stage == Stage::SavingProducers {
+            indexes.extend(future.active_index());
         }
+        mutant!(MoveForgetsAborts, indexes.clear());
         self.storage.count_appends(cx, dir, &ops.writes);
         for op in ops.writes {
             self.operations.submit_write(
@@ -425,7 +423,7 @@ impl ReplicaManager {
         let (Some(future), Some(current)) = (&attempt.future, self.log(id)) else { return };
         if cx.phase() == Phase::Stopping
             || future.written() < future.end()
-            || (self.is_compacting(id) && !mutant!(MoveWhileCompacting))
+            || guard!(MoveWhileCompacting, self.is_compacting(id))
         {
             return;
         }

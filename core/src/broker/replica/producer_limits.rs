@@ -14,9 +14,9 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Throttle, Timestamp};
 use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::{guard, mutant};
 use std::time::Duration;
 
 /// A partition accepts this many producers even at the broker's limit, so that a flood on some
@@ -139,9 +139,8 @@ impl ReplicaManager {
             .rejected
             .get(&key)
             .filter(|(_, until)| is_new && cx.now() < *until);
-        if awaited.is_some_and(|(first, _)| first.0 < header.base_sequence.0)
-            && !mutant!(RejectedBatchOvertaken)
-        {
+        let overtakes = awaited.is_some_and(|(first, _)| first.0 < header.base_sequence.0);
+        if guard!(RejectedBatchOvertaken, overtakes) {
             return Err("an earlier batch of this producer was rejected at a limit".to_owned());
         }
         self.recount(cx, id);
@@ -184,7 +183,7 @@ impl ReplicaManager {
             return true;
         }
         if producers.get(producer).is_some()
-            || (producer < image.next_producer_id() && !mutant!(MarkersLimited))
+            || guard!(MarkersLimited, producer < image.next_producer_id())
         {
             return self.storage.has_room_for_markers(dir);
         }
@@ -205,7 +204,7 @@ impl ReplicaManager {
         state.excess += usize::from(state.producers > limit);
         // Eviction reads every producer, so it waits for a number of additions in proportion to
         // them.
-        if state.excess > state.producers / 5 && !mutant!(MarkersNeverEvicted) {
+        if guard!(MarkersNeverEvicted, state.excess > state.producers / 5) {
             state.excess = 0;
             self.expire_producers_early(cx);
             if self.producer_limits.producers > limit {
@@ -248,9 +247,7 @@ impl ReplicaManager {
                 *state.forgotten.entry(id).or_default() += before - log.producers().len();
             }
         }
-        if !mutant!(ProducersCountedOnce) {
-            state.producers = remaining;
-        }
+        guard!(ProducersCountedOnce, state.producers = remaining);
         state.forgotten.retain(|id, _| self.table.contains_key(id));
         if state.forgotten.values().sum::<usize>() <= state.limits.get(Limit::BrokerProducers) / 4 {
             return;
@@ -276,11 +273,8 @@ impl ReplicaManager {
             let logs = || self.table.values().filter_map(Partition::open_log);
             (state.producers, state.aborts) =
                 (logs().map(|log| log.producers().len()).sum(), logs().map(aborts).sum());
-            state.recount_at = if mutant!(ProducersCountedOnce) {
-                Instant(u64::MAX)
-            } else {
-                cx.now().after(RECOUNT)
-            };
+            state.recount_at = cx.now().after(RECOUNT);
+            mutant!(ProducersCountedOnce, state.recount_at = Instant(u64::MAX));
         }
     }
 }

@@ -22,7 +22,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -133,15 +133,12 @@ impl ReplicaManager {
                         .reconcile(cx, image, id, known, &mut creating)
                         .map(|config| (*topic, config));
                 }
-                Change::ElrCleared { .. } if mutant!(ElrClearedUntold) => {}
                 Change::ElrCleared { partitions } => {
                     for (topic, index) in partitions {
-                        self.reconcile(
-                            cx,
-                            image,
-                            PartitionId { topic: *topic, index: *index },
-                            None,
-                            &mut creating,
+                        let id = PartitionId { topic: *topic, index: *index };
+                        guard!(
+                            ElrClearedUntold,
+                            self.reconcile(cx, image, id, None, &mut creating)
                         );
                     }
                 }
@@ -494,11 +491,11 @@ impl ReplicaManager {
 
     fn apply_config(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {
         match resource.kind {
-            ResourceKind::Topic if mutant!(TopicConfigReadOnce) => {}
-            ResourceKind::Topic => image
-                .topic(&resource.name)
-                .into_iter()
-                .for_each(|topic| self.configure_topic(cx, image, topic)),
+            ResourceKind::Topic => {
+                if let Some(topic) = image.topic(&resource.name) {
+                    guard!(TopicConfigReadOnce, self.configure_topic(cx, image, topic));
+                }
+            }
             ResourceKind::Broker => {
                 // Other dynamic broker configs are read when they are used.
                 self.configure_quotas(cx, image);
@@ -514,9 +511,7 @@ impl ReplicaManager {
             self.set_config(id, &config);
             // A leader must see the ISR and `min.insync.replicas` of the same metadata offset, and
             // may no longer be the leader there.
-            if !mutant!(ElrClearedUntold) {
-                self.update_role(cx, image, id);
-            }
+            guard!(ElrClearedUntold, self.update_role(cx, image, id));
             // A lower minimum can release the high watermark.
             self.advance_high_watermark(cx, id);
         }

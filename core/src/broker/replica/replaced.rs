@@ -11,7 +11,7 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +76,7 @@ impl ReplicaManager {
                 ));
             }
             // A repair can continue the log with them only if one has its last batch too.
-            let below = if is_complete || needs_space || mutant!(ReplacedDeletedEarly) {
+            let below = if required!(ReplacedDeletedEarly, is_complete) || needs_space {
                 replaced::ALL
             } else {
                 log.durable().plus(-1)

@@ -14,7 +14,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
 use klamm_protocol::request::Token;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 
 impl ReplicaManager {
     /// Brings a replica's role in line with the metadata. Does nothing if it is up to date.
@@ -26,8 +26,7 @@ impl ReplicaManager {
         else {
             return;
         };
-        let is_written_off =
-            state.directory(me) == Some(directory::LOST) && !mutant!(GivenUpFollows);
+        let is_written_off = guard!(GivenUpFollows, state.directory(me) == Some(directory::LOST));
         let is_unusable = partition.holds_damage()
             || (partition.open_log().is_some() && self.is_repair_superseded(cx, image, id));
         if is_written_off && is_unusable && state.leader.is_some() {
@@ -44,7 +43,7 @@ impl ReplicaManager {
         }
         let leader = state
             .leader
-            .filter(|leader| *leader != me || is_registered(cx, image) || mutant!(FormerLifeLeads));
+            .filter(|leader| *leader != me || required!(FormerLifeLeads, is_registered(cx, image)));
         let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
         // A follower without a directory assignment does not fetch, so nothing is committed on its
         // account. Nor does one that is written off, so its log has records only if it is the old
@@ -153,9 +152,7 @@ impl ReplicaManager {
         partition.role = Role::Follower(Box::new(Follower::new(epoch, leader, log, high)));
         if let Some(leader) = leader.filter(|_| id != METADATA) {
             self.events.push_back(ReplicaEvent::StartedFollowing { id, leader });
-            if mutant!(TruncToHw) && high < end {
-                self.truncate(cx, id, high);
-            }
+            mutant!(TruncToHw, (high < end).then(|| self.truncate(cx, id, high)));
         }
     }
 
@@ -196,7 +193,7 @@ impl ReplicaManager {
                 if !waits.is_empty() {
                     probe!("a leader steps down while produce requests wait");
                 }
-                let code = if mutant!(AckAfterStepdown) { ErrorCode::NONE } else { code };
+                mutant!(AckAfterStepdown, let code = ErrorCode::NONE);
                 self.notify_coordinator(id, Leadership::Lost);
                 self.events.extend(
                     waits.into_iter().map(|wait| ReplicaEvent::ProduceCompleted { wait, code }),
@@ -268,7 +265,7 @@ pub(super) fn is_registered(cx: &Context, image: &Image) -> bool {
 /// it: its disk could be replaced without anyone noticing that the log is a new one
 /// (docs/internals/adr/0006).
 pub(super) fn is_assigned_to_dir(state: &image::Partition, replica: BrokerId) -> bool {
-    state.directory(replica) != Some(directory::UNASSIGNED) || mutant!(UntoldCounts)
+    required!(UntoldCounts, state.directory(replica) != Some(directory::UNASSIGNED))
 }
 
 pub(super) fn min_isr(config: &TopicConfig) -> usize {

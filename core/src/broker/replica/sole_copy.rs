@@ -13,7 +13,7 @@ use klamm_log::store::op::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 impl ReplicaManager {
     /// Call this when a leader's ISR or minimum may have changed. The high watermark stands still
@@ -56,5 +56,5 @@ impl ReplicaManager {
 fn unsynced_isr(leader: &Leader) -> Option<&Isr> {
     let is_unsynced =
         !leader.log.syncs_appends() && leader.log.synced() < leader.high().max(leader.epoch_start);
-    leader.isr().filter(|_| is_unsynced && !mutant!(SoleCopyUnsynced))
+    if guard!(SoleCopyUnsynced, is_unsynced) { leader.isr() } else { None }
 }

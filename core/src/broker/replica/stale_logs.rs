@@ -13,7 +13,7 @@ use klamm_log::partition::{Loss, Partition, Role};
 use klamm_metadata::controller::{Image, directory};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, PartitionIndex, Uuid};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 
 impl ReplicaManager {
     pub(super) fn on_stale_logs_saved(&mut self, cx: &mut Context, image: &Image, step: AfterSave) {
@@ -55,11 +55,10 @@ impl ReplicaManager {
         } else if self.storage.stale().is_deleting(log) {
             probe!("a move is cancelled while the previous future log is being deleted");
         } else if is_gone
-            && (is_still_assigned || self.is_only_record_of_replica(cx, log))
-            && !mutant!(MoveUntold)
+            && guard!(MoveUntold, is_still_assigned || self.is_only_record_of_replica(cx, log))
         {
             self.storage.stale_mut().retain(log.clone());
-        } else if is_gone || mutant!(VoidForgotten) {
+        } else if required!(VoidForgotten, is_gone) {
             self.storage.stale_mut().remove(log);
         } else {
             probe!("a stale log stays in a directory that has gone offline");

@@ -12,7 +12,7 @@ use klamm_log::store::op::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct WrittenOff(SortedMap<PartitionId, KeptLog>);
@@ -42,7 +42,7 @@ impl ReplicaManager {
             StoreOp::Sync { log: log.id() },
             Operation::SyncWrittenOff { id, life },
         );
-        if !self.is_compacting(id) && !mutant!(WrittenOffForGood) {
+        if guard!(WrittenOffForGood, !self.is_compacting(id)) {
             self.written_off.0.insert(id, KeptLog { log, life, is_synced: false });
         }
     }

@@ -10,8 +10,8 @@ use crate::broker::context::Context;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::CATCH_UP_FILE;
 use klamm_log::store::op::StoreOp;
+use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
 const VERSION_LINE: &str = "0\n";
@@ -73,7 +73,7 @@ pub(crate) fn lists_lost_tails(files: &SmallFiles) -> bool {
 
 impl LogManager {
     pub(super) fn restore_risks(&mut self, files: &SmallFiles) {
-        let Some(file) = files.get(CATCH_UP_FILE).filter(|_| !mutant!(CatchUpForgotten)) else {
+        let Some(file) = guard!(CatchUpForgotten, files.get(CATCH_UP_FILE)) else {
             return;
         };
         match decode(file) {

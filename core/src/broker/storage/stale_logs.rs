@@ -191,9 +191,7 @@ impl LogManager {
         folder: &str,
         topic: Uuid,
     ) -> bool {
-        if mutant!(OfflineLogCounts) {
-            return false;
-        }
+        mutant!(OfflineLogCounts, return false);
         let before = self.stale.entries.len();
         for dir in self.offline_dir_ids(cx) {
             self.stale.insert(StaleLog { folder: folder.to_owned(), topic, dir });

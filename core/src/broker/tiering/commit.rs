@@ -19,7 +19,7 @@ use klamm_config::remote::{self, Origin};
 use klamm_log::log::Log;
 use klamm_log::partition::leader::Leader;
 use klamm_log::remote::generation::Ownership;
-use klamm_log::remote::layout::{SegmentName, sequences};
+use klamm_log::remote::layout::{PartitionDir, SegmentName, sequences};
 use klamm_log::remote::{
     LoadStep, Manifest, ManifestLoader, Rebuilder, RemoteFault, RemoteOp, RemoteOutcome,
     RemoteReply, RemoteSegment, Update,
@@ -27,7 +27,7 @@ use klamm_log::remote::{
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 
 /// A bucket that has refused this many manifests in a row, but can be read, may be full.
 const REFUSALS_BEFORE_DELETION: u32 = 4;
@@ -68,11 +68,10 @@ fn relate(log: &Log, manifest: &Manifest) -> Relation {
     let epoch = manifest.leader_epoch();
     let is_start_shared =
         epoch.0 < 0 || manifest.start() <= log.epochs().end_of(epoch, log.end()).1.max(log.start());
-    if (manifest.end() <= log.end()
+    let continues = manifest.end() <= log.end()
         && is_start_shared
-        && manifest.segments().back().is_none_or(is_shared))
-        || mutant!(RemoteDivergenceIgnored)
-    {
+        && manifest.segments().back().is_none_or(is_shared);
+    if required!(RemoteDivergenceIgnored, continues) {
         return Relation::Continues;
     }
     if log.epochs().latest() <= Some(manifest.data_epoch()) {
@@ -151,6 +150,12 @@ fn drop_replaced(
     }
 }
 
+/// The keys of the segments that end at or before `start`.
+fn keys_below(dir: PartitionDir, manifest: &Manifest, start: Offset) -> Vec<String> {
+    let below = manifest.segments().iter().take_while(|segment| segment.end <= start);
+    below.map(|segment| dir.segment(segment.name)).collect()
+}
+
 impl Tiering {
     pub(super) fn start_commits(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
         let may_write = self.owner.may_write(cx);
@@ -182,37 +187,31 @@ impl Tiering {
             } else if !may_write {
                 self.waiting.push(id);
             } else if writer.has_update(replicas, id) {
-                let Some(manifest) = replicas.manifest(id) else { continue };
-                writer.state = State::Committing;
-                let (start, complete) =
-                    (replicas.next_manifest_start(id), writer.uploads.iter().take_while(|it| it.1));
-                // After a clean election, earlier leaders have deleted only records from before
-                // this epoch.
-                let deleted = |leader: &Leader| {
-                    leader
-                        .isr()
-                        .and_then(|isr| isr.highest_start(leader.log.start()))
-                        .unwrap_or(leader.epoch_start)
-                };
-                let deletable = replicas.leader(id).map_or(Offset(i64::MAX), deleted);
-                let update = manifest.update(
-                    start,
-                    complete.map(|(segment, _)| *segment).collect(),
-                    deletable,
-                );
-                if mutant!(ObjectsDeletedEarly) {
-                    let keys = manifest
-                        .segments()
-                        .iter()
-                        .take_while(|it| it.end <= start)
-                        .map(|it| writer.dir.segment(it.name))
-                        .collect();
-                    self.deletions.insert(cx.remote(RemoteOp::Delete { keys }), id);
-                }
-                self.commits
-                    .insert(cx.remote(update.put(writer.dir)), (attempt, Step::Put(update)));
+                self.start_update(cx, replicas, attempt);
             }
         }
+    }
+
+    /// Writes the next manifest, with the complete uploads and the new log start offset.
+    fn start_update(&mut self, cx: &mut Context, replicas: &ReplicaManager, attempt: Attempt) {
+        let id = attempt.id;
+        let Some(manifest) = replicas.manifest(id) else { return };
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        writer.state = State::Committing;
+        let dir = writer.dir;
+        let start = replicas.next_manifest_start(id);
+        let complete = writer.uploads.iter().take_while(|it| it.1).map(|(segment, _)| *segment);
+        // After a clean election, earlier leaders have deleted only records from before this epoch.
+        let deleted = |leader: &Leader| {
+            leader
+                .isr()
+                .and_then(|isr| isr.highest_start(leader.log.start()))
+                .unwrap_or(leader.epoch_start)
+        };
+        let deletable = replicas.leader(id).map_or(Offset(i64::MAX), deleted);
+        let update = manifest.update(start, complete.collect(), deletable);
+        mutant!(ObjectsDeletedEarly, self.delete(cx, id, keys_below(dir, manifest, start)));
+        self.commits.insert(cx.remote(update.put(dir)), (attempt, Step::Put(update)));
     }
 
     pub(super) fn on_commit_step(
@@ -223,8 +222,7 @@ impl Tiering {
         (attempt, step): (Attempt, Step),
         outcome: RemoteOutcome,
     ) {
-        let Some((dir, state)) = self.current(attempt).map(|writer| (writer.dir, writer.state))
-        else {
+        let Some(dir) = self.current(attempt).map(|writer| writer.dir) else {
             // The other writers must still learn of a wrong bucket.
             if let Step::IdentifyLoaded(listing, _) | Step::IdentifyCommitted(listing, ..) = step {
                 drop(self.owner.on_listed(cx, image, &listing, outcome));
@@ -260,23 +258,7 @@ impl Tiering {
                 });
                 claim.map(|claim| claim.map(|claim| (claim.put(dir), Step::Put(claim))))
             }
-            Step::Put(update) => match outcome {
-                Err(_) if mutant!(CommitNotRetried) && state == State::Committing => Ok(None),
-                Err(why) if !mutant!(FailedCommitTrusted) => {
-                    if why != RemoteFault::Exists {
-                        self.on_refused(
-                            cx,
-                            replicas,
-                            id,
-                            update.start().min(replicas.next_manifest_start(id)),
-                        );
-                    }
-                    Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())))
-                }
-                Ok(_) | Err(_) => {
-                    Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update))))
-                }
-            },
+            Step::Put(update) => self.on_manifest_written(cx, replicas, id, update, outcome),
             Step::Verify(update) => listed(outcome, dir.manifests())
                 .map(|names| Some((identify, Step::IdentifyCommitted(listing, update, names)))),
             Step::IdentifyCommitted(listing, update, names) => {
@@ -293,9 +275,8 @@ impl Tiering {
                 .map(|()| None),
         };
         match next {
-            Ok(next) => next
-                .into_iter()
-                .for_each(|(op, step)| self.commits.insert(cx.remote(op), (attempt, step))),
+            Ok(Some((op, step))) => self.commits.insert(cx.remote(op), (attempt, step)),
+            Ok(None) => {}
             Err(why) => self.fail(cx, replicas, id, &why),
         }
     }
@@ -392,6 +373,27 @@ impl Tiering {
             .map(|manifest| manifest.claim(epoch, start.max(recorded))))
     }
 
+    /// Returns the listing that verifies a written manifest.
+    fn on_manifest_written(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaManager,
+        id: PartitionId,
+        update: Update,
+        outcome: RemoteOutcome,
+    ) -> Result<Option<(RemoteOp, Step)>, String> {
+        let dir = self.writers[&id].dir;
+        if let Some(why) = guard!(FailedCommitTrusted, outcome.err()) {
+            mutant!(CommitNotRetried, return Ok(None));
+            if why != RemoteFault::Exists {
+                let start = update.start().min(replicas.next_manifest_start(id));
+                self.on_refused(cx, replicas, id, start);
+            }
+            return Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())));
+        }
+        Ok(Some((RemoteOp::List { dir: dir.manifests() }, Step::Verify(update))))
+    }
+
     /// A full bucket takes no manifest until segments are deleted, so those below the new `start`
     /// go first.
     fn on_refused(
@@ -403,16 +405,10 @@ impl Tiering {
     ) {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         writer.refused_commits += 1;
-        let deleted = replicas
-            .manifest(id)
-            .into_iter()
-            .flat_map(Manifest::segments)
-            .take_while(|segment| segment.end <= start);
-        let keys: Vec<String> = deleted.map(|segment| writer.dir.segment(segment.name)).collect();
+        let keys = replicas.manifest(id).map_or_default(|it| keys_below(writer.dir, it, start));
         if writer.refused_commits >= REFUSALS_BEFORE_DELETION
             && self.owner.may_write(cx)
-            && !keys.is_empty()
-            && !mutant!(DeletionAwaitsWrite)
+            && guard!(DeletionAwaitsWrite, !keys.is_empty())
         {
             probe!("segments are deleted before their manifest, because the bucket may be full");
             self.delete(cx, id, keys);
@@ -430,7 +426,7 @@ impl Tiering {
         names: &[String],
     ) -> Result<Option<(RemoteOp, Step)>, String> {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
-        if sequences(names).max() != Some(update.sequence()) && !mutant!(FailedCommitTrusted) {
+        if guard!(FailedCommitTrusted, sequences(names).max() != Some(update.sequence())) {
             return Err(format!(
                 "{} is not the newest manifest",
                 writer.dir.manifest(update.sequence())
@@ -498,8 +494,7 @@ impl Tiering {
                     cx.info(text)
                 } else {
                     cx.warn(format!(
-                        "{text}, and discarding the local offsets {} to {}",
-                        log.start(),
+                        "{text}, and discarding the local offsets {local_start} to {}",
                         log.end()
                     ))
                 }
@@ -509,9 +504,7 @@ impl Tiering {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         (writer.next_number, writer.has_compared) = (0, true);
         replicas.on_manifest_verified(cx, image, id, writer.epoch);
-        if mutant!(RemoteStartReset) {
-            replicas.delete_records(cx, id, local_start);
-        }
+        mutant!(RemoteStartReset, replicas.delete_records(cx, id, local_start));
         true
     }
 
@@ -525,17 +518,14 @@ impl Tiering {
     ) {
         let (writer, Some(manifest)) = (&self.writers[&id], replicas.manifest(id)) else { return };
         let next = SegmentName { term: manifest.term(), number: writer.next_number };
-        let pending = writer
-            .uploads
-            .front()
-            .filter(|_| !mutant!(OrphanCheckTakesUploads))
+        let pending = guard!(OrphanCheckTakesUploads, writer.uploads.front())
             .map_or(next, |(segment, _)| segment.name);
         let orphans = names
             .iter()
             .filter_map(|name| SegmentName::parse(name))
             .filter(|name| *name < pending && !manifest.lists(*name));
         let keys: Vec<String> = orphans.map(|name| writer.dir.segment(name)).collect();
-        if !keys.is_empty() && !mutant!(OrphansStay) {
+        if guard!(OrphansStay, !keys.is_empty()) {
             probe!("orphaned remote segments are deleted");
             self.delete(cx, id, keys);
         }

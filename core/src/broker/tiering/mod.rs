@@ -30,6 +30,7 @@ use klamm_metadata::controller::{Change, Image};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::Ticket;
+use klamm_protocol::mutant;
 use owner::{BucketOwner, NOT_WRITABLE};
 use publisher::Publisher;
 use purge::Purger;
@@ -272,7 +273,9 @@ impl Tiering {
         else {
             return;
         };
-        replicas.follow_recorded_start(cx, image, id, writer.is_claimed());
+        let start = image.tiered_start(id);
+        mutant!(RecordedStartIgnored, let start = start.filter(|s| s.leader_epoch >= writer.epoch));
+        replicas.follow_recorded_start(cx, id, start, writer.is_claimed());
         replicas.request_start(id, folder, writer.epoch, writer.is_claimed());
         if writer.not_before > cx.now() || replicas.log(id).is_none() {
             return;

@@ -8,7 +8,7 @@ use klamm_log::remote::{RemoteOp, RemoteOutcome, layout};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Ticket;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// Some stores keep listing an empty folder. A second deletion removes what an upload in flight has
 /// added.
@@ -81,7 +81,7 @@ impl Purger {
         let folders =
             names.iter().filter_map(|name| RemoteTopicId::parse(&format!("{dir}/{name}")));
         self.queue = folders
-            .filter(|id| image.has_issued(*id) && !live.contains(id) && !mutant!(DeletedTopicStays))
+            .filter(|id| image.has_issued(*id) && guard!(DeletedTopicStays, !live.contains(id)))
             .collect();
         self.deletions.retain(|id, _| self.queue.contains(id));
         self.queue.retain(|id| self.deletions.get(id).is_none_or(|count| *count < DELETIONS_MAX));

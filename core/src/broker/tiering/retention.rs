@@ -12,7 +12,7 @@ use klamm_log::remote::Manifest;
 use klamm_protocol::id::Offset;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 
 pub(super) fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: PartitionId) {
     let Some(local) = local_config(replicas, id) else { return };
@@ -38,10 +38,14 @@ pub(super) fn expire(
     else {
         return;
     };
-    let failed = if mutant!(FailedUploadsCount) { writer.failed_bytes } else { 0 };
+
     let before = replicas.log_start(id, &leader.log).unwrap_or_default();
     let start = match replicas.manifest(id).filter(|_| writer.has_compared) {
-        Some(manifest) => retained_from(leader, manifest, &partition.config, cx.time(), failed),
+        Some(manifest) => {
+            let local = local_only_bytes(leader, manifest);
+            mutant!(FailedUploadsCount, let local = local * (1 + u64::from(writer.failures)));
+            retained_from(leader, manifest, &partition.config, cx.time(), local)
+        }
         None => retained_without_manifest(leader, before, &partition.config, cx.time()),
     };
     let name = leader.log.name().to_owned();
@@ -102,22 +106,22 @@ pub(super) fn delete_local(
     else {
         return;
     };
-    let uploaded = match replicas.manifest(id) {
+    let manifest = replicas.manifest(id);
+    let end = match manifest {
         Some(manifest) if writer.is_claimed() && replicas.is_start_recorded(id) => {
-            manifest.end().min(leader.high())
+            Some(manifest.end().min(leader.high()))
         }
-        None if mutant!(LocalDeletedUntracked) => leader.high(),
-        Some(_) | None => return,
+        Some(_) | None => None,
     };
+    mutant!(LocalDeletedUntracked, let end = manifest.map_or(Some(leader.high()), |_| end));
+    let Some(uploaded) = end else { return };
     let (log, wall) = (&leader.log, cx.time().for_retention(local.retention_ms));
     let retained_from = |limit| log.segments().retained_from(log.start(), limit, &local, wall);
     writer.check_until = retained_from(uploaded);
-    let is_unchecked = mutant!(UploadNotReadBack) || replicas.manifest(id).is_none();
-    let start = if is_unchecked {
-        writer.check_until
-    } else {
-        retained_from(uploaded.min(writer.checked_to))
-    };
+    let checked = uploaded.min(writer.checked_to);
+    mutant!(UploadNotReadBack, let checked = uploaded);
+    mutant!(LocalDeletedUntracked, let checked = manifest.map_or(uploaded, |_| checked));
+    let start = retained_from(checked);
     if start == writer.check_until {
         // The rest of the last segment is checked again when it is due.
         writer.checked_to = start;
@@ -133,27 +137,26 @@ pub(super) fn delete_local(
     }
 }
 
-/// The log start offset that retention asks for. A local segment that is partly uploaded counts
-/// only with that part, which errs towards keeping records.
+/// The size of the local segments that are not uploaded. One that is partly uploaded counts only
+/// with that part, which errs towards keeping records.
+fn local_only_bytes(leader: &Leader, manifest: &Manifest) -> u64 {
+    let segments = leader.log.segments().all().iter();
+    segments
+        .filter(|it| required!(RemoteBytesCountedTwice, it.base >= manifest.end()))
+        .map(|it| it.bytes)
+        .sum()
+}
+
+/// The log start offset that retention asks for.
 fn retained_from(
     leader: &Leader,
     manifest: &Manifest,
     config: &TopicConfig,
     time: &ClusterTime,
-    extra_bytes: u64,
+    local_only_bytes: u64,
 ) -> Offset {
     let (log, wall) = (&leader.log, time.for_retention(config.retention_ms));
-    let local_only = log
-        .segments()
-        .all()
-        .iter()
-        .filter(|segment| segment.base >= manifest.end() || mutant!(RemoteBytesCountedTwice));
-    let start = remote_start(
-        manifest,
-        config,
-        time,
-        local_only.map(|segment| segment.bytes).sum::<u64>() + extra_bytes,
-    );
+    let start = remote_start(manifest, config, time, local_only_bytes);
     // Records expire in order, so a remote one that is young enough keeps all local ones. The local
     // size alone may still exceed the limit.
     let by_local = TopicConfig {

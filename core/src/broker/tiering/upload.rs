@@ -14,9 +14,9 @@ use klamm_log::remote::segment::SegmentBuilder;
 use klamm_log::remote::{RemoteOp, RemoteOutcome};
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Ticket};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
 use std::time::Duration;
 
@@ -71,17 +71,13 @@ impl Tiering {
             }
             let id = self.upload_queue.pop().expect("it is not empty");
             let Some(writer) = self.writers.get_mut(&id) else { continue };
-            let Some(mut offsets) = writer.next_upload(cx, &self.config, replicas, id) else {
+            let Some(offsets) = writer.next_upload(cx, &self.config, replicas, id) else {
                 continue;
             };
-            if mutant!(RemoteSegmentsOverlap) && writer.next_number == 0 {
-                offsets.start = replicas.log(id).map_or(offsets.start, |log| log.start());
-            }
+
             writer.is_loading = true;
-            let (attempt, builder) = (
-                Attempt { id, number: writer.attempt },
-                SegmentBuilder::new(offsets.start, self.config.block_bytes()),
-            );
+            let attempt = Attempt { id, number: writer.attempt };
+            let builder = SegmentBuilder::new(offsets.start, self.config.block_bytes());
             self.load(cx, replicas, attempt, builder, offsets.end);
         }
     }
@@ -216,10 +212,10 @@ impl Tiering {
                 .iter_mut()
                 .filter(|(segment, _)| segment.name == put.name)
                 .for_each(|upload| upload.1 = true),
-            Err(_) if mutant!(UploadAwaitedForever) => {}
+
             Err(fault) => {
                 let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));
-                self.fail(cx, replicas, put.attempt.id, &why);
+                guard!(UploadAwaitedForever, self.fail(cx, replicas, put.attempt.id, &why));
             }
         }
     }

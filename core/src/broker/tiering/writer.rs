@@ -9,8 +9,8 @@ use klamm_log::remote::generation::Ownership;
 use klamm_log::remote::layout::{PartitionDir, SegmentName};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::{guard, mutant};
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -85,8 +85,7 @@ pub(super) struct Writer {
     pub(super) error: String,
     /// Since the last commit that made progress.
     pub(super) failures: u32,
-    /// For the mutant that counts them.
-    pub(super) failed_bytes: u64,
+
     pub(super) not_before: Instant,
 }
 
@@ -125,7 +124,7 @@ impl Writer {
             gap: None,
             error: String::new(),
             failures: 0,
-            failed_bytes: 0,
+
             not_before: Instant::default(),
         }
     }
@@ -141,8 +140,7 @@ impl Writer {
         self.not_before = cx
             .now()
             .after(config.backoff.saturating_mul(1 << failures.min(16)).min(config.backoff_max));
-        self.failed_bytes +=
-            self.uploads.drain(..).map(|(segment, _)| u64::from(segment.bytes)).sum::<u64>();
+        self.uploads.clear();
         (self.attempt, self.state, self.is_loading, self.failures) =
             (attempt, State::Unclaimed, false, self.failures.saturating_add(1));
         (self.checked_to, self.check_until, self.is_checking) = (Offset::ZERO, Offset::ZERO, false);
@@ -237,11 +235,8 @@ impl Writer {
             .max(manifest.end())
             .max(leader.log.start());
         // Every transaction below this has a committed marker.
-        let until = if mutant!(UploadPastLso) {
-            leader.high()
-        } else {
-            leader.log.compactable(leader.high())
-        };
+        let until = leader.log.compactable(leader.high());
+        mutant!(UploadPastLso, let until = leader.high());
         (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled)
             .then_some((leader, from..until))
     }
@@ -255,9 +250,7 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Instant> {
-        let Some((_, backlog)) =
-            self.backlog(replicas, id).filter(|_| !mutant!(IdleTailNotUploaded))
-        else {
+        let Some((_, backlog)) = guard!(IdleTailNotUploaded, self.backlog(replicas, id)) else {
             self.flush_at.take_if(|at| {
                 *at <= cx.now() && matches!(self.state, State::Active) && self.uploads.is_empty()
             });
@@ -298,6 +291,7 @@ impl Writer {
         let is_due = backlog.start < self.flush_to
             || next.is_some_and(|next| next <= backlog.end)
             || bytes >= config.segment_bytes.into();
+        mutant!(RemoteSegmentsOverlap, let backlog = segment.base..backlog.end);
         is_due.then_some(backlog)
     }
 }

@@ -16,8 +16,8 @@ use klamm_protocol::RequestHeader;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ConnId, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
+use klamm_protocol::required;
 use klamm_protocol::time::{Instant, Throttle};
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::get_telemetry_subscriptions::{
@@ -245,7 +245,7 @@ impl ClientMetrics {
         let subscription_id = requested.subscription_id(id);
         let is_current = |it: &Instance| {
             it.id == id
-                && (it.subscription_id == subscription_id || mutant!(SubscriptionChangeMissed))
+                && required!(SubscriptionChangeMissed, it.subscription_id == subscription_id)
         };
         if !self.instances.get(&client.conn).is_some_and(is_current) {
             let instance = Instance {

@@ -8,7 +8,7 @@ use klamm_config::client_metrics::{
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::Uuid;
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 
 /// The prefix that stands for all metrics.
 const ALL: &str = "*";
@@ -51,7 +51,7 @@ impl Subscriptions {
         self.refresh(cx, image);
         let (mut prefixes, mut interval_ms) = (SortedSet::new(), INTERVAL_MS_DEFAULT);
         for subscription in &mut self.parsed {
-            if subscription.matches(client) || mutant!(SubscriptionMatchesAll) {
+            if required!(SubscriptionMatchesAll, subscription.matches(client)) {
                 prefixes.extend(subscription.prefixes.iter().cloned());
                 interval_ms = interval_ms.min(subscription.interval_ms);
             }

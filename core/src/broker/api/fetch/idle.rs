@@ -14,7 +14,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::request::Token;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -29,9 +29,9 @@ impl FetchHandler {
     pub(crate) fn on_partition_changed(&mut self, id: PartitionId) {
         while let Some((session, token, request)) = self.sessions.activate_next(id) {
             // A session outlives its connection, whose id a driver may use again.
-            if let Some(fetch) = self.delayed.get_mut(token).filter(|fetch| {
-                fetch.session.id() == Some(session) && !mutant!(IdlePartitionNotWoken)
-            }) {
+            if let Some(fetch) = guard!(IdlePartitionNotWoken, self.delayed.get_mut(token))
+                && fetch.session.id() == Some(session)
+            {
                 probe!("an idle partition joins a delayed fetch");
                 fetch.partitions.push(request);
                 self.woken.insert(token);

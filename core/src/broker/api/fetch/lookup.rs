@@ -15,7 +15,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lookup {
@@ -102,44 +102,8 @@ impl<'a> Logs<'a> {
         source: &ReadSource<'_>,
         request: &PartitionRequest,
     ) -> Result<Lookup, ErrorCode> {
-        if let Err(code) = check_leader_epoch(request.leader_epoch, source.epoch)
-            && !(source.is_follower && mutant!(FollowerAnyEpoch))
-        {
-            if source.is_follower {
-                probe!("a follower rejects a client of another leader epoch");
-            }
-            return Err(code);
-        }
-        let is_assigned = |replica| {
-            self.metadata
-                .image()
-                .partition(partition.id)
-                .is_none_or(|state| state.replicas.contains(&replica))
-        };
-        if sender.replica.is_some_and(|(replica, _)| !is_assigned(replica)) {
-            // A sender that knows the leader epoch may have newer metadata than this broker.
-            return Err(if request.leader_epoch.0 < 0 {
-                ErrorCode::NOT_LEADER_OR_FOLLOWER
-            } else {
-                ErrorCode::UNKNOWN_LEADER_EPOCH
-            });
-        }
-        // KAFKA-15221: the follower's current process may have fewer records than an earlier one,
-        // whose fetch was delayed.
-        let is_replaced = |(replica, epoch)| {
-            self.metadata
-                .image()
-                .brokers()
-                .get(&replica)
-                .is_some_and(|it| (0..it.epoch).contains(&epoch))
-        };
-        if partition.id != METADATA
-            && sender.replica.is_some_and(is_replaced)
-            && !mutant!(StaleFetchCounts)
-        {
-            probe!("a fetch comes from an earlier process of a follower");
-            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        }
+        check_source_epoch(source, request.leader_epoch)?;
+        self.check_replica(sender, partition, request)?;
         if self.awaits_sync(sender, partition, source, request) {
             probe!("a follower that may discard its log waits for its leader's sync");
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -178,6 +142,34 @@ impl<'a> Logs<'a> {
                 .filter(|cached| !cached.is_full)
                 .map_or(u64::MAX >> 16, |cached| cached.bytes),
         })
+    }
+
+    /// Rejects a fetch from a broker that is not a replica, or from an earlier process of one.
+    fn check_replica(
+        &self,
+        sender: &Sender,
+        partition: &Partition,
+        request: &PartitionRequest,
+    ) -> Result<(), ErrorCode> {
+        let Some((replica, broker_epoch)) = sender.replica else { return Ok(()) };
+        let image = self.metadata.image();
+        if image.partition(partition.id).is_some_and(|state| !state.replicas.contains(&replica)) {
+            // A sender that knows the leader epoch may have newer metadata than this broker.
+            return Err(if request.leader_epoch.0 < 0 {
+                ErrorCode::NOT_LEADER_OR_FOLLOWER
+            } else {
+                ErrorCode::UNKNOWN_LEADER_EPOCH
+            });
+        }
+        // KAFKA-15221: the follower's current process may have fewer records than an earlier one,
+        // whose fetch was delayed.
+        let is_replaced =
+            image.brokers().get(&replica).is_some_and(|it| (0..it.epoch).contains(&broker_epoch));
+        if partition.id != METADATA && guard!(StaleFetchCounts, is_replaced) {
+            probe!("a fetch comes from an earlier process of a follower");
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        Ok(())
     }
 
     /// A follower can discard its log only if this one does not continue it, or does so with
@@ -292,16 +284,22 @@ impl<'a> Logs<'a> {
     }
 }
 
+fn check_source_epoch(source: &ReadSource<'_>, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+    mutant!(FollowerAnyEpoch, let epoch = if source.is_follower { source.epoch } else { epoch });
+    let result = check_leader_epoch(epoch, source.epoch);
+    if result.is_err() && source.is_follower {
+        probe!("a follower rejects a client of another leader epoch");
+    }
+    result
+}
+
 /// KIP-595: in this log, the epoch of the last fetched record must not end before the fetch offset.
 fn diverging_epoch(request: &PartitionRequest, log: &Log) -> Option<Lookup> {
     if request.last_fetched_epoch.0 < 0 {
         return None;
     }
     let (epoch, end) = log.epochs().end_of(request.last_fetched_epoch, log.end());
-    if mutant!(EpochUnknownFallback) {
-        return (end < request.offset)
-            .then_some(Lookup::Diverging { epoch: request.last_fetched_epoch, end });
-    }
+    mutant!(EpochUnknownFallback, let epoch = request.last_fetched_epoch);
     (epoch < request.last_fetched_epoch || end < request.offset)
         .then_some(Lookup::Diverging { epoch, end })
 }

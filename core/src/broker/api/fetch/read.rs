@@ -22,7 +22,7 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::fetch::{AbortedTransaction, PartitionData};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::{Chunk, Records};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::time::Duration;
 
 /// A fetch is read again without at most this many partitions that have only a gap.
@@ -170,7 +170,7 @@ impl FetchHandler {
                     }
                     None => {
                         budget -= limit;
-                        let loads = id == METADATA && is_first && !mutant!(CorruptMetadataSent);
+                        let loads = guard!(CorruptMetadataSent, id == METADATA && is_first);
                         let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads {
                             LOADED_BYTES_MAX
                         } else {
@@ -317,24 +317,7 @@ impl FetchHandler {
             partitions.iter_mut().for_each(|data| data.records = Some(Records::default()));
         }
         for (request, data) in fetch.partitions.iter().zip(&mut partitions) {
-            // The mutant takes the offsets later than the records.
-            if mutant!(FetchMixedState)
-                && let Some(leader) = request.id.and_then(|id| replicas.leader(id))
-            {
-                (data.high_watermark, data.log_start_offset) = (leader.high(), leader.log.start());
-            }
-            let bytes = data.records.as_ref().map_or(0, |records| records.len() as u64);
-            data.aborted_transactions.iter_mut().filter(|_| bytes == 0).for_each(Vec::clear);
-            if bytes > 0
-                && let Some(id) = request.id
-            {
-                replicas.count_served(
-                    cx,
-                    id,
-                    fetch.sender.replica.map(|(replica, _)| replica),
-                    bytes,
-                );
-            }
+            finish_partition(cx, replicas, &fetch, request, data);
         }
         let mut response = self.sessions.answer(
             fetch.sender.version,
@@ -500,7 +483,7 @@ impl Logs<'_> {
                 .replicas
                 .leader(METADATA)
                 .is_some_and(|leader| leader.high() > leader.epoch_start);
-            if !is_current && !mutant!(NewLeaderSendsOldHw) {
+            if guard!(NewLeaderSendsOldHw, !is_current) {
                 (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
             }
             data.klamm_epoch_checksum =
@@ -564,6 +547,26 @@ fn list_aborted(data: &mut PartitionData, log: &Log, from: Offset, until: Offset
     );
     listed.shared_sort_by_key(|txn| txn.first_offset);
     until
+}
+
+/// Counts the records of a partition's response as served. Without any, it lists no transactions.
+fn finish_partition(
+    cx: &mut Context,
+    replicas: &mut ReplicaManager,
+    fetch: &Fetch,
+    request: &PartitionRequest,
+    data: &mut PartitionData,
+) {
+    let bytes = data.records.as_ref().map_or(0, |records| records.len() as u64);
+    if bytes == 0 {
+        if let Some(aborted) = &mut data.aborted_transactions {
+            aborted.clear();
+        }
+        return;
+    }
+    let Some(id) = request.id else { return };
+    mutant!(FetchMixedState, data.log_start_offset = replicas.log(id).map_or_default(Log::start));
+    replicas.count_served(cx, id, fetch.sender.replica.map(|(replica, _)| replica), bytes);
 }
 
 fn has_records(data: &PartitionData) -> bool {

@@ -11,7 +11,7 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::Offset;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::fetch::{AbortedTransaction, PartitionData};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe, required};
 use std::ops::Range;
 
 impl Fetch {
@@ -54,12 +54,10 @@ pub(super) fn add_block(
     limit: u64,
     may_exceed: bool,
 ) -> Option<(u64, Offset)> {
-    let fits = |bytes: usize| bytes as u64 <= limit || may_exceed || mutant!(RemoteExceedsLimit);
+    let fits = |bytes: usize| bytes as u64 <= limit || required!(RemoteExceedsLimit, may_exceed);
     let (bytes, next) =
         block.read(offsets.start, offsets.end, limit).filter(|(bytes, _)| fits(bytes.len()))?;
-    if let Some(listed) =
-        data.aborted_transactions.as_mut().filter(|_| !mutant!(RemoteAbortsFromLocal))
-    {
+    if let Some(listed) = guard!(RemoteAbortsFromLocal, data.aborted_transactions.as_mut()) {
         let aborted =
             block.aborted.iter().filter(|txn| txn.last >= offsets.start && txn.first < next);
         *listed = aborted

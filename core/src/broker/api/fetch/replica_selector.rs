@@ -11,7 +11,7 @@ use klamm_log::partition::{Partition, Role};
 use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 
 /// A replica that can be read from.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +41,8 @@ impl<'a> ReadSource<'a> {
             }
             Role::Follower(follower) if allows_follower => {
                 probe!("a follower serves a client");
-                let committed =
-                    if mutant!(FollowerServesEnd) { follower.log.end() } else { follower.high() };
+                let committed = follower.high();
+                mutant!(FollowerServesEnd, let committed = follower.log.end());
                 // Committed records may not be written here yet.
                 let high = committed.min(follower.log.written()).max(follower.log.start());
                 let log = &follower.log;
@@ -63,10 +63,10 @@ impl<'a> ReadSource<'a> {
     /// Replicas read what is written, and clients what is committed. With `read_committed` they
     /// stop at the first open transaction.
     pub(super) fn readable_end(&self, sender: &Sender) -> Offset {
-        if sender.replica.is_some() || mutant!(ReadAboveHw) {
+        if required!(ReadAboveHw, sender.replica.is_some()) {
             return self.log.written();
         }
-        if sender.is_read_committed && !mutant!(ReadPastLso) { self.stable } else { self.high }
+        if guard!(ReadPastLso, sender.is_read_committed) { self.stable } else { self.high }
     }
 }
 
@@ -83,8 +83,7 @@ pub(super) fn preferred_replica(
     }
     let is_in_rack = |id: BrokerId| {
         image.brokers().get(&id).is_some_and(|broker| {
-            (!broker.is_fenced || mutant!(PreferredNotInSync))
-                && broker.rack.as_deref() == Some(rack)
+            required!(PreferredNotInSync, !broker.is_fenced) && broker.rack.as_deref() == Some(rack)
         })
     };
     if is_in_rack(cx.me()) {

@@ -32,7 +32,7 @@ use klamm_protocol::wire::api::produce::{
     TopicProduceResponse,
 };
 use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 
 /// The errors of a partition that cannot be written for a while, after which the producer sends the
 /// batch again.
@@ -123,8 +123,8 @@ impl ProduceHandler {
         if pending.waiting == 0 {
             cx.reply(token, pending.into_response());
         } else {
-            let timeout =
-                ms(body.timeout_ms.into()) * if mutant!(ProduceTimeoutLate) { 4 } else { 1 };
+            let timeout = ms(body.timeout_ms.into());
+            mutant!(ProduceTimeoutLate, let timeout = timeout * 4);
             self.delayed.insert(token, cx.now().after(timeout), pending);
         }
     }
@@ -332,7 +332,7 @@ impl Target {
             // The same error as a moment later, during the switch.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
         }
-        if (self.acks == -1 || mutant!(AcksOneNeedsMinIsr))
+        if required!(AcksOneNeedsMinIsr, self.acks == -1)
             && leader.isr().is_some_and(Isr::is_under_min)
         {
             probe!("too few replicas are in sync for acks=all");

@@ -28,7 +28,7 @@ use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, AcquiredRecords};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -165,8 +165,10 @@ impl SharePartitions {
             return Err(ErrorCode::INVALID_RECORD_STATE);
         };
         active.window.acknowledge(with.cx.now(), settings, holder, batches)?;
-        let must_wait = active.stored < active.window.changes() && !mutant!(ShareAckBeforeWrite);
-        active.waits.extend(must_wait.then_some((active.window.changes(), token)));
+        let must_wait = guard!(ShareAckBeforeWrite, active.stored < active.window.changes());
+        if must_wait {
+            active.waits.push_back((active.window.changes(), token));
+        }
         self.on_changed(with, key);
         Ok(must_wait)
     }

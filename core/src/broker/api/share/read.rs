@@ -10,8 +10,8 @@ use klamm_coordinator::share::{Demand, Span, Window};
 use klamm_log::log::aborted::AbortedTxn;
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::op::{StoreOp, Stored};
+use klamm_protocol::guard;
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::share_fetch::AcquiredRecords;
@@ -46,7 +46,7 @@ impl Read {
         let end = if settings.is_read_committed { leader.stable() } else { leader.high() };
         let (from, wanted_until) =
             window.next_range(settings, demand.records).filter(|(from, _)| *from < end)?;
-        let is_filtered = settings.is_read_committed && !mutant!(ShareDeliversAborted);
+        let is_filtered = guard!(ShareDeliversAborted, settings.is_read_committed);
         let is_listed_here = is_filtered && from >= leader.log.start();
         let (aborted, until) = if is_listed_here {
             leader.log.producers().transactions().aborted().within(from, end)

@@ -17,7 +17,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Ticket};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -109,7 +109,7 @@ impl Entry {
                 *index = Some(Arc::new(Index::decode(segment, &bytes)?))
             }
             Content::Block(block, _, content)
-                if block.matches(&bytes) || mutant!(RemoteChecksumIgnored) =>
+                if required!(RemoteChecksumIgnored, block.matches(&bytes)) =>
             {
                 *content = Some(bytes)
             }
@@ -185,18 +185,17 @@ impl<'a> CachedBlock<'a> {
         until: Offset,
         max_bytes: u64,
     ) -> Option<(Bytes, Offset)> {
-        if mutant!(RemoteGapNotCrossed) && self.headers(from, until).next()?.1.base_offset > from {
-            return None;
-        }
-        let mut headers = self
-            .headers(from, until)
-            .map(|(at, header)| (at, at + header.bytes as usize, header.next_offset()));
-        let first = headers.next()?;
-        let (_, end, next) = headers
-            .take_while(|(_, end, _)| (end - first.0) as u64 <= max_bytes)
+        let mut headers = self.headers(from, until);
+        let first = headers.next();
+        mutant!(RemoteGapNotCrossed, let first = first.filter(|(_, it)| it.base_offset <= from));
+        let first = first?;
+        let start = first.0;
+        let (at, last) = headers
+            .take_while(|(at, header)| (at + header.bytes as usize - start) as u64 <= max_bytes)
             .last()
             .unwrap_or(first);
-        let bytes = self.bytes.slice(first.0..end.min(self.bytes.len()));
+        let (end, next) = (at + last.bytes as usize, last.next_offset());
+        let bytes = self.bytes.slice(start..end.min(self.bytes.len()));
         // A small response must not keep the whole block in memory.
         Some((
             if 2 * bytes.len() < self.bytes.len() { Bytes::copy_from_slice(&bytes) } else { bytes },

@@ -15,7 +15,6 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
 
 /// The most requests in one heartbeat, which may have 1,000 array entries in all.
@@ -130,19 +129,12 @@ impl ReplicaManager {
     pub(crate) fn follow_recorded_start(
         &mut self,
         cx: &mut Context,
-        image: &Image,
         id: PartitionId,
+        recorded: Option<&KlammTieredStart>,
         is_claimed: bool,
     ) {
-        let is_earlier = |start: &KlammTieredStart| {
-            image.partition(id).is_some_and(|state| start.leader_epoch < state.leader_epoch)
-        };
-        let recorded = image
-            .tiered_start(id)
-            .filter(|start| !(mutant!(RecordedStartIgnored) && is_earlier(start)))
-            .cloned();
-        let (start, recorded) =
-            (self.remote.starts.partitions.entry(id).or_default(), recorded.unwrap_or_default());
+        let recorded = recorded.cloned().unwrap_or_default();
+        let start = self.remote.starts.partitions.entry(id).or_default();
         if start.recorded != recorded {
             start.recorded = recorded;
             self.events.push_back(ReplicaEvent::LowWatermarksChanged);
