@@ -99,23 +99,7 @@ impl DirHealthMonitor {
             ["log.dir.stall.timeout.ms", "log.dir.slow.threshold.ms", "log.dir.probation.ms"]
                 .map(|key| ms(cx.property(image, key)));
         cx.disks_mut().check(now, stall_timeout, slow_threshold);
-        let of_metadata = cx.disks().verdict(cx.quorum_config().dir);
-        for dir in replicas.storage().dirs() {
-            let health = &mut self.dirs[usize::from(dir.0)];
-            let before = health.report.condition;
-            if replicas.storage().is_online(dir) {
-                health.update(
-                    now,
-                    observe(cx.disks().verdict(dir), of_metadata, replicas.storage().is_full(dir)),
-                    probation,
-                );
-                if health.report.condition != before {
-                    log_change(cx, dir, health.report, probation * health.backoff);
-                }
-            } else {
-                *health = Health::default();
-            }
-        }
+        self.update_dirs(cx, replicas, probation);
         // A directory that is not slow yet shows the controller that its peers are not much slower.
         let is_notable = |dir: &DirReport| {
             dir.condition != DirCondition::Healthy || dir.wait * SLOWER_BY >= slow_threshold
@@ -153,6 +137,27 @@ impl DirHealthMonitor {
         self.send(cx, image, &report);
         if is_behind {
             metadata.hand_over(cx, replicas);
+        }
+    }
+
+    fn update_dirs(&mut self, cx: &mut Context, replicas: &ReplicaManager, probation: Duration) {
+        let now = cx.now();
+        let of_metadata = cx.disks().verdict(cx.quorum_config().dir);
+        for dir in replicas.storage().dirs() {
+            let health = &mut self.dirs[usize::from(dir.0)];
+            let before = health.report.condition;
+            if replicas.storage().is_online(dir) {
+                health.update(
+                    now,
+                    observe(cx.disks().verdict(dir), of_metadata, replicas.storage().is_full(dir)),
+                    probation,
+                );
+                if health.report.condition != before {
+                    log_change(cx, dir, health.report, probation * health.backoff);
+                }
+            } else {
+                *health = Health::default();
+            }
         }
     }
 

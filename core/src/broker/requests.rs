@@ -27,9 +27,12 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
+use klamm_protocol::wire::api::update_features::UpdateFeaturesRequest;
 use klamm_protocol::wire::api::vote::VoteResponse;
+use klamm_protocol::wire::api::write_txn_markers::WriteTxnMarkersRequest;
 use klamm_protocol::{Request, RequestHeader, Response};
 
 impl Broker {
@@ -100,23 +103,13 @@ impl Broker {
         let Origin { token, version, listener } = origin;
         match body {
             // Records and offsets.
-            Request::Produce(body) => api.produce.handle(
-                cx,
-                metadata.image(),
-                replicas,
-                &mut api.verifier,
-                origin,
-                (&body, batches),
-            ),
+            Request::Produce(body) => {
+                let (image, verifier) = (metadata.image(), &mut api.verifier);
+                api.produce.handle(cx, image, replicas, verifier, origin, (&body, batches));
+            }
             Request::Fetch(body) => {
-                api.fetch.handle(
-                    cx,
-                    metadata,
-                    replicas,
-                    &api.admission.throttling,
-                    (origin, restricted),
-                    body,
-                );
+                let throttling = &api.admission.throttling;
+                api.fetch.handle(cx, metadata, replicas, throttling, (origin, restricted), body);
                 api.delete_records.wake();
             }
             Request::ListOffsets(body) => {
@@ -150,13 +143,10 @@ impl Broker {
                 api.client_metrics.on_api_versions(token.conn, &body);
                 cx.reply(token, versions::describe(cx, metadata, origin, &body));
             }
-            Request::Metadata(body) => api.topic_metadata.submit(
-                cx,
-                metadata.image(),
-                &self.fetchers,
-                (origin, restricted),
-                body,
-            ),
+            Request::Metadata(body) => {
+                let sender = (origin, restricted);
+                api.topic_metadata.submit(cx, metadata.image(), &self.fetchers, sender, body);
+            }
             Request::DescribeCluster(body) => {
                 let advertised = advertised_controller(cx, metadata.image(), listener);
                 let response =
@@ -185,36 +175,19 @@ impl Broker {
 
             // Client metrics.
             Request::GetTelemetrySubscriptions(body) => {
-                let response = api.client_metrics.get_subscriptions(
-                    cx,
-                    metadata.image(),
-                    Client::of(&api.connections, token, &header),
-                    &body,
-                );
+                let client = Client::of(&api.connections, token, &header);
+                let response =
+                    api.client_metrics.get_subscriptions(cx, metadata.image(), client, &body);
                 cx.reply(token, response);
             }
             Request::PushTelemetry(body) => {
-                let response = api.client_metrics.push(
-                    cx,
-                    metadata.image(),
-                    Client::of(&api.connections, token, &header),
-                    &body,
-                );
+                let client = Client::of(&api.connections, token, &header);
+                let response = api.client_metrics.push(cx, metadata.image(), client, &body);
                 cx.reply(token, response);
             }
 
             // Groups.
-            Request::FindCoordinator(body) => {
-                if let Some(topic) =
-                    find_coordinator::needed_topic(metadata.image(), version, &body)
-                {
-                    api.auto_create.create(cx, metadata, replicas, &[topic.to_owned()]);
-                }
-                let cluster =
-                    ClusterView::new(cx, metadata.image(), replicas, &self.fetchers, listener);
-                let response = find_coordinator::find(&cluster, &mut self.groups, version, body);
-                cx.reply(token, response);
-            }
+            Request::FindCoordinator(body) => self.find_coordinator(origin, body),
             Request::JoinGroup(_)
             | Request::SyncGroup(_)
             | Request::Heartbeat(_)
@@ -231,14 +204,10 @@ impl Broker {
             | Request::ShareGroupDescribe(_)
             | Request::StreamsGroupDescribe(_)
             | Request::AlterShareGroupOffsets(_)
-            | Request::DeleteShareGroupOffsets(_) => self.groups.handle(
-                cx,
-                metadata.image(),
-                replicas,
-                (token, api.connections.peer_ip(token.conn), restricted),
-                header,
-                body,
-            ),
+            | Request::DeleteShareGroupOffsets(_) => {
+                let sender = (token, api.connections.peer_ip(token.conn), restricted);
+                self.groups.handle(cx, metadata.image(), replicas, sender, header, body);
+            }
             Request::StreamsGroupHeartbeat(body) => {
                 self.streams_heartbeat(token, restricted, header, *body)
             }
@@ -249,12 +218,8 @@ impl Broker {
             Request::DescribeShareGroupOffsets(body) => {
                 let with =
                     &mut Components { cx, metadata, replicas, persister: &mut self.persister };
-                api.share_offsets.handle(
-                    with,
-                    self.groups.coordinator(),
-                    (token, restricted),
-                    body,
-                );
+                let groups = self.groups.coordinator();
+                api.share_offsets.handle(with, groups, (token, restricted), body);
             }
             Request::InitializeShareGroupState(_)
             | Request::ReadShareGroupState(_)
@@ -277,24 +242,11 @@ impl Broker {
             Request::DescribeTransactions(body) => {
                 self.coordinate(origin, CoordinatorRequest::describe(body))
             }
-            Request::TxnOffsetCommit(body) => offsets::commit(
-                cx,
-                metadata.image(),
-                replicas,
-                &mut self.groups,
-                &mut api.verifier,
-                origin,
-                body,
-            ),
-            Request::WriteTxnMarkers(body) => {
-                let targets = MarkerTargets {
-                    image: metadata.image(),
-                    replicas,
-                    groups: &mut self.groups,
-                    verifier: &mut api.verifier,
-                };
-                api.markers.handle(cx, targets, token, header.client_id, body);
+            Request::TxnOffsetCommit(body) => {
+                let (groups, verifier) = (&mut self.groups, &mut api.verifier);
+                offsets::commit(cx, metadata.image(), replicas, groups, verifier, origin, body);
             }
+            Request::WriteTxnMarkers(body) => self.write_markers(token, header, body),
             Request::ListTransactions(body) => cx.reply(
                 token,
                 inspect::list_transactions(cx, self.transactions.coordinator(), body),
@@ -358,34 +310,15 @@ impl Broker {
             Request::IncrementalAlterConfigs(body) => {
                 self.plan(token, |planner| planner.incremental_alter_configs(&body))
             }
-            Request::ElectLeaders(body) => controller.change_leaders(
-                cx,
-                metadata,
-                replicas,
-                PlannedChange::Election(token, body),
-            ),
-            Request::AlterPartitionReassignments(body) => controller.change_leaders(
-                cx,
-                metadata,
-                replicas,
-                PlannedChange::Reassignment(token, body),
-            ),
-            Request::UpdateFeatures(body) => {
-                let (mut plan, upgrades_kraft) = features::plan_beside_kraft(
-                    &mut cx.planner(metadata.planned()),
-                    version,
-                    &body,
-                );
-                if upgrades_kraft
-                    && let Err(why) =
-                        metadata.upgrade_kraft_version(cx, replicas, body.validate_only)
-                {
-                    plan = features::kraft_refusal(why);
-                }
-                // Even without records of its own, the response waits until those of the quorum are
-                // committed.
-                self.plan(token, |_| plan);
+            Request::ElectLeaders(body) => {
+                let change = PlannedChange::Election(token, body);
+                controller.change_leaders(cx, metadata, replicas, change);
             }
+            Request::AlterPartitionReassignments(body) => {
+                let change = PlannedChange::Reassignment(token, body);
+                controller.change_leaders(cx, metadata, replicas, change);
+            }
+            Request::UpdateFeatures(body) => self.update_features(origin, &body),
             Request::UnregisterBroker(body) => {
                 self.plan(token, |planner| planner.unregister_broker(&body))
             }
@@ -453,6 +386,42 @@ impl Broker {
         }
     }
 
+    fn find_coordinator(&mut self, origin: Origin, body: FindCoordinatorRequest) {
+        let Self { cx, replicas, metadata, api, fetchers, groups, .. } = self;
+        let Origin { token, version, listener } = origin;
+        if let Some(topic) = find_coordinator::needed_topic(metadata.image(), version, &body) {
+            api.auto_create.create(cx, metadata, replicas, &[topic.to_owned()]);
+        }
+        let cluster = ClusterView::new(cx, metadata.image(), replicas, fetchers, listener);
+        let response = find_coordinator::find(&cluster, groups, version, body);
+        cx.reply(token, response);
+    }
+
+    fn write_markers(&mut self, token: Token, header: RequestHeader, body: WriteTxnMarkersRequest) {
+        let Self { cx, replicas, metadata, api, groups, .. } = self;
+        let targets = MarkerTargets {
+            image: metadata.image(),
+            replicas,
+            groups,
+            verifier: &mut api.verifier,
+        };
+        api.markers.handle(cx, targets, token, header.client_id, body);
+    }
+
+    fn update_features(&mut self, origin: Origin, body: &UpdateFeaturesRequest) {
+        let Self { cx, replicas, metadata, .. } = self;
+        let (mut plan, upgrades_kraft) =
+            features::plan_beside_kraft(&mut cx.planner(metadata.planned()), origin.version, body);
+        if upgrades_kraft
+            && let Err(why) = metadata.upgrade_kraft_version(cx, replicas, body.validate_only)
+        {
+            plan = features::kraft_refusal(why);
+        }
+        // Even without records of its own, the response waits until those of the quorum are
+        // committed.
+        self.plan(origin.token, |_| plan);
+    }
+
     fn streams_heartbeat(
         &mut self,
         token: Token,
@@ -461,18 +430,14 @@ impl Broker {
         body: StreamsGroupHeartbeatRequest,
     ) {
         let Self { cx, replicas, metadata, api, groups, .. } = self;
-        let (caller, group, authorizer) = (
-            caller(token, api.connections.peer_ip(token.conn), &header),
-            body.group_id.clone(),
-            cx.authorizer().clone(),
-        );
+        let caller = caller(token, api.connections.peer_ip(token.conn), &header);
+        let group = body.group_id.clone();
+        let authorizer = cx.authorizer().clone();
         let denial = |topics: &[_]| {
             streams_topics::denial(&authorizer, metadata.image(), restricted, topics)
         };
-        let (obstacle, mut missing) = (
-            |topics: &[_]| denial(topics).or_else(|| api.streams_topics.failure(&group)),
-            Vec::new(),
-        );
+        let obstacle = |topics: &[_]| denial(topics).or_else(|| api.streams_topics.failure(&group));
+        let mut missing = Vec::new();
         groups.run(cx, metadata.image(), replicas, |groups, now| {
             missing = groups.streams_heartbeat(now, caller, body, &obstacle, metadata.image())
         });

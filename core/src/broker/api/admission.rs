@@ -85,8 +85,8 @@ impl Admission {
         // A request that was to be forwarded comes here again if this node becomes the active
         // controller.
         let earlier = self.amendments.remove(&origin.token);
-        let (mut rejected, mut redaction) =
-            (earlier.map_or_else(|| Rejected::new(version), |earlier| earlier.rejected), None);
+        let mut rejected =
+            earlier.map_or_else(|| Rejected::new(version), |earlier| earlier.rejected);
         if let (Sender::Client(identity), None) = (sender, &request.forwarded_for)
             && let Some(configs) =
                 self.security_configs.screen(cx, metadata, identity, request, &mut rejected)
@@ -96,33 +96,23 @@ impl Admission {
         let is_local = matches!(&request.body, Request::IncrementalAlterConfigs(body) if log_level::is_requested(body));
         // The controller authorizes what is forwarded.
         let must_forward = !metadata.is_active() && is_forwarded(api) && !is_local;
+        let mut redaction = None;
         let mut verdict: Verdict = Ok(());
-        if let Some(identity) = sender.restricted(cx).filter(|_| !must_forward) {
+        if !must_forward && let Some(identity) = sender.restricted(cx) {
             let name = api.name();
             redaction =
                 Redaction::of(&request.body).map(|redaction| (redaction, identity.clone(), name));
-            verdict = authorize(
-                &mut Access::new(cx, metadata, identity, name),
-                origin,
-                request,
-                &mut rejected,
-            );
+            let access = &mut Access::new(cx, metadata, identity, name);
+            verdict = authorize(access, origin, request, &mut rejected);
         }
         if let Sender::Client(identity) = sender {
-            self.throttling.on_request(
-                cx,
-                metadata,
-                (origin, identity),
-                request,
-                &mut rejected,
-                verdict.is_ok(),
-            );
+            let sender = (origin, identity);
+            let is_allowed = verdict.is_ok();
+            self.throttling.on_request(cx, metadata, sender, request, &mut rejected, is_allowed);
         }
         if redaction.is_some() || !rejected.is_empty() {
-            self.amendments.insert(
-                origin.token,
-                Amendment { redaction: redaction.filter(|_| verdict.is_ok()), rejected },
-            );
+            let redaction = if verdict.is_ok() { redaction } else { None };
+            self.amendments.insert(origin.token, Amendment { redaction, rejected });
         }
         let rejection = match verdict {
             Err(code) => {
@@ -131,21 +121,8 @@ impl Admission {
                     denial => denial,
                 }
             }
-            Ok(()) if api.is_share_group() && !metadata.image().has_share_groups() => {
-                error_response(
-                    &request.body,
-                    version,
-                    ErrorCode::UNSUPPORTED_VERSION,
-                    Some("Share groups need the feature share.version=1."),
-                )
-            }
-            Ok(()) if api.is_streams_group() && !metadata.image().has_streams_groups() => {
-                error_response(
-                    &request.body,
-                    version,
-                    ErrorCode::UNSUPPORTED_VERSION,
-                    Some("Streams groups need the feature streams.version=1."),
-                )
+            Ok(()) if let Some(why) = missing_feature(metadata.image(), api) => {
+                error_response(&request.body, version, ErrorCode::UNSUPPORTED_VERSION, Some(why))
             }
             Ok(()) if must_forward => return Ruling::Forward,
             Ok(()) if is_local => None,
@@ -337,4 +314,15 @@ impl Changes {
 
 fn config_bytes(resource: &str, name: &str, value: &str) -> usize {
     CONFIG_OVERHEAD + resource.len() + name.len() + value.len()
+}
+
+/// The error message for an API whose feature the cluster has not enabled.
+fn missing_feature(image: &Image, api: ApiKey) -> Option<&'static str> {
+    if api.is_share_group() && !image.has_share_groups() {
+        Some("Share groups need the feature share.version=1.")
+    } else if api.is_streams_group() && !image.has_streams_groups() {
+        Some("Streams groups need the feature streams.version=1.")
+    } else {
+        None
+    }
 }

@@ -311,7 +311,7 @@ impl Authentication {
                 {
                     self.credentials.insert((user.clone(), scram), credential.clone());
                 }
-                self.take(cx, origin, *attempt, step);
+                self.apply_step(cx, origin, *attempt, step);
             }
             State::WithoutSasl | State::Authenticated { .. } => {
                 let why = "SaslAuthenticate request received after successful authentication";
@@ -358,21 +358,19 @@ impl Authentication {
         if let Some(State::Verifying { attempt, origin, authorization_id }) =
             self.sessions.get(&conn).map(|session| &session.state)
         {
-            self.take(cx, *origin, *attempt, Step::after_verification(outcome, authorization_id));
+            self.apply_step(
+                cx,
+                *origin,
+                *attempt,
+                Step::after_verification(outcome, authorization_id),
+            );
         }
     }
 
-    fn take(&mut self, cx: &mut Context, origin: Origin, attempt: Attempt, step: Step) {
+    fn apply_step(&mut self, cx: &mut Context, origin: Origin, attempt: Attempt, step: Step) {
         let (conn, mechanism) = (origin.token.conn, attempt.mechanism);
         let session = self.sessions.get_mut(&conn).expect("the caller has found it");
-        let respond = |cx: &mut Context, message: String, session_lifetime_ms| {
-            let response = SaslAuthenticateResponse {
-                auth_bytes: message.into(),
-                session_lifetime_ms,
-                ..Default::default()
-            };
-            cx.reply(origin.token, response);
-        };
+
         match step {
             Step::Challenge { message, next } => {
                 // Not every client acknowledges the error.
@@ -380,7 +378,7 @@ impl Authentication {
                     session.audit_failure(cx, (mechanism.name(), None, reason));
                 }
                 session.state = State::Exchanging(attempt, next);
-                respond(cx, message, 0);
+                cx.reply(origin.token, success_response(message, None));
             }
             Step::Verify { token, authorization_id } => {
                 session.state = State::Verifying { attempt, origin, authorization_id };
@@ -397,26 +395,16 @@ impl Authentication {
                     "Cannot change principals during re-authentication from User.{}: User.{user}",
                     session.identity.name()
                 );
-                self.take(
-                    cx,
-                    origin,
-                    attempt,
-                    Step::Rejected {
-                        user: Some(user),
-                        message,
-                        reason: "not the user of the session".to_owned(),
-                    },
-                );
+                let reason = "not the user of the session".to_owned();
+                let step = Step::Rejected { user: Some(user), message, reason };
+                self.apply_step(cx, origin, attempt, step);
             }
             Step::Accepted { user, message, expires } => {
                 if attempt.is_reauthentication {
                     probe!("a connection re-authenticates");
                 }
-                let lifetime = lifetime(
-                    cx,
-                    self.config.listeners[&session.listener].session_max(mechanism),
-                    expires,
-                );
+                let session_max = self.config.listeners[&session.listener].session_max(mechanism);
+                let lifetime = lifetime(cx, session_max, expires);
                 session.identity = Identity::user(&user, session.identity.ip());
                 session.state = State::Authenticated {
                     mechanism,
@@ -424,13 +412,7 @@ impl Authentication {
                 };
                 cx.security_counts_mut().logins += 1;
                 cx.emit(Effect::Security(SecurityEvent::Authenticated { conn }));
-                respond(
-                    cx,
-                    message,
-                    lifetime.map_or(0, |lifetime| {
-                        i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX)
-                    }),
-                );
+                cx.reply(origin.token, success_response(message, lifetime));
             }
             Step::Rejected { user, message, reason } => {
                 let message = if attempt.is_reauthentication {
@@ -524,6 +506,16 @@ fn lifetime(
     let of_token =
         token_expires.map(|expires| ms(expires.0.saturating_sub(cx.time().for_tokens().0).max(1)));
     session_max.into_iter().chain(of_token).min()
+}
+
+fn success_response(message: String, lifetime: Option<Duration>) -> SaslAuthenticateResponse {
+    let session_lifetime_ms =
+        lifetime.map_or(0, |it| i64::try_from(it.as_millis()).unwrap_or(i64::MAX));
+    SaslAuthenticateResponse {
+        auth_bytes: message.into(),
+        session_lifetime_ms,
+        ..Default::default()
+    }
 }
 
 fn error_response(error_code: ErrorCode, message: String) -> Response {

@@ -82,6 +82,28 @@ impl Search {
     }
 }
 
+/// The offset below which the sender may read, by its isolation level.
+fn readable_end(leader: &Leader, body: &ListOffsetsRequest) -> Offset {
+    if body.isolation_level == 1 { leader.stable() } else { leader.high() }
+}
+
+fn list_offset(
+    image: &Image,
+    replicas: &ReplicaManager,
+    (id, leader): (PartitionId, &Leader),
+    version: i16,
+    body: &ListOffsetsRequest,
+    timestamp: Timestamp,
+) -> Result<Listed, ErrorCode> {
+    if body.replica_id.0 < 0 {
+        list_for_client(replicas, id, leader, readable_end(leader, body), version, timestamp)
+    } else if replicas.awaits_sync_for(image, id, (body.replica_id, -1)) {
+        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+    } else {
+        list_for_replica(leader, timestamp)
+    }
+}
+
 /// A response under construction.
 #[derive(Clone, Debug, Default)]
 struct PendingList {
@@ -121,8 +143,9 @@ impl ListOffsetsHandler {
         origin: Origin,
         body: &ListOffsetsRequest,
     ) {
-        let (mut pending, mut answered, duplicates) =
-            (PendingList::default(), SortedSet::new(), duplicate_partitions(body));
+        let mut pending = PendingList::default();
+        let mut answered = SortedSet::new();
+        let duplicates = duplicate_partitions(body);
         for topic in &body.topics {
             let before = pending.partitions.len();
             for request in &topic.partitions {
@@ -134,26 +157,15 @@ impl ListOffsetsHandler {
                 } else {
                     continue;
                 };
-                let end = |leader: &Leader| {
-                    if body.isolation_level == 1 { leader.stable() } else { leader.high() }
-                };
                 let list = |id, leader| {
-                    if body.replica_id.0 >= 0
-                        && replicas.awaits_sync_for(image, id, (body.replica_id, -1))
-                    {
-                        Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
-                    } else if body.replica_id.0 >= 0 {
-                        list_for_replica(leader, request.timestamp)
-                    } else {
-                        list_for_client(
-                            replicas,
-                            id,
-                            leader,
-                            end(leader),
-                            origin.version,
-                            request.timestamp,
-                        )
-                    }
+                    list_offset(
+                        image,
+                        replicas,
+                        (id, leader),
+                        origin.version,
+                        body,
+                        request.timestamp,
+                    )
                 };
                 let mut response = ListOffsetsPartitionResponse {
                     partition_index: request.partition_index,
@@ -162,13 +174,12 @@ impl ListOffsetsHandler {
                 let wants_cleaned = body.replica_id.0 >= 0
                     && request.timestamp == CLEANED_TIMESTAMP
                     && !duplicates.contains(&key);
-                if let Some(log) = wants_cleaned
-                    .then(|| replicas.log(replicas.resolve(image, key.0, key.1)?))
-                    .flatten()
+                if wants_cleaned
+                    && let Some(id) = replicas.resolve(image, key.0, key.1)
+                    && let Some(log) = replicas.log(id)
                 {
-                    pending
-                        .partitions
-                        .push(ListOffsetsPartitionResponse { offset: log.cleaned(), ..response });
+                    response.offset = log.cleaned();
+                    pending.partitions.push(response);
                     continue;
                 }
                 match leader.and_then(|(id, leader)| Ok((id, leader, list(id, leader)?))) {
@@ -177,18 +188,18 @@ impl ListOffsetsHandler {
                             (epoch, Timestamp::NONE, offset)
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
-                        let may_bisect = request.timestamp.0 == MAX_TIMESTAMP
-                            && guard!(MaxTimestampDeleted, otherwise.is_none());
-                        let (at, max) =
-                            (pending.partitions.len(), may_bisect.then(|| MaxTimestamp::new(time)));
+                        let is_max =
+                            guard!(MaxTimestampDeleted, request.timestamp.0 == MAX_TIMESTAMP);
+                        let may_bisect = is_max && otherwise.is_none();
+
                         let search = Search {
                             token: origin.token,
-                            at,
+                            at: pending.partitions.len(),
                             id,
                             epoch: leader.epoch,
-                            until: end(leader),
+                            until: readable_end(leader, body),
                             high: leader.high(),
-                            max,
+                            max: may_bisect.then(|| MaxTimestamp::new(time)),
                             deadline: search_deadline(cx, image, body.timeout_ms),
                         };
                         self.searches.insert(search.start(cx, replicas, time), search);

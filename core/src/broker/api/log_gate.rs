@@ -102,10 +102,10 @@ impl LogGate {
         };
         let mut waits = Vec::new();
         visit_logs(image, request, |id, wait| {
-            let written = follows_writes.then(|| replicas.leader(id)).flatten();
+            let written = if follows_writes { replicas.leader(id) } else { None };
             let wait = written.map_or(wait, |leader| Wait::HighWatermark(id, leader.log.end()));
             if wait.is_pending(cx, image, replicas) && may_describe(id) {
-                waits.extend([wait]);
+                waits.push(wait);
             }
         });
         if required!(LogNotAwaited, waits.is_empty()) {
@@ -188,74 +188,52 @@ fn visit_logs(image: &Image, request: &QueuedRequest, mut visit: impl FnMut(Part
                      id: Uuid,
                      indexes: &mut dyn Iterator<Item = PartitionIndex>| {
         let topic = image.topic(name).map_or(id, |topic| topic.id);
-        indexes.map(|index| PartitionId { topic, index }).for_each(|id| visit(id, wait(id)));
+        for index in indexes {
+            let id = PartitionId { topic, index };
+            visit(id, wait(id));
+        }
     };
     match &request.body {
         Request::Produce(body) => {
-            body.topic_data.iter().for_each(|t| {
-                topic(
-                    Wait::Leader,
-                    &t.name,
-                    t.topic_id,
-                    &mut t.partition_data.iter().map(|p| p.index),
-                )
-            });
+            for t in &body.topic_data {
+                let mut indexes = t.partition_data.iter().map(|p| p.index);
+                topic(Wait::Leader, &t.name, t.topic_id, &mut indexes);
+            }
         }
         Request::Fetch(body) if body.replica_id.0 < 0 && body.replica_state.replica_id.0 < 0 => {
-            body.topics.iter().for_each(|t| {
-                topic(
-                    Wait::Leader,
-                    &t.topic,
-                    t.topic_id,
-                    &mut t.partitions.iter().map(|p| p.partition),
-                )
-            });
+            for t in &body.topics {
+                let mut indexes = t.partitions.iter().map(|p| p.partition);
+                topic(Wait::Leader, &t.topic, t.topic_id, &mut indexes);
+            }
         }
         Request::ListOffsets(body) => {
-            body.topics.iter().for_each(|t| {
-                topic(
-                    Wait::Leader,
-                    &t.name,
-                    Uuid::ZERO,
-                    &mut t.partitions.iter().map(|p| p.partition_index),
-                )
-            });
+            for t in &body.topics {
+                let mut indexes = t.partitions.iter().map(|p| p.partition_index);
+                topic(Wait::Leader, &t.name, Uuid::ZERO, &mut indexes);
+            }
         }
         Request::OffsetForLeaderEpoch(body) => {
-            body.topics.iter().for_each(|t| {
-                topic(
-                    Wait::Leader,
-                    &t.topic,
-                    Uuid::ZERO,
-                    &mut t.partitions.iter().map(|p| p.partition),
-                )
-            });
+            for t in &body.topics {
+                let mut indexes = t.partitions.iter().map(|p| p.partition);
+                topic(Wait::Leader, &t.topic, Uuid::ZERO, &mut indexes);
+            }
         }
         Request::DeleteRecords(body) => {
-            body.topics.iter().for_each(|t| {
-                topic(
-                    Wait::Leader,
-                    &t.name,
-                    Uuid::ZERO,
-                    &mut t.partitions.iter().map(|p| p.partition_index),
-                )
-            });
+            for t in &body.topics {
+                let mut indexes = t.partitions.iter().map(|p| p.partition_index);
+                topic(Wait::Leader, &t.name, Uuid::ZERO, &mut indexes);
+            }
         }
         Request::AlterReplicaLogDirs(body) => {
-            let topics = body.dirs.iter().flat_map(|dir| &dir.topics);
-            topics.for_each(|t| {
-                topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partitions.iter().copied())
-            });
+            for t in body.dirs.iter().flat_map(|dir| &dir.topics) {
+                topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut t.partitions.iter().copied());
+            }
         }
         Request::DescribeProducers(body) => {
-            body.topics.iter().for_each(|t| {
-                topic(
-                    Wait::AnyReplica,
-                    &t.name,
-                    Uuid::ZERO,
-                    &mut t.partition_indexes.iter().copied(),
-                )
-            });
+            for t in &body.topics {
+                let mut indexes = t.partition_indexes.iter().copied();
+                topic(Wait::AnyReplica, &t.name, Uuid::ZERO, &mut indexes);
+            }
         }
         _ => {}
     }

@@ -40,7 +40,9 @@ impl SecurityConfigs {
         request: &mut QueuedRequest,
         rejected: &mut Rejected,
     ) -> Option<Properties> {
-        let (api, mut is_seen, mut unvalidated) = (request.header.api.name(), false, None);
+        let api = request.header.api.name();
+        let mut is_seen = false;
+        let mut unvalidated = None;
         let invalid = |why: String| Refusal::new(ErrorCode::INVALID_REQUEST, why);
         let before = |resource: &Resource| metadata.image().properties(resource);
         let mut check = |resource: &Resource, after: &dyn Fn() -> Result<Properties, Refusal>| {
@@ -94,27 +96,7 @@ impl SecurityConfigs {
         if unvalidated.is_some() && request.validation.is_none() {
             return unvalidated;
         }
-        macro_rules! reject {
-            ($body:ident, $Request:ident) => {
-                for (resource, refusal) in
-                    std::mem::take(&mut $body.resources).into_iter().zip(refusals)
-                {
-                    match refusal {
-                        Some(it) => rejected.add(
-                            $Request { resources: vec![resource], validate_only: false },
-                            it.code,
-                            it.message.as_deref(),
-                        ),
-                        None => $body.resources.push(resource),
-                    }
-                }
-            };
-        }
-        if let Request::IncrementalAlterConfigs(body) = &mut request.body {
-            reject!(body, IncrementalAlterConfigsRequest);
-        } else if let Request::AlterConfigs(body) = &mut request.body {
-            reject!(body, AlterConfigsRequest);
-        }
+        reject_resources(&mut request.body, refusals, rejected);
         None
     }
 
@@ -161,4 +143,33 @@ impl SecurityConfigs {
 fn one_broker(kind: i8, name: &str) -> Option<Resource> {
     (kind == ResourceKind::Broker.wire() && !name.is_empty())
         .then(|| Resource { kind: ResourceKind::Broker, name: name.to_owned() })
+}
+
+/// Moves each resource that has a refusal from the request to `rejected`.
+fn reject_resources(
+    request: &mut Request,
+    refusals: Vec<Option<Refusal>>,
+    rejected: &mut Rejected,
+) {
+    macro_rules! reject {
+        ($body:ident, $Request:ident) => {
+            for (resource, refusal) in
+                std::mem::take(&mut $body.resources).into_iter().zip(refusals)
+            {
+                match refusal {
+                    Some(it) => rejected.add(
+                        $Request { resources: vec![resource], validate_only: false },
+                        it.code,
+                        it.message.as_deref(),
+                    ),
+                    None => $body.resources.push(resource),
+                }
+            }
+        };
+    }
+    if let Request::IncrementalAlterConfigs(body) = request {
+        reject!(body, IncrementalAlterConfigsRequest);
+    } else if let Request::AlterConfigs(body) = request {
+        reject!(body, AlterConfigsRequest);
+    }
 }

@@ -148,7 +148,8 @@ pub(crate) fn describe(
     version: i16,
     body: &MetadataRequest,
 ) -> (MetadataResponse, Vec<String>) {
-    let (image, config, mut to_create) = (cluster.image, cluster.cx.config(), Vec::new());
+    let (image, config) = (cluster.image, cluster.cx.config());
+    let mut to_create = Vec::new();
     let known = |topic| describe_topic(cluster, version, topic);
     let mut topics: Vec<MetadataResponseTopic> = match select(version, body) {
         Ok(Selection::All) => image.topics().map(known).collect(),
@@ -180,27 +181,12 @@ pub(crate) fn describe(
             topics
         }
         // Kafka then says nothing about the cluster either.
-        Err(error_code) => {
-            let failed = |t: &MetadataRequestTopic| MetadataResponseTopic {
-                error_code,
-                name: Some(t.name.clone().unwrap_or_default()),
-                topic_id: t.topic_id,
-                ..Default::default()
-            };
-            return (
-                MetadataResponse {
-                    topics: body.topics.iter().flatten().map(failed).collect(),
-                    ..Default::default()
-                },
-                to_create,
-            );
-        }
+        Err(code) => return (error_response(body, code), to_create),
     };
     if body.include_topic_authorized_operations {
-        topics
-            .iter_mut()
-            .filter(|t| t.name.is_some())
-            .for_each(|t| t.topic_authorized_operations = TOPIC_OPERATIONS);
+        for topic in topics.iter_mut().filter(|topic| topic.name.is_some()) {
+            topic.topic_authorized_operations = TOPIC_OPERATIONS;
+        }
     }
     let broker = |node: Node<'_>| MetadataResponseBroker {
         node_id: node.id,
@@ -220,6 +206,19 @@ pub(crate) fn describe(
         response.cluster_authorized_operations = CLUSTER_OPERATIONS;
     }
     (response, to_create)
+}
+
+fn error_response(body: &MetadataRequest, error_code: ErrorCode) -> MetadataResponse {
+    let failed = |topic: &MetadataRequestTopic| MetadataResponseTopic {
+        error_code,
+        name: Some(topic.name.clone().unwrap_or_default()),
+        topic_id: topic.topic_id,
+        ..Default::default()
+    };
+    MetadataResponse {
+        topics: body.topics.iter().flatten().map(failed).collect(),
+        ..Default::default()
+    }
 }
 
 fn describe_topic(cluster: &ClusterView<'_>, version: i16, topic: &Topic) -> MetadataResponseTopic {

@@ -198,16 +198,14 @@ impl Fetcher {
             let checking = self.source_checks.get(id).and_then(SourceCheck::fetch_offset);
             let last_fetched_epoch =
                 log.epochs().latest().filter(|_| checking.is_none()).unwrap_or(LeaderEpoch(-1));
-            let (offset, leader_epoch, is_corrupt) =
-                (log.end(), follower.epoch, partition.damage.is_some());
             let position = Position {
-                offset,
+                offset: log.end(),
                 checking,
-                leader_epoch,
+                leader_epoch: follower.epoch,
                 last_fetched_epoch,
                 log_start,
                 is_full,
-                is_corrupt,
+                is_corrupt: partition.damage.is_some(),
             };
             if self.delayed.contains(id)
                 || self.detached.contains(id)
@@ -226,23 +224,25 @@ impl Fetcher {
                 return true;
             }
             *sent = Some(position);
-            let partition = FetchPartition {
-                partition: id.index,
-                current_leader_epoch: follower.epoch,
-                fetch_offset: checking.unwrap_or(log.end()),
-                last_fetched_epoch,
-                log_start_offset: log_start,
-                partition_max_bytes: if is_full {
-                    0
-                } else {
-                    cx.config().replica_fetch_max_bytes.max(1)
-                },
-                klamm_is_corrupt: is_corrupt,
-                ..Default::default()
-            };
-            changed.push((*id, partition));
+            changed.push((*id, position.to_request(cx, *id)));
             log_start < log.start()
         });
         (changed, postponed)
+    }
+}
+
+impl Position {
+    fn to_request(self, cx: &Context, id: PartitionId) -> FetchPartition {
+        let max_bytes = if self.is_full { 0 } else { cx.config().replica_fetch_max_bytes.max(1) };
+        FetchPartition {
+            partition: id.index,
+            current_leader_epoch: self.leader_epoch,
+            fetch_offset: self.checking.unwrap_or(self.offset),
+            last_fetched_epoch: self.last_fetched_epoch,
+            log_start_offset: self.log_start,
+            partition_max_bytes: max_bytes,
+            klamm_is_corrupt: self.is_corrupt,
+            ..Default::default()
+        }
     }
 }

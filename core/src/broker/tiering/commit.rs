@@ -88,6 +88,31 @@ fn relate(log: &Log, manifest: &Manifest) -> Relation {
     )
 }
 
+/// The manifest that was `found` in the bucket, or else a new one.
+fn initial_manifest(
+    cx: &Context,
+    replicas: &ReplicaManager,
+    id: PartitionId,
+    log: &Log,
+    (origin, lineage): (Origin, u64),
+    found: Option<Manifest>,
+) -> Manifest {
+    // Only a manifest on which no local retention can have relied may give up records. Under
+    // another URL, that is unknown.
+    let is_first_bucket = cx
+        .bucket_url()
+        .is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
+    let is_provisional = is_first_bucket && lineage == 0 && replicas.bucket_start(id).is_none();
+    let mut manifest = match found {
+        Some(manifest) => manifest,
+        None if is_provisional => Manifest::provisional(log.start()),
+        None => Manifest::empty(replicas.recorded_start(id)),
+    };
+    let is_lost = manifest.rebuilt().is_some() && manifest.segments().is_empty();
+    manifest.set_provisional(is_provisional && (manifest.is_provisional() || is_lost));
+    manifest
+}
+
 /// Another cluster may have uploaded other records at the offsets that `log` has. An empty log is
 /// new, and continues after the bucket's records.
 fn take_over(
@@ -106,6 +131,14 @@ fn take_over(
         manifest.truncate(start);
     }
     manifest.adopt(lineage, epoch);
+}
+
+fn warn_of_untiered(cx: &mut Context, log: &Log, end: Offset, start: Offset) {
+    cx.warn(format!(
+        "{}: the log now starts at {start}, because offsets {end} to {start} were deleted before \
+         it was tiered",
+        log.name()
+    ));
 }
 
 /// Whether a restore may still be copying the partition's segments.
@@ -270,9 +303,10 @@ impl Tiering {
                 })
             }
             Step::ListSegments if !self.owner.may_write(cx) => Err(NOT_WRITABLE.to_owned()),
-            Step::ListSegments => listed(outcome, dir.segments())
-                .map(|names| self.delete_orphans(cx, replicas, id, &names))
-                .map(|()| None),
+            Step::ListSegments => listed(outcome, dir.segments()).map(|names| {
+                self.delete_orphans(cx, replicas, id, &names);
+                None
+            }),
         };
         match next {
             Ok(Some((op, step))) => self.commits.insert(cx.remote(op), (attempt, step)),
@@ -291,8 +325,8 @@ impl Tiering {
         found: Option<Manifest>,
         lost: Option<RemoteSegment>,
     ) -> Result<Option<Update>, String> {
-        let (writer, lineage) =
-            (self.writers.get_mut(&id).expect("the attempt is current"), self.owner.lineage());
+        let writer = self.writers.get_mut(&id).expect("the attempt is current");
+        let lineage = self.owner.lineage();
         let (dir, epoch) = (writer.dir, writer.epoch);
         if writer.loaded_from != self.owner.ownership() {
             probe!("a manifest is loaded again, because it may be from another bucket");
@@ -321,19 +355,7 @@ impl Tiering {
             self.restart(cx, id);
             return Ok(None);
         };
-        // Only a manifest on which no local retention can have relied may give up records. Under
-        // another URL, that is unknown.
-        let is_first_bucket = cx
-            .bucket_url()
-            .is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
-        let is_provisional = is_first_bucket && lineage == 0 && replicas.bucket_start(id).is_none();
-        let mut manifest = match found {
-            Some(manifest) => manifest,
-            None if is_provisional => Manifest::provisional(log.start()),
-            None => Manifest::empty(replicas.recorded_start(id)),
-        };
-        let is_lost = manifest.rebuilt().is_some() && manifest.segments().is_empty();
-        manifest.set_provisional(is_provisional && (manifest.is_provisional() || is_lost));
+        let mut manifest = initial_manifest(cx, replicas, id, log, (origin, lineage), found);
         if manifest.lineage() != lineage {
             take_over(cx, &mut manifest, log, lineage, epoch);
         }
@@ -350,14 +372,10 @@ impl Tiering {
             cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
         }
         drop_replaced(cx, &mut manifest, log, lost);
-        let (start, recorded) =
-            (manifest.start_with(log.start()), replicas.next_manifest_start(id));
+        let start = manifest.start_with(log.start());
+        let recorded = replicas.next_manifest_start(id);
         if manifest.end().max(recorded) < start {
-            let (name, end) = (log.name(), manifest.end());
-            cx.warn(format!(
-                "{name}: the log now starts at {start}, because offsets {end} to {start} were \
-                 deleted before it was tiered"
-            ));
+            warn_of_untiered(cx, log, manifest.end(), start);
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
         writer.has_compared = relate(log, &manifest) == Relation::Continues;
@@ -367,10 +385,8 @@ impl Tiering {
             probe!("a leader serves after an unclean election before it can claim the manifest");
             self.continue_manifest(cx, image, replicas, id);
         }
-        Ok(replicas
-            .manifest(id)
-            .filter(|_| may_write)
-            .map(|manifest| manifest.claim(epoch, start.max(recorded))))
+        let manifest = if may_write { replicas.manifest(id) } else { None };
+        Ok(manifest.map(|manifest| manifest.claim(epoch, start.max(recorded))))
     }
 
     /// Returns the listing that verifies a written manifest.

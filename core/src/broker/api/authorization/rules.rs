@@ -14,9 +14,13 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::topic::name;
+use klamm_protocol::wire::api::add_partitions_to_txn::AddPartitionsToTxnRequest;
 use klamm_protocol::wire::api::create_topics::CreateTopicsRequest;
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::offset_commit::OffsetCommitRequest;
+use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
+use klamm_protocol::wire::api::sync_group::SyncGroupRequest;
 use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitRequest;
 use std::collections::BTreeSet;
 
@@ -148,13 +152,9 @@ pub(crate) fn authorize(
             reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
                 .topic(Op::DELETE, &topic.name))
         }
-        Request::InitProducerId(body) => match &body.transactional_id {
-            Some(id) => require(access.transactional_id(Op::WRITE, id), TRANSACTION)?,
-            None => require(
-                may_write_somewhere(access) || access.cluster(Op::IDEMPOTENT_WRITE),
-                CLUSTER,
-            )?,
-        },
+        Request::InitProducerId(body) => {
+            init_producer_id(access, body.transactional_id.as_deref())?
+        }
 
         // Everybody may send these. Their responses are redacted.
         Request::ApiVersions(_) | Request::Metadata(_) | Request::ListGroups(_) => {}
@@ -167,25 +167,11 @@ pub(crate) fn authorize(
         // Groups.
         Request::FindCoordinator(body) => find_coordinator(access, version, body, rejected)?,
         Request::JoinGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
-        Request::SyncGroup(body) => {
-            let names_protocol =
-                version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
-            require(
-                access.group(Op::READ, &body.group_id),
-                if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL },
-            )?;
-        }
+        Request::SyncGroup(body) => sync_group(access, version, body)?,
         Request::Heartbeat(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::LeaveGroup(body) => require(access.group(Op::READ, &body.group_id), GROUP)?,
         Request::ConsumerGroupHeartbeat(body) => {
-            require(access.group(Op::READ, &body.group_id), GROUP)?;
-            require(
-                body.subscribed_topic_names
-                    .iter()
-                    .flatten()
-                    .all(|topic| access.topic(Op::DESCRIBE, topic)),
-                TOPIC,
-            )?;
+            group_heartbeat(access, &body.group_id, body.subscribed_topic_names.as_deref())?
         }
         Request::DescribeGroups(body) => {
             reject_unless!(rejected, body.groups, GROUP, None, |group| access
@@ -201,20 +187,7 @@ pub(crate) fn authorize(
             reject_unless!(rejected, body.groups_names, GROUP, None, |group| access
                 .group(Op::DELETE, group));
         }
-        Request::OffsetCommit(body) => {
-            require(access.group(Op::READ, &body.group_id), GROUP)?;
-            for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
-                reject_unless!(rejected, body.topics, code, None, |topic| {
-                    let is_unknown = version >= 10 && access.topic_name(topic.topic_id).is_none();
-                    !is_unknown
-                        && (code != TOPIC
-                            || access
-                                .topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id))
-                                .is_none())
-                });
-            }
-            require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
-        }
+        Request::OffsetCommit(body) => offset_commit(access, version, body, rejected)?,
         // The topics are checked in the response.
         Request::OffsetFetch(body) if version < 8 => {
             require(access.group(Op::DESCRIBE, &body.group_id), GROUP)?
@@ -230,22 +203,7 @@ pub(crate) fn authorize(
         }
 
         // Streams groups. `streams_topics` checks the creation of internal topics.
-        Request::StreamsGroupHeartbeat(body) => {
-            require(access.group(Op::READ, &body.group_id), GROUP)?;
-            let mut topics = body
-                .topology
-                .iter()
-                .flat_map(|topology| &topology.subtopologies)
-                .flat_map(|it| it.topics());
-            let is_usable =
-                |topic: &str| name::validate(topic).is_ok() && !name::is_internal(topic);
-            // The coordinator rejects such a topology, with a message that names the topic.
-            require(
-                !topics.clone().all(is_usable)
-                    || topics.all(|topic| access.topic(Op::DESCRIBE, topic)),
-                TOPIC,
-            )?;
-        }
+        Request::StreamsGroupHeartbeat(body) => streams_group_heartbeat(access, body)?,
         Request::StreamsGroupDescribe(body) => {
             reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
                 .group(Op::DESCRIBE, group))
@@ -254,14 +212,7 @@ pub(crate) fn authorize(
         // Share groups. The handlers check the topics of sessions, and those whose offsets are
         // described.
         Request::ShareGroupHeartbeat(body) => {
-            require(access.group(Op::READ, &body.group_id), GROUP)?;
-            require(
-                body.subscribed_topic_names
-                    .iter()
-                    .flatten()
-                    .all(|topic| access.topic(Op::DESCRIBE, topic)),
-                TOPIC,
-            )?;
+            group_heartbeat(access, &body.group_id, body.subscribed_topic_names.as_deref())?
         }
         Request::ShareGroupDescribe(body) => {
             reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
@@ -318,21 +269,7 @@ pub(crate) fn authorize(
         Request::AddPartitionsToTxn(_) if version >= 4 => {
             require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?
         }
-        Request::AddPartitionsToTxn(body) => {
-            require(
-                access.transactional_id(Op::WRITE, &body.v3_and_below_transactional_id),
-                TRANSACTION,
-            )?;
-            reject_unless!(rejected, body.v3_and_below_topics, TOPIC, None, |topic| access
-                .topic(Op::WRITE, &topic.name));
-            if !rejected.is_empty() {
-                let image = access.metadata.image();
-                reject_unless!(rejected, body.v3_and_below_topics, UNKNOWN_TOPIC, None, |topic| {
-                    image.topic(&topic.name).is_some()
-                });
-                return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
-            }
-        }
+        Request::AddPartitionsToTxn(body) => add_partitions_to_txn(access, body, rejected)?,
         Request::AddOffsetsToTxn(body) => {
             require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
             require(access.group(Op::READ, &body.group_id), GROUP)?;
@@ -340,13 +277,7 @@ pub(crate) fn authorize(
         Request::EndTxn(body) => {
             require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?
         }
-        Request::TxnOffsetCommit(body) => {
-            require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
-            require(access.group(Op::READ, &body.group_id), GROUP)?;
-            reject_unless!(rejected, body.topics, TOPIC, None, |topic| access
-                .topic(Op::READ, &topic.name));
-            require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)?;
-        }
+        Request::TxnOffsetCommit(body) => txn_offset_commit(access, body, rejected)?,
         Request::WriteTxnMarkers(_) => require(
             access.allows_cluster(Op::ALTER) || access.cluster(Op::CLUSTER_ACTION),
             CLUSTER,
@@ -463,6 +394,95 @@ fn find_coordinator(
         resource,
         key
     ));
+    Ok(())
+}
+
+fn init_producer_id(access: &mut Access<'_>, transactional_id: Option<&str>) -> Verdict {
+    match transactional_id {
+        Some(id) => require(access.transactional_id(Op::WRITE, id), TRANSACTION),
+        None => {
+            require(may_write_somewhere(access) || access.cluster(Op::IDEMPOTENT_WRITE), CLUSTER)
+        }
+    }
+}
+
+fn sync_group(access: &mut Access<'_>, version: i16, body: &SyncGroupRequest) -> Verdict {
+    let names_protocol =
+        version < 5 || (body.protocol_type.is_some() && body.protocol_name.is_some());
+    let denial = if names_protocol { GROUP } else { ErrorCode::INCONSISTENT_GROUP_PROTOCOL };
+    require(access.group(Op::READ, &body.group_id), denial)
+}
+
+/// The heartbeat of a consumer group or a share group.
+fn group_heartbeat(access: &mut Access<'_>, group: &str, topics: Option<&[String]>) -> Verdict {
+    require(access.group(Op::READ, group), GROUP)?;
+    require(topics.unwrap_or_default().iter().all(|topic| access.topic(Op::DESCRIBE, topic)), TOPIC)
+}
+
+fn streams_group_heartbeat(
+    access: &mut Access<'_>,
+    body: &StreamsGroupHeartbeatRequest,
+) -> Verdict {
+    require(access.group(Op::READ, &body.group_id), GROUP)?;
+    let mut topics = body
+        .topology
+        .iter()
+        .flat_map(|topology| &topology.subtopologies)
+        .flat_map(|it| it.topics());
+    let is_usable = |topic: &str| name::validate(topic).is_ok() && !name::is_internal(topic);
+    // The coordinator rejects such a topology, with a message that names the topic.
+    require(
+        !topics.clone().all(is_usable) || topics.all(|topic| access.topic(Op::DESCRIBE, topic)),
+        TOPIC,
+    )
+}
+
+fn offset_commit(
+    access: &mut Access<'_>,
+    version: i16,
+    body: &mut OffsetCommitRequest,
+    rejected: &mut Rejected,
+) -> Verdict {
+    require(access.group(Op::READ, &body.group_id), GROUP)?;
+    for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
+        reject_unless!(rejected, body.topics, code, None, |topic| {
+            let is_unknown = version >= 10 && access.topic_name(topic.topic_id).is_none();
+            !is_unknown
+                && (code != TOPIC
+                    || access
+                        .topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id))
+                        .is_none())
+        });
+    }
+    require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)
+}
+
+fn txn_offset_commit(
+    access: &mut Access<'_>,
+    body: &mut TxnOffsetCommitRequest,
+    rejected: &mut Rejected,
+) -> Verdict {
+    require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
+    require(access.group(Op::READ, &body.group_id), GROUP)?;
+    reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
+    require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)
+}
+
+fn add_partitions_to_txn(
+    access: &mut Access<'_>,
+    body: &mut AddPartitionsToTxnRequest,
+    rejected: &mut Rejected,
+) -> Verdict {
+    require(access.transactional_id(Op::WRITE, &body.v3_and_below_transactional_id), TRANSACTION)?;
+    reject_unless!(rejected, body.v3_and_below_topics, TOPIC, None, |topic| access
+        .topic(Op::WRITE, &topic.name));
+    if !rejected.is_empty() {
+        let image = access.metadata.image();
+        reject_unless!(rejected, body.v3_and_below_topics, UNKNOWN_TOPIC, None, |topic| {
+            image.topic(&topic.name).is_some()
+        });
+        return Err(ErrorCode::OPERATION_NOT_ATTEMPTED);
+    }
     Ok(())
 }
 

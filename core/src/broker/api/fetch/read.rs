@@ -65,6 +65,78 @@ impl Locate {
     }
 }
 
+/// Divides the bytes of a response among its partitions, in their order.
+struct ReadPlan {
+    token: Token,
+    /// The bytes that are left.
+    budget: u64,
+    /// Whether no partition has records yet.
+    is_first: bool,
+    locates: Vec<(StoreOp, Locate)>,
+    /// The partitions that were read from the bucket, each with its next offset.
+    remote_reads: Vec<(PartitionId, Offset)>,
+}
+
+impl ReadPlan {
+    /// Puts a partition's records into `data` if they are in memory. Otherwise plans a lookup.
+    fn add(
+        &mut self,
+        Logs { cx, replicas, .. }: &Logs<'_>,
+        reads: &Reads,
+        at: usize,
+        request: &PartitionRequest,
+        (id, log, until): (PartitionId, &Log, Offset),
+        data: &mut PartitionData,
+    ) {
+        let from = request.offset.max(log.start());
+        let limit = u64::from(request.max_bytes).min(self.budget);
+        let local_until = list_aborted(data, log, from, until);
+        if request.offset < from
+            && let RemoteRead::Cached(block) = replicas.remote_read(id, log, request.offset)
+        {
+            let offsets = request.offset..until;
+            if let Some((bytes, next)) =
+                remote::add_block(data, block, offsets, limit, self.is_first)
+            {
+                self.budget = self.budget.saturating_sub(bytes);
+                self.is_first = false;
+                self.remote_reads.push((id, next));
+            }
+            return;
+        }
+        let dir = replicas.table()[&id].dir;
+        match replicas.tails().share(log.id(), from, local_until, limit) {
+            // KIP-74: only the first partition may exceed the limit, by one batch, so that a
+            // consumer always makes progress.
+            Some(cached) if cached.bytes > limit && !self.is_first => {}
+            Some(cached) => {
+                self.budget = self.budget.saturating_sub(cached.bytes);
+                data.records = Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
+                self.is_first &= !has_records(data);
+            }
+            None if reads.abandoned.values().any(|stuck| *stuck == dir) => fail_stalled(data),
+            None => {
+                self.budget -= limit;
+                let loads = guard!(CorruptMetadataSent, id == METADATA && self.is_first);
+                let bytes_max = if loads { LOADED_BYTES_MAX } else { u32::MAX };
+                let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(bytes_max);
+                let locate = Locate {
+                    token: self.token,
+                    at,
+                    id,
+                    max_bytes,
+                    may_exceed: self.is_first,
+                    loads,
+                    dir,
+                    started: cx.now(),
+                };
+                self.locates.push((locate.op(log.id(), from, local_until), locate));
+                self.is_first = false;
+            }
+        }
+    }
+}
+
 /// A response that waits for the store.
 #[derive(Clone, Debug)]
 struct PendingRead {
@@ -126,92 +198,50 @@ impl FetchHandler {
         (token, mut fetch): (Token, Fetch),
         empty: Vec<usize>,
     ) {
-        let mut readable_count = 0;
         // Partitions that became active during the wait were added at the end.
         fetch.partitions.shared_sort_by_key(PartitionRequest::turn);
-        let (logs, mut budget, mut is_first) =
-            (Logs { cx, metadata, replicas }, fetch.max_bytes, true);
-        let (mut partitions, mut locates, mut remote_reads) =
-            (Vec::with_capacity(fetch.partitions.len()), Vec::new(), Vec::new());
+        let logs = Logs { cx, metadata, replicas };
+        let mut plan = ReadPlan {
+            token,
+            budget: fetch.max_bytes,
+            is_first: true,
+            locates: Vec::new(),
+            remote_reads: Vec::new(),
+        };
+        let mut partitions = Vec::with_capacity(fetch.partitions.len());
+        let mut readable_count = 0;
         for (at, request) in fetch.partitions.iter().enumerate() {
             let (mut data, readable) = logs.describe(&fetch, request);
-            let readable = readable.filter(|_| !empty.contains(&at));
-            readable_count += usize::from(readable.is_some());
-            if let Some((id, log, until)) = readable.filter(|_| budget > 0 || is_first) {
-                let (from, limit) =
-                    (request.offset.max(log.start()), u64::from(request.max_bytes).min(budget));
-                let local_until = list_aborted(&mut data, log, from, until);
-                if request.offset < from
-                    && let RemoteRead::Cached(block) = replicas.remote_read(id, log, request.offset)
-                {
-                    if let Some((bytes, next)) =
-                        remote::add_block(&mut data, block, request.offset..until, limit, is_first)
-                    {
-                        (budget, is_first) = (budget.saturating_sub(bytes), false);
-                        remote_reads.push((id, next));
-                    }
-                    partitions.push(data);
-                    continue;
-                }
-                let (log, until) = (log.id(), local_until);
-                let dir = replicas.table()[&id].dir;
-                match replicas.tails().share(log, from, until, limit) {
-                    // KIP-74: only the first partition may exceed the limit, by one batch, so that
-                    // a consumer always makes progress.
-                    Some(cached) if cached.bytes > limit && !is_first => {}
-                    Some(cached) => {
-                        budget = budget.saturating_sub(cached.bytes);
-                        data.records =
-                            Some(Records(cached.pieces.into_iter().map(Chunk::Bytes).collect()));
-                        is_first &= !has_records(&data);
-                    }
-                    None if self.reads.abandoned.values().any(|stuck| *stuck == dir) => {
-                        fail_stalled(&mut data)
-                    }
-                    None => {
-                        budget -= limit;
-                        let loads = guard!(CorruptMetadataSent, id == METADATA && is_first);
-                        let max_bytes = u32::try_from(limit).unwrap_or(u32::MAX).min(if loads {
-                            LOADED_BYTES_MAX
-                        } else {
-                            u32::MAX
-                        });
-                        let locate = Locate {
-                            token,
-                            at,
-                            id,
-                            max_bytes,
-                            may_exceed: is_first,
-                            loads,
-                            dir,
-                            started: cx.now(),
-                        };
-                        locates.push((locate.op(log, from, until), locate));
-                        is_first = false;
-                    }
+            if let Some(readable) = readable
+                && !empty.contains(&at)
+            {
+                readable_count += 1;
+                if plan.budget > 0 || plan.is_first {
+                    plan.add(&logs, &self.reads, at, request, readable, &mut data);
                 }
             }
             partitions.push(data);
         }
-        remote_reads.into_iter().for_each(|(id, next)| replicas.on_remote_read(cx, id, next));
+        let ReadPlan { locates, remote_reads, .. } = plan;
+        for (id, next) in remote_reads {
+            replicas.on_remote_read(cx, id, next);
+        }
         if locates.is_empty() {
             return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);
         }
-        let (locates_in_flight, has_omitted, known_empty) =
-            (locates.len(), readable_count > locates.len(), empty.len());
-        self.reads.pending.insert(
-            token,
-            PendingRead {
-                fetch,
-                partitions,
-                locates_in_flight,
-                oversized: None,
-                has_omitted,
-                empty,
-                known_empty,
-            },
-        );
-        locates.into_iter().for_each(|(op, locate)| self.reads.locates.submit(cx, op, locate));
+        let pending = PendingRead {
+            fetch,
+            partitions,
+            locates_in_flight: locates.len(),
+            oversized: None,
+            has_omitted: readable_count > locates.len(),
+            known_empty: empty.len(),
+            empty,
+        };
+        self.reads.pending.insert(token, pending);
+        for (op, locate) in locates {
+            self.reads.locates.submit(cx, op, locate);
+        }
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
@@ -494,20 +524,10 @@ impl Logs<'_> {
             Lookup::Diverging { epoch, end } => {
                 probe!("a fetch response has a diverging epoch");
                 (data.diverging_epoch.epoch, data.diverging_epoch.end_offset) = (epoch, end);
-                if let Some(leader) = id
-                    .and_then(|id| self.replicas.leader(id))
-                    .filter(|_| fetch.sender.replica.is_some())
+                if let Some(id) = id
+                    && fetch.sender.replica.is_some()
                 {
-                    (data.klamm_epoch_start, data.klamm_has_gaps) =
-                        (leader.epoch_start, leader.log.has_gaps());
-                    let unverified = id
-                        .and_then(|id| self.metadata.image().partition(id))
-                        .map(|state| state.unverified_epoch);
-                    if let Some(LeaderEpoch(first @ 0..)) = unverified {
-                        let before = request.last_fetched_epoch.max(LeaderEpoch(first - 1));
-                        data.klamm_unverified_start =
-                            leader.log.epochs().end_of(before, leader.log.end()).1;
-                    }
+                    self.describe_divergence(id, request, &mut data);
                 }
             }
             Lookup::PreferredReplica(replica) => {
@@ -523,14 +543,29 @@ impl Logs<'_> {
             // As in Kafka, the list is absent if nothing was read.
             Lookup::Remote { is_cached: false } => data.aborted_transactions = None,
             Lookup::Records { .. } | Lookup::Remote { is_cached: true } => {
-                return (
-                    data,
-                    id.zip(source)
-                        .map(|(id, source)| (id, source.log, source.readable_end(&fetch.sender))),
-                );
+                let readable =
+                    id.zip(source).map(|(id, it)| (id, it.log, it.readable_end(&fetch.sender)));
+                return (data, readable);
             }
         }
         (data, None)
+    }
+
+    /// Adds what a diverging follower needs to decide whether it may truncate.
+    fn describe_divergence(
+        &self,
+        id: PartitionId,
+        request: &PartitionRequest,
+        data: &mut PartitionData,
+    ) {
+        let Some(leader) = self.replicas.leader(id) else { return };
+        data.klamm_epoch_start = leader.epoch_start;
+        data.klamm_has_gaps = leader.log.has_gaps();
+        let unverified = self.metadata.image().partition(id).map(|state| state.unverified_epoch);
+        if let Some(LeaderEpoch(first @ 0..)) = unverified {
+            let before = request.last_fetched_epoch.max(LeaderEpoch(first - 1));
+            data.klamm_unverified_start = leader.log.epochs().end_of(before, leader.log.end()).1;
+        }
     }
 }
 

@@ -206,46 +206,40 @@ impl SharePartitions {
         let (partition, leader) =
             with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
         active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
-        let fetched = match Read::plan(
-            leader,
-            partition.config.cleanup.compact,
-            &active.window,
-            &entry.settings,
-            demand,
-        ) {
-            None => Fetched::Nothing,
-            Some(read) if read.from < leader.log.start() => {
-                let (from, now) = (read.from, with.cx.now());
-                let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
-                    RemoteRead::Cached(block) => {
-                        active.acquire(now, &entry.settings, demand, |it| {
-                            read.acquire_remote(block, it)
-                        })
-                    }
-                    RemoteRead::Gap => return Err(ErrorCode::CORRUPT_MESSAGE),
-                    RemoteRead::Pending | RemoteRead::Deleted => Fetched::Nothing,
-                };
-                let next =
-                    active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
-                with.replicas.on_remote_read(with.cx, key.id, next);
-                with.replicas.request_remote(with.cx, key.id, next);
-                fetched
-            }
-            Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
-                Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| {
-                    read.acquire_batches(batches, it)
-                }),
-                None => {
-                    active.is_reading = true;
-                    self.reads.submit(
-                        with.cx,
-                        read.operation(leader, demand),
-                        (key.clone(), active.load, Purpose::Read(token, read)),
-                    );
-                    Fetched::Reading
+        let is_compacted = partition.config.cleanup.compact;
+        let fetched =
+            match Read::plan(leader, is_compacted, &active.window, &entry.settings, demand) {
+                None => Fetched::Nothing,
+                Some(read) if read.from < leader.log.start() => {
+                    let (from, now) = (read.from, with.cx.now());
+                    let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
+                        RemoteRead::Cached(block) => {
+                            active.acquire(now, &entry.settings, demand, |it| {
+                                read.acquire_remote(block, it)
+                            })
+                        }
+                        RemoteRead::Gap => return Err(ErrorCode::CORRUPT_MESSAGE),
+                        RemoteRead::Pending | RemoteRead::Deleted => Fetched::Nothing,
+                    };
+                    let next =
+                        active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
+                    with.replicas.on_remote_read(with.cx, key.id, next);
+                    with.replicas.request_remote(with.cx, key.id, next);
+                    fetched
                 }
-            },
-        };
+                Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
+                    Some(batches) => active.acquire(with.cx.now(), &entry.settings, demand, |it| {
+                        read.acquire_batches(batches, it)
+                    }),
+                    None => {
+                        active.is_reading = true;
+                        let op = read.operation(leader, demand);
+                        let purpose = Purpose::Read(token, read);
+                        self.reads.submit(with.cx, op, (key.clone(), active.load, purpose));
+                        Fetched::Reading
+                    }
+                },
+            };
         self.settle(with, key);
         Ok(fetched)
     }
@@ -323,40 +317,9 @@ impl SharePartitions {
                 entry.activate(state.epoch, Window::new(state.start, &state.batches))
             }
             (&mut Phase::Loading(_, load), Ok(state)) => {
-                match (with.replicas.leader(key.id), entry.settings.reset) {
-                    (None, _) => entry.phase = Phase::Unloaded,
-                    (Some(leader), OffsetReset::Earliest) => entry.activate(
-                        state.epoch,
-                        Window::starting_at(
-                            with.replicas.log_start(key.id, &leader.log).unwrap_or_default(),
-                        ),
-                    ),
-                    // Its high watermark may be below committed records, and its log may end with
-                    // uncommitted ones.
-                    (Some(leader), _) if !leader.knows_its_end() => {
-                        entry.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE)
-                    }
-                    (Some(leader), OffsetReset::Latest) => {
-                        entry.activate(state.epoch, Window::starting_at(leader.high()))
-                    }
-                    (Some(leader), OffsetReset::ByDuration(ms)) => {
-                        let (high, time) = (
-                            leader.high(),
-                            Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0)),
-                        );
-                        let deadline = search_deadline(with.cx, with.metadata.image(), 0);
-                        let ticket = with.replicas.find_time(
-                            with.cx,
-                            key.id,
-                            time,
-                            Offset::ZERO..high,
-                            deadline,
-                        );
-                        return self.reads.insert(
-                            ticket,
-                            (key.clone(), load, Purpose::FindStart(state.epoch, high)),
-                        );
-                    }
+                if let Some((ticket, high)) = entry.reset_start(with, key.id, state.epoch) {
+                    let purpose = Purpose::FindStart(state.epoch, high);
+                    return self.reads.insert(ticket, (key.clone(), load, purpose));
                 }
             }
             (Phase::Loading(..), Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)) => {
@@ -387,15 +350,12 @@ impl SharePartitions {
             (Phase::Active(_), Err(code)) => {
                 let is_fenced =
                     matches!(code, ErrorCode::FENCED_LEADER_EPOCH | ErrorCode::FENCED_STATE_EPOCH);
-                self.unload(
-                    with,
-                    key,
-                    if is_fenced {
-                        ErrorCode::NOT_LEADER_OR_FOLLOWER
-                    } else {
-                        ErrorCode::UNKNOWN_SERVER_ERROR
-                    },
-                );
+                let code = if is_fenced {
+                    ErrorCode::NOT_LEADER_OR_FOLLOWER
+                } else {
+                    ErrorCode::UNKNOWN_SERVER_ERROR
+                };
+                self.unload(with, key, code);
             }
             (Phase::Unloaded | Phase::Failed(_), _) => {}
         }
@@ -546,6 +506,41 @@ impl Phase {
 }
 
 impl Entry {
+    /// Chooses the start offset of a share partition that has none, by `share.auto.offset.reset`.
+    /// If that takes a search by time, returns its ticket and the high watermark.
+    fn reset_start(
+        &mut self,
+        with: &mut Components<'_>,
+        id: PartitionId,
+        state_epoch: i32,
+    ) -> Option<(Ticket, Offset)> {
+        let Some(leader) = with.replicas.leader(id) else {
+            self.phase = Phase::Unloaded;
+            return None;
+        };
+        let high = leader.high();
+        match self.settings.reset {
+            OffsetReset::Earliest => {
+                let start = with.replicas.log_start(id, &leader.log).unwrap_or_default();
+                self.activate(state_epoch, Window::starting_at(start));
+            }
+            // Its high watermark may be below committed records, and its log may end with
+            // uncommitted ones.
+            OffsetReset::Latest | OffsetReset::ByDuration(_) if !leader.knows_its_end() => {
+                self.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE);
+            }
+            OffsetReset::Latest => self.activate(state_epoch, Window::starting_at(high)),
+            OffsetReset::ByDuration(ms) => {
+                let time = Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0));
+                let deadline = search_deadline(with.cx, with.metadata.image(), 0);
+                let ticket =
+                    with.replicas.find_time(with.cx, id, time, Offset::ZERO..high, deadline);
+                return Some((ticket, high));
+            }
+        }
+        None
+    }
+
     fn load(&self) -> Option<u64> {
         match &self.phase {
             Phase::Loading(_, load) => Some(*load),

@@ -18,7 +18,7 @@ const SWEEP: Duration = Duration::from_secs(10);
 /// One bucket and its rate.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Meter {
-    key: u64,
+    pub(super) key: u64,
     per_second: f64,
     burst: Duration,
 }
