@@ -72,7 +72,7 @@ fn join_request(group: &str, member: &str, metadata_bytes: usize) -> JoinGroupRe
 fn join(bench: &mut Bench, version: i16, request: impl Into<Request>) -> JoinGroupResponse {
     let correlation = bench.send(CLIENT, version, request);
     bench.settle();
-    bench.pass(Duration::ZERO);
+    bench.advance(Duration::ZERO);
     answer!(JoinGroup, bench.answer(correlation).expect("no other member is awaited"))
 }
 
@@ -185,7 +185,7 @@ fn members_pending_ids_and_assignments_count_towards_the_size_of_a_group() {
             .count()
     };
     let first = pending(&mut bench);
-    bench.pass(Duration::from_secs(11));
+    bench.advance(Duration::from_secs(11));
     assert!((100..300).contains(&first) && pending(&mut bench) == first, "{first}");
 
     let consumers = |bench: &mut Bench| {
@@ -199,7 +199,7 @@ fn members_pending_ids_and_assignments_count_towards_the_size_of_a_group() {
         E::NONE,
         "a member of a full group rejoins"
     );
-    bench.pass(Duration::from_secs(46));
+    bench.advance(Duration::from_secs(46));
     assert!((15..30).contains(&first) && consumers(&mut bench) == first, "{first}");
 
     let leader = join(&mut bench, 3, join_request("g", "", 10));

@@ -102,7 +102,7 @@ pub(crate) fn ready(fixed: &[(&str, &str)]) -> (Bench, Uuid) {
         ("offsets.topic.num.partitions", "2"),
         ("transaction.state.log.num.partitions", "2"),
     ];
-    let mut bench = Bench::among(&[&base, fixed].concat(), |_| {});
+    let mut bench = Bench::in_cluster(&[&base, fixed].concat(), |_| {});
     bench.ask(
         4,
         FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() },

@@ -167,8 +167,8 @@ fn new_producer_ids_are_throttled_at_the_limits_until_idle_ones_expire() {
         bench.notes.iter().filter(|note| note.contains("rejecting new producer ids")).count(),
         1
     );
-    bench.later(Duration::from_secs(2 * 86_400));
-    bench.pass(Duration::from_secs(30));
+    bench.jump(Duration::from_secs(2 * 86_400));
+    bench.advance(Duration::from_secs(30));
     assert_eq!(produce(&mut bench, 0, 99, 0), E::NONE);
 }
 

@@ -1,4 +1,5 @@
-//! Admin requests through a whole broker: what is answered, when, and what a restart finds.
+//! Admin requests through a whole broker: their responses, their timing, and the state after a
+//! restart.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
@@ -97,7 +98,7 @@ fn requests_wait_until_the_broker_is_registered() {
 }
 
 #[test]
-fn a_topic_is_answered_when_its_logs_are_there_and_its_metadata_is_on_disk() {
+fn create_topics_responds_once_its_logs_exist_and_its_metadata_is_durable() {
     let mut bench = Bench::new(&[]);
     let asked = bench.send(ConnId(1), 7, create_request("t", 2));
     bench.settle_until(|op| matches!(op, StoreOp::Sync { .. }));
@@ -115,7 +116,7 @@ fn a_topic_is_answered_when_its_logs_are_there_and_its_metadata_is_on_disk() {
 }
 
 #[test]
-fn metadata_is_answered_as_each_version_wants_it() {
+fn metadata_follows_the_rules_of_each_version() {
     let mut bench = Bench::new(&[]);
     let id = create(&mut bench, "t", 2);
     let none = MetadataRequest { topics: Some(vec![]), ..Default::default() };
@@ -183,7 +184,7 @@ fn metadata_is_answered_as_each_version_wants_it() {
 }
 
 #[test]
-fn a_topic_that_is_asked_for_is_created_and_told_next_time() {
+fn an_auto_created_topic_appears_in_the_next_metadata_response() {
     let mut bench = Bench::new(&[("num.partitions", "3")]);
     let auto = |name: &str| MetadataRequest { allow_auto_topic_creation: true, ..named(&[name]) };
     let first = metadata(&mut bench, 12, auto("new"));
@@ -216,7 +217,7 @@ fn a_topic_that_is_asked_for_is_created_and_told_next_time() {
 }
 
 #[test]
-fn topics_survive_a_crash_once_they_were_answered() {
+fn acknowledged_topics_survive_a_crash() {
     let mut bench = Bench::new(&[]);
     let id = create(&mut bench, "t", 2);
     create(&mut bench, "gone", 1);
@@ -235,10 +236,10 @@ fn topics_survive_a_crash_once_they_were_answered() {
 }
 
 #[test]
-fn what_a_crash_left_half_done_is_finished() {
+fn a_restart_completes_interrupted_creations_and_deletions() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "old", 1);
-    // Committed, but its log was not made.
+    // Committed, but its log was not created.
     bench.send(ConnId(1), 7, create_request("t", 1));
     bench.settle_until(|op| matches!(op, StoreOp::Create { .. }));
     bench.crash();
@@ -248,7 +249,7 @@ fn what_a_crash_left_half_done_is_finished() {
     bench.settle_until(|op| matches!(op, StoreOp::Delete { .. }));
     bench.crash();
     assert_eq!(bench.folders(), ["__cluster_metadata-0", "t-0"]);
-    // Planned and not committed: it never was.
+    // Proposed but not committed, so it does not exist.
     bench.send(ConnId(1), 7, create_request("never", 1));
     bench.crash();
     assert_eq!(metadata(&mut bench, 12, all()).topics.len(), 1);
@@ -260,7 +261,7 @@ fn a_partition_whose_folder_holds_another_topics_log_is_offline_and_the_log_stay
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 2);
     assert_eq!(bench.produce("t", 0, 3), E::NONE);
-    bench.disown("t-0");
+    bench.change_topic_id("t-0");
     bench.crash();
     assert!(bench.notes.iter().any(|note| note.contains("t-0 is offline")), "{:?}", bench.notes);
     assert_eq!(bench.produce("t", 0, 1), E::KAFKA_STORAGE_ERROR);
@@ -273,7 +274,7 @@ fn a_new_topic_gets_the_folder_of_a_log_that_was_left_in_place() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     assert_eq!(bench.produce("t", 0, 3), E::NONE);
-    bench.disown("t-0");
+    bench.change_topic_id("t-0");
     bench.crash();
     bench.ask(5, delete_request("t"));
     create(&mut bench, "t", 1);
@@ -289,14 +290,14 @@ fn a_new_topic_gets_the_folder_of_a_log_that_was_left_in_place() {
 fn an_empty_log_with_an_unknown_topic_id_is_replaced() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
-    bench.disown("t-0");
+    bench.change_topic_id("t-0");
     bench.crash();
     assert!(bench.notes.iter().any(|note| note.contains("-stray")), "{:?}", bench.notes);
     assert_eq!(bench.produce("t", 0, 1), E::NONE);
 }
 
 #[test]
-fn a_topic_created_again_waits_until_its_old_logs_are_gone() {
+fn a_recreated_topic_waits_until_its_old_logs_are_deleted() {
     let mut bench = Bench::new(&[]);
     let old = create(&mut bench, "t", 1);
     bench.open(ConnId(2));
@@ -310,7 +311,7 @@ fn a_topic_created_again_waits_until_its_old_logs_are_gone() {
 }
 
 #[test]
-fn a_topic_deleted_before_its_logs_are_made_keeps_nobody_waiting() {
+fn deleting_a_topic_before_its_logs_exist_blocks_no_request() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     for (conn, id) in [(2, ConnId(2)), (3, ConnId(3)), (4, ConnId(4))] {
@@ -331,7 +332,7 @@ fn a_topic_deleted_before_its_logs_are_made_keeps_nobody_waiting() {
 }
 
 #[test]
-fn a_topic_that_grows_is_led_at_once() {
+fn added_partitions_have_a_leader_at_once() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     let topics = vec![CreatePartitionsTopic { name: "t".to_owned(), count: 3, assignments: None }];
@@ -344,7 +345,7 @@ fn a_topic_that_grows_is_led_at_once() {
 }
 
 #[test]
-fn producer_ids_never_repeat_whatever_happens() {
+fn producer_ids_never_repeat() {
     let mut bench = Bench::new(&[]);
     let mut seen = std::collections::BTreeSet::new();
     for round in 0..4 {
@@ -377,7 +378,7 @@ fn producer_ids_never_repeat_whatever_happens() {
 }
 
 #[test]
-fn a_producer_id_is_given_only_when_its_block_is_on_disk() {
+fn a_producer_id_is_issued_only_when_its_block_is_durable() {
     let mut bench = Bench::new(&[]);
     let asked = bench.send(
         ConnId(1),
@@ -454,7 +455,7 @@ fn client_metrics_subscriptions_are_limited_also_within_one_request() {
 }
 
 #[test]
-fn settings_are_told_with_their_sources() {
+fn describe_configs_reports_the_source_of_each_value() {
     let mut bench = Bench::new(&[
         ("log.segment.bytes", "1073741824"),
         ("log.retention.hours", "168"),
@@ -463,7 +464,7 @@ fn settings_are_told_with_their_sources() {
     create(&mut bench, "t", 1);
     assert_eq!(describe(&mut bench, 2, "t").configs.len(), 33);
     assert_eq!(setting(&mut bench, "t", "segment.bytes"), ("1073741824".to_owned(), 4));
-    // Kafka 4.3.1 shows hours of the file so: by their value, and as nobody's.
+    // Like Kafka 4.3.1, it shows the hours from the file by their value, without a source.
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("604800000".to_owned(), 5));
     assert_eq!(alter(&mut bench, 4, "", "log.retention.ms", "7"), E::NONE);
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("7".to_owned(), 3));
@@ -510,7 +511,7 @@ fn settings_are_told_with_their_sources() {
     assert_eq!(told("num.partitions"), Some(("1", 5, true)));
     assert_eq!(told("num.io.threads"), Some(("8", 4, false)));
     assert_eq!(told("node.id"), Some(("1", 5, true)));
-    // What has no effect may be set all the same, and is told.
+    // A config without effect can still be set, and is described.
     assert_eq!(alter(&mut bench, 4, "1", "num.io.threads", "16"), E::NONE);
     let threads = describe(&mut bench, 4, "1")
         .configs
@@ -524,7 +525,7 @@ fn settings_are_told_with_their_sources() {
 }
 
 #[test]
-fn what_can_be_configured_is_listed() {
+fn config_resources_are_listed() {
     let mut bench = Bench::new(&[]);
     create(&mut bench, "t", 1);
     let mut list = |types: &[i8]| {
@@ -543,7 +544,7 @@ fn what_can_be_configured_is_listed() {
 }
 
 #[test]
-fn pages_of_partitions_go_on_where_the_last_one_ended() {
+fn describe_topic_partitions_continues_from_its_cursor() {
     let mut bench = Bench::new(&[]);
     for (name, partitions) in [("a", 2), ("b", 3), ("c", 1)] {
         create(&mut bench, name, partitions);
@@ -583,7 +584,7 @@ fn pages_of_partitions_go_on_where_the_last_one_ended() {
 }
 
 #[test]
-fn the_cluster_and_its_folders_are_described() {
+fn the_cluster_and_its_log_directories_are_described() {
     let mut bench = Bench::new(&[("broker.rack", "r1")]);
     create(&mut bench, "t", 2);
     let cluster = answer!(
@@ -654,7 +655,7 @@ fn versions_and_features_are_advertised() {
 }
 
 #[test]
-fn metadata_outlives_every_retention() {
+fn retention_does_not_apply_to_the_metadata_log() {
     let mut bench = Bench::new(&[
         ("log.retention.ms", "1"),
         ("log.roll.ms", "1"),
@@ -662,7 +663,7 @@ fn metadata_outlives_every_retention() {
     ]);
     for name in ["a", "b", "c"] {
         create(&mut bench, name, 1);
-        bench.later(Duration::from_secs(60));
+        bench.jump(Duration::from_secs(60));
     }
     bench.crash();
     assert_eq!(metadata(&mut bench, 12, all()).topics.len(), 3);
@@ -706,7 +707,7 @@ fn records_are_deleted_up_to_the_high_watermark_and_no_further() {
 }
 
 #[test]
-fn nobody_produces_to_what_is_not_theirs() {
+fn produce_to_a_reserved_topic_is_rejected() {
     let mut bench = Bench::new(&[]);
     metadata(
         &mut bench,
@@ -729,9 +730,10 @@ fn a_missing_transactional_id_is_reported_before_invalid_records() {
     );
 }
 
-/// Else, after a crash, the new log would begin where the old one did, without the records below.
+/// Otherwise, after a crash, the new log would start at the old one's log start offset, and lose
+/// the records below it.
 #[test]
-fn where_a_log_began_is_forgotten_before_a_new_one_has_its_name() {
+fn a_recreated_log_does_not_inherit_the_old_log_start_offset() {
     let mut bench = Bench::new(&[]);
     bench.ask(7, create_request("t", 1));
     assert_eq!(bench.produce("t", 0, 5), E::NONE);

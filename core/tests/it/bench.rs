@@ -1,5 +1,4 @@
-//! One broker over a store in memory that does what it is told, when it is told: what the core
-//! decides is seen effect by effect.
+//! One broker over an in-memory store that the test steps, so that each effect can be observed.
 
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
@@ -34,7 +33,7 @@ struct MemoryLog {
     batches: Vec<Batch>,
     /// Batches that survive a crash.
     synced: usize,
-    /// Where it begins: what is below was deleted.
+    /// The log start offset.
     start: Offset,
 }
 
@@ -77,25 +76,25 @@ pub(crate) struct Bench {
     pub(crate) config: BrokerConfig,
     logs: BTreeMap<LogId, MemoryLog>,
     ops: VecDeque<(Ticket, StoreOp)>,
-    /// An operation that takes long: those behind it are done meanwhile.
+    /// An operation that is held. Later ones complete meanwhile.
     held: Option<(Ticket, StoreOp)>,
     saved: BTreeMap<(DirId, String), Bytes>,
-    /// Where each log was to be made.
-    homes: BTreeMap<LogId, DirId>,
-    /// The directories that are broken.
+    /// The directory in which each log was to be created.
+    log_dirs: BTreeMap<LogId, DirId>,
+    /// The failed directories.
     broken: BTreeSet<DirId>,
     /// The directory where no small file can be saved.
     full: Option<DirId>,
     /// The folder whose next append finds no room.
     refuses_append: Option<String>,
-    /// The topic of whose logs nothing can be loaded.
+    /// The topic whose logs cannot be loaded.
     unreadable: Option<&'static str>,
     /// Each process has a seed of its own.
     seed: u64,
     pub(crate) replies: Vec<(ConnId, CorrelationId, Response)>,
     pub(crate) notes: Vec<String>,
     pub(crate) halted: Option<String>,
-    /// Whom it has asked something.
+    /// The peers that it has called.
     pub(crate) called: Vec<Peer>,
     pub(crate) security: Vec<SecurityEvent>,
     /// The record checks that it has asked for.
@@ -107,7 +106,7 @@ pub(crate) struct Bench {
 }
 
 pub(crate) const CLIENT: ConnId = ConnId(1);
-/// Where another node comes in.
+/// The connection of another node.
 pub(crate) const NODE: ConnId = ConnId(2);
 
 pub(crate) fn endpoint(name: &str, port: u16) -> Endpoint {
@@ -122,21 +121,21 @@ impl Bench {
         bench
     }
 
-    /// The same, with nothing done by the store yet.
+    /// The same, before the store has run any operation.
     pub(crate) fn cold(fixed: &[(&str, &str)]) -> Self {
         let config = Self::config(fixed, &["/data"]);
         Self::of(Config::new(config))
     }
 
-    /// A node that others join by its second listener, with two log directories, booted. `change`
-    /// may alter what it is told.
-    pub(crate) fn among(fixed: &[(&str, &str)], change: impl FnOnce(&mut Config)) -> Self {
+    /// A booted node with a controller listener and two log directories. `change` may modify its
+    /// config.
+    pub(crate) fn in_cluster(fixed: &[(&str, &str)], change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Self::config(fixed, &["/data", "/more"]);
         config.controllers = vec![endpoint("CONTROLLER", 9093)];
         let mut config = Config::new(config);
         change(&mut config);
         let mut bench = Self::of(config);
-        bench.node_comes_in();
+        bench.connect_node();
         bench.settle();
         bench
     }
@@ -164,7 +163,7 @@ impl Bench {
             ops: VecDeque::new(),
             held: None,
             saved: BTreeMap::new(),
-            homes: BTreeMap::new(),
+            log_dirs: BTreeMap::new(),
             broken: BTreeSet::new(),
             full: None,
             refuses_append: None,
@@ -184,8 +183,8 @@ impl Bench {
         bench
     }
 
-    /// Another node connects to the quorum's listener.
-    fn node_comes_in(&mut self) {
+    /// Connects another node to the controller listener.
+    fn connect_node(&mut self) {
         self.input(Input::Opened {
             conn: NODE,
             listener: ListenerId(1),
@@ -238,9 +237,9 @@ impl Bench {
     pub(crate) fn step(&mut self) -> bool {
         let Some((ticket, op)) = self.ops.pop_front() else { return false };
         if let StoreOp::Create { log, dir, .. } = &op {
-            self.homes.insert(*log, *dir);
+            self.log_dirs.insert(*log, *dir);
         }
-        if matches!(&op, StoreOp::Delete { log, .. } if !self.homes.contains_key(log)) {
+        if matches!(&op, StoreOp::Delete { log, .. } if !self.log_dirs.contains_key(log)) {
             // A replica that is offline from the start has no log in the store.
             self.input(Input::Stored { ticket, outcome: Err(StoreFault::Gone) });
             return true;
@@ -248,7 +247,7 @@ impl Bench {
         let dir = self.dir_of(&op);
         let is_unmade = matches!(&op, StoreOp::Delete { log, .. } if !self.logs.contains_key(log));
         let outcome = if self.broken.contains(&dir) && is_unmade {
-            // The store knows no log that it could not make.
+            // The store has no log whose creation has failed.
             Err(StoreFault::Gone)
         } else if self.broken.contains(&dir) {
             Err(StoreFault::Offline { dir, why: "broken".to_owned() })
@@ -273,22 +272,22 @@ impl Bench {
         from < log.base() || self.unreadable.is_some_and(|topic| log.name.starts_with(topic))
     }
 
-    /// The time that the broker is told.
+    /// The time that is passed to the broker.
     pub(crate) fn now(&self) -> Now {
         self.now
     }
 
-    /// How much the store has to do.
+    /// The number of queued store operations.
     pub(crate) fn outstanding(&self) -> usize {
         self.ops.len()
     }
 
-    /// Lets the store do everything.
+    /// Runs all store operations.
     pub(crate) fn settle(&mut self) {
         while self.step() {}
     }
 
-    /// Lets the store do what comes before the first operation that `stop` names.
+    /// Runs the store operations before the first one that `stop` selects.
     pub(crate) fn settle_until(&mut self, stop: impl Fn(&StoreOp) -> bool) {
         while self.ops.front().is_some_and(|(_, op)| !stop(op)) {
             self.step();
@@ -296,22 +295,21 @@ impl Bench {
         assert!(!self.ops.is_empty(), "the store was never asked for that");
     }
 
-    /// Lets the store do everything but the first operation that `slow` names: that takes until it
-    /// is let go.
+    /// Runs all store operations, but holds the first one that `slow` selects until it is released.
     pub(crate) fn hold(&mut self, slow: impl Fn(&StoreOp) -> bool) {
         self.settle_until(slow);
         self.held = self.ops.pop_front();
         self.settle();
     }
 
-    /// Lets the store do what was held, and everything else.
-    pub(crate) fn let_go(&mut self) {
+    /// Runs the held operation and all others.
+    pub(crate) fn stop_holding(&mut self) {
         self.ops.push_front(self.held.take().expect("something is held"));
         self.settle();
     }
 
-    /// Lets time pass, deadline by deadline; the store is quick.
-    pub(crate) fn pass(&mut self, by: Duration) {
+    /// Advances time, deadline by deadline. Store operations complete at once.
+    pub(crate) fn advance(&mut self, by: Duration) {
         let end = self.now.at.after(by);
         while let Some((at, _)) = self.broker.deadline().filter(|(at, _)| *at <= end) {
             self.set_clock(at.max(self.now.at));
@@ -344,7 +342,7 @@ impl Bench {
             | StoreOp::FindTime { log, .. }
             | StoreOp::Truncate { log, .. }
             | StoreOp::Reopen { log }
-            | StoreOp::Delete { log, .. } => self.homes[log],
+            | StoreOp::Delete { log, .. } => self.log_dirs[log],
         }
     }
 
@@ -386,7 +384,7 @@ impl Bench {
             StoreOp::Load { log, from, until, .. } => {
                 let inside =
                     |b: &&Batch| b.header().next_offset() > from && b.header().base_offset < until;
-                // One at a time, so that whoever loads must go on.
+                // One batch at a time, so that the caller must continue loading.
                 Stored::Loaded(
                     self.logs[&log].batches.iter().filter(inside).take(1).cloned().collect(),
                 )
@@ -467,12 +465,12 @@ impl Bench {
         correlation
     }
 
-    /// Sends a request and lets the store do everything; the answer.
+    /// Sends a request, runs the store, and returns the response.
     pub(crate) fn ask(&mut self, version: i16, body: impl Into<Request>) -> Response {
         self.ask_by(CLIENT, version, body)
     }
 
-    /// The same by another connection.
+    /// The same on another connection.
     pub(crate) fn ask_by(
         &mut self,
         conn: ConnId,
@@ -491,8 +489,8 @@ impl Bench {
         self.now.wall.0 += ms;
     }
 
-    /// Lets the wall clock and the other one go on, and the store do everything.
-    pub(crate) fn later(&mut self, by: Duration) {
+    /// Advances both clocks in one step, and runs the store.
+    pub(crate) fn jump(&mut self, by: Duration) {
         let wall =
             Timestamp(self.now.wall.0 + i64::try_from(by.as_millis()).expect("not that long"));
         self.now = Now { at: self.now.at.after(by), wall };
@@ -519,7 +517,7 @@ impl Bench {
 
     fn produce_by(&mut self, identity: Identity, named: &[(&str, i32, i32)]) -> ProduceResponse {
         let (request, batches) = self.records(identity, named);
-        self.carried(9, request, batches)
+        self.call_produce(9, request, batches)
     }
 
     fn records(
@@ -558,7 +556,7 @@ impl Bench {
         let mut builder = BatchBuilder::new(Compression::None, None);
         builder.push(self.now.wall, &Payload::default());
         let request = self.records(identity, &[(topic, 0, 1)]).0;
-        self.carried(9, request, vec![Ok(builder.finish_transactional(identity))]).responses[0]
+        self.call_produce(9, request, vec![Ok(builder.finish_transactional(identity))]).responses[0]
             .partition_responses[0]
             .error_code
     }
@@ -577,7 +575,7 @@ impl Bench {
             topic_data: vec![topic],
             ..Default::default()
         };
-        self.carried(13, request, vec![Ok(builder.finish(Identity::NONE))]).responses[0]
+        self.call_produce(13, request, vec![Ok(builder.finish(Identity::NONE))]).responses[0]
             .partition_responses[0]
             .error_code
     }
@@ -585,7 +583,7 @@ impl Bench {
     /// Sends one record to a topic's first partition with acks=all, and leaves the store alone.
     pub(crate) fn begin_produce(&mut self, topic: &str) -> CorrelationId {
         let (request, batches) = self.records(Identity::NONE, &[(topic, 0, 1)]);
-        self.carry(CLIENT, 9, request, batches)
+        self.send_produce(CLIENT, 9, request, batches)
     }
 
     /// Sends a batch with these timestamps to `t-0`, and leaves the store alone.
@@ -600,10 +598,10 @@ impl Bench {
         times.iter().for_each(|time| builder.push(Timestamp(*time), &Payload::default()));
         let request =
             ProduceRequest { acks, timeout_ms, ..self.records(Identity::NONE, &[("t", 0, 1)]).0 };
-        self.carry(conn, 9, request, vec![Ok(builder.finish(Identity::NONE))])
+        self.send_produce(conn, 9, request, vec![Ok(builder.finish(Identity::NONE))])
     }
 
-    fn carry(
+    fn send_produce(
         &mut self,
         conn: ConnId,
         version: i16,
@@ -618,13 +616,13 @@ impl Bench {
         correlation
     }
 
-    fn carried(
+    fn call_produce(
         &mut self,
         version: i16,
         request: ProduceRequest,
         batches: Vec<Result<Batch, BadBatch>>,
     ) -> ProduceResponse {
-        let correlation = self.carry(CLIENT, version, request, batches);
+        let correlation = self.send_produce(CLIENT, version, request, batches);
         self.settle();
         match self.answer(correlation) {
             Some(Response::Produce(body)) => body,
@@ -632,17 +630,17 @@ impl Bench {
         }
     }
 
-    /// The operator wants the node to stop.
+    /// Requests a shutdown.
     pub(crate) fn stop(&mut self) {
         self.input(Input::Stop);
     }
 
-    /// Why it has ended, if it has.
+    /// Why the broker has halted, if it has.
     pub(crate) fn halted(&self) -> Option<&str> {
         self.halted.as_deref()
     }
 
-    /// The answer to a request, if it has come.
+    /// The response to a request, if it has arrived.
     pub(crate) fn answer(&mut self, correlation: CorrelationId) -> Option<Response> {
         let at = self.replies.iter().position(|(_, c, _)| *c == correlation)?;
         Some(self.replies.remove(at).2)
@@ -653,14 +651,14 @@ impl Bench {
         self.logs.values().filter(|log| log.name == name).map(|log| log.dir.0).collect()
     }
 
-    /// A folder turns out to be of another topic.
-    pub(crate) fn disown(&mut self, name: &str) {
+    /// Gives a folder the id of another topic.
+    pub(crate) fn change_topic_id(&mut self, name: &str) {
         self.logs.values_mut().find(|log| log.name == name).expect("its log").topic =
             Uuid([0xee; 16]);
     }
 
-    /// Somebody copies a log, without records, to another directory.
-    pub(crate) fn double(&mut self, name: &str, dir: u16) {
+    /// Copies a log, without its records, to another directory.
+    pub(crate) fn duplicate_log(&mut self, name: &str, dir: u16) {
         let topic = self.logs.values().find(|log| log.name == name).expect("its log").topic;
         let copy = MemoryLog {
             dir: DirId(dir),
@@ -673,22 +671,22 @@ impl Bench {
         self.logs.insert(LogId(u64::MAX), copy);
     }
 
-    /// The second directory cannot be used any more, or can again: the next start sees that.
-    pub(crate) fn break_second(&mut self, is_broken: bool) {
-        self.break_dirs(if is_broken { &[1] } else { &[] });
+    /// Fails or repairs the second directory, from the next startup on.
+    pub(crate) fn fail_second_dir(&mut self, is_broken: bool) {
+        self.fail_dirs(if is_broken { &[1] } else { &[] });
     }
 
-    /// The same of these directories, and of no others.
-    pub(crate) fn break_dirs(&mut self, dirs: &[u16]) {
+    /// Fails exactly these directories, from the next startup on.
+    pub(crate) fn fail_dirs(&mut self, dirs: &[u16]) {
         self.broken = dirs.iter().copied().map(DirId).collect();
     }
 
-    /// Nothing can be loaded of a topic's logs, or it can again.
+    /// Starts or stops failing the loads of a topic's logs.
     pub(crate) fn refuse_loads(&mut self, topic: Option<&'static str>) {
         self.unreadable = topic;
     }
 
-    /// No small file can be saved in a directory, or they can again.
+    /// Starts or stops refusing small files in a directory.
     pub(crate) fn fill(&mut self, dir: Option<u16>) {
         self.full = dir.map(DirId);
     }
@@ -715,7 +713,7 @@ impl Bench {
         &self.saved[&(DirId(0), path.to_owned())]
     }
 
-    /// A byte in the midst of a small file rots.
+    /// Corrupts a byte in the middle of a small file.
     pub(crate) fn damage(&mut self, path: &str) {
         let mut bytes = self.file(path).to_vec();
         let middle = bytes.len() / 2;
@@ -745,13 +743,13 @@ impl Bench {
             .map(|(at, bytes)| (at, Producers::decode(bytes.clone()).expect("whole")))
     }
 
-    /// Where a log begins.
+    /// The log start offset of a log.
     pub(crate) fn start_of(&mut self, folder: &str) -> Offset {
         self.named(folder).start
     }
 
-    /// Only so many batches of a log were on the disk.
-    pub(crate) fn cut(&mut self, folder: &str, batches: usize) {
+    /// Keeps only this many batches of a log on disk.
+    pub(crate) fn truncate(&mut self, folder: &str, batches: usize) {
         self.named(folder).synced = batches;
     }
 
@@ -784,7 +782,7 @@ impl Bench {
                 state: Ok(log.recovered(snapshot)),
             };
             dirs[usize::from(log.dir.0)].logs.push(found);
-            self.homes.insert(id, log.dir);
+            self.log_dirs.insert(id, log.dir);
             self.logs.insert(id, log);
         }
         self.seed += 1;
@@ -800,7 +798,7 @@ impl Bench {
     }
 }
 
-/// The body of an answer, which must be of that kind.
+/// The body of a response, which must be of this API.
 #[macro_export]
 macro_rules! answer {
     ($kind:ident, $answer:expr) => {

@@ -28,7 +28,7 @@ fn has_note(trio: &Trio, text: &str) -> bool {
 }
 
 #[test]
-fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_named() {
+fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_reported() {
     // One of them is the active controller.
     for node in 1..=3 {
         for restarts in [false, true] {
@@ -43,7 +43,7 @@ fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_named() {
                 trio.kill(node);
                 trio.start(node);
             }
-            trio.pass(6 * CHECKS);
+            trio.advance(6 * CHECKS);
             assert_eq!(topics.map(|topic| trio.ends(trio.leader(topic), topic)), [[0, 4, 4, 4]; 6]);
             assert!(
                 has_note(
@@ -56,14 +56,14 @@ fn a_leader_whose_clock_is_days_ahead_deletes_nothing_and_is_named() {
             assert_eq!(trio.broker(node).view().alerts(), [Alert::ClockSkew]);
 
             trio.set_clock_error(node, 0);
-            trio.pass(CHECKS);
+            trio.advance(CHECKS);
             assert_eq!(trio.broker(node).view().alerts(), []);
         }
     }
 }
 
 #[test]
-fn what_a_leader_stamps_while_its_clock_is_years_behind_lasts_for_the_retention() {
+fn records_stamped_by_a_clock_that_is_years_behind_are_retained() {
     let mut trio = Trio::new(FAST);
     (1..=3).for_each(|node| trio.set_clock_error(node, 20_000 * DAY_MS));
     trio.create("t", 3, &[("message.timestamp.type", "LogAppendTime")]);
@@ -72,7 +72,7 @@ fn what_a_leader_stamps_while_its_clock_is_years_behind_lasts_for_the_retention(
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
     let start_after = |trio: &mut Trio, days: i64| {
         (1..=3).for_each(|node| trio.set_clock_error(node, (20_000 + days) * DAY_MS));
-        trio.pass(CHECKS);
+        trio.advance(CHECKS);
         trio.ends(leader, "t")[0]
     };
     assert_eq!([0, 6, 8].map(|days| start_after(&mut trio, days)), [0, 0, 4]);
@@ -101,7 +101,7 @@ fn create(bench: &mut Bench, retention_ms: &str) {
 }
 
 fn start(bench: &mut Bench) -> Offset {
-    bench.pass(CHECKS);
+    bench.advance(CHECKS);
     let view = bench.broker.view();
     view.partitions()
         .find(|partition| &*partition.topic == "t")
@@ -122,10 +122,10 @@ fn a_lone_node_deletes_nothing_until_a_jump_has_lasted_for_a_day() {
             }
             assert_eq!(start(&mut bench), Offset(0));
             assert_eq!(bench.broker.view().alerts(), [Alert::ClockJump]);
-            bench.later(8 * HOUR);
+            bench.jump(8 * HOUR);
         }
         // This store has no file times, so after a restart the records count as just appended.
-        bench.later(if restarts { 24 * HOUR } else { Duration::ZERO });
+        bench.jump(if restarts { 24 * HOUR } else { Duration::ZERO });
         assert_eq!(start(&mut bench), Offset(3));
         assert_eq!(bench.broker.view().alerts(), []);
     }
@@ -135,7 +135,7 @@ fn a_lone_node_deletes_nothing_until_a_jump_has_lasted_for_a_day() {
 fn restarts_and_a_busy_metadata_log_do_not_prolong_a_probation() {
     let mut bench = Bench::new(&[FAST[0], ("log.clock.jump.probation.ms", "14400000")]);
     bench.step_clock(30 * DAY_MS);
-    bench.pass(CHECKS);
+    bench.advance(CHECKS);
     for step in 1..=5 * 12 {
         let topics = vec![CreatableTopic {
             name: format!("t{step}"),
@@ -144,11 +144,11 @@ fn restarts_and_a_busy_metadata_log_do_not_prolong_a_probation() {
             ..Default::default()
         }];
         bench.ask(7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
-        bench.later(HOUR / 12);
-        bench.later(Duration::from_secs(1));
+        bench.jump(HOUR / 12);
+        bench.jump(Duration::from_secs(1));
         if step % 18 == 0 {
             bench.crash();
-            bench.pass(CHECKS);
+            bench.advance(CHECKS);
         }
         if step == 45 {
             assert_eq!(bench.broker.view().alerts(), [Alert::ClockJump]);
@@ -168,9 +168,9 @@ fn records_with_old_timestamps_stay_for_the_retention_or_a_day() {
         bench.settle();
         let response = answer!(Produce, bench.answer(correlation).expect("it is acknowledged"));
         assert_eq!(response.responses[0].partition_responses[0].error_code, E::NONE);
-        bench.later(hours * HOUR - 2 * CHECKS);
+        bench.jump(hours * HOUR - 2 * CHECKS);
         assert_eq!(start(&mut bench), Offset(0));
-        bench.later(2 * CHECKS);
+        bench.jump(2 * CHECKS);
         assert_eq!(start(&mut bench), Offset(1));
     }
 }
@@ -228,12 +228,12 @@ fn offsets_and_transactional_ids_expire_by_the_clusters_time() {
     let mut trio = Trio::new(COORDINATORS);
     trio.create("t", 3, &[]);
     use_coordinators(|topic, version, request| {
-        trio.pass(CHECKS);
+        trio.advance(CHECKS);
         trio.ask(topic.map_or(1, |topic| trio.leader(topic)), version, request)
     });
     let mut left_after = |errors: [i64; 3]| {
         (1..=3).zip(errors).for_each(|(node, days)| trio.set_clock_error(node, days * DAY_MS));
-        trio.pass(6 * CHECKS);
+        trio.advance(6 * CHECKS);
         (1..=3).map(|node| coordinated(trio.broker(node))).sum::<usize>()
     };
     let errors = [[8, 0, 0], [0; 3], [0, 8, 0], [0; 3], [0, 0, 8], [0; 3], [8; 3]];
@@ -247,8 +247,8 @@ fn a_lone_node_keeps_offsets_and_transactional_ids_during_a_probation() {
     use_coordinators(|_, version, request| bench.ask(version, request));
     bench.step_clock(30 * DAY_MS);
     let left = [Duration::ZERO, 23 * HOUR, 2 * HOUR].map(|time| {
-        bench.later(time);
-        bench.pass(6 * CHECKS);
+        bench.jump(time);
+        bench.advance(6 * CHECKS);
         coordinated(&bench.broker)
     });
     assert_eq!(left, [2, 2, 0]);

@@ -1,4 +1,4 @@
-//! One broker in a cluster: the test plays the other nodes, by the listener of the quorum.
+//! One broker in a cluster. The test acts as the other nodes, on the controller listener.
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
@@ -68,7 +68,7 @@ struct Pair {
 
 impl Pair {
     fn new(fixed: &[(&str, &str)]) -> Self {
-        let mut pair = Self { bench: Bench::among(fixed, |_| ()), epoch: -1 };
+        let mut pair = Self { bench: Bench::in_cluster(fixed, |_| ()), epoch: -1 };
         pair.register(&[("PLAINTEXT", 9092)]);
         pair
     }
@@ -98,11 +98,11 @@ impl Pair {
         let response = answer!(BrokerRegistration, self.bench.ask_by(NODE, 4, request));
         assert_eq!(response.error_code, E::NONE);
         self.epoch = response.broker_epoch;
-        assert!(!self.beat());
+        assert!(!self.heartbeat());
     }
 
     /// A heartbeat of the other broker; whether it is fenced.
-    fn beat(&mut self) -> bool {
+    fn heartbeat(&mut self) -> bool {
         let request = BrokerHeartbeatRequest {
             broker_id: OTHER,
             broker_epoch: self.epoch,
@@ -149,7 +149,7 @@ impl Pair {
             .clone()
     }
 
-    /// The other broker, in its part as leader, says who is in sync.
+    /// The other broker, as the leader, changes the ISR.
     fn other_sets_isr(&mut self, topic_id: Uuid, isr: &[i32]) -> E {
         let partition = self.partition();
         let state = |id: &i32| BrokerState { broker_id: BrokerId(*id), broker_epoch: -1 };
@@ -157,7 +157,7 @@ impl Pair {
             partition_index: PartitionIndex(0),
             leader_epoch: partition.leader_epoch,
             new_isr_with_epochs: isr.iter().map(state).collect(),
-            // This broker has told in which directory its replica lies.
+            // This broker has reported the directory of its replica.
             partition_epoch: 1,
             ..Default::default()
         };
@@ -170,7 +170,7 @@ impl Pair {
             .error_code
     }
 
-    /// What the other broker fetches of `t` from an offset on, in bytes; at once.
+    /// The bytes of `t` that the other broker fetches from an offset, without waiting.
     fn fetch(&mut self, topic_id: Uuid, from: i64, by: ConnId) -> Result<usize, E> {
         let partition = FetchPartition {
             current_leader_epoch: LeaderEpoch(-1),
@@ -222,7 +222,7 @@ const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const CLIENT: ConnId = ConnId(1);
 
-/// How another node asks for the metadata log.
+/// Another node's fetch of the metadata log.
 fn metadata_fetch(partition: FetchPartition) -> FetchRequest {
     let mut topic_id = Uuid([0; 16]);
     topic_id.0[15] = 1;
@@ -235,9 +235,9 @@ fn metadata_fetch(partition: FetchPartition) -> FetchRequest {
     }
 }
 
-/// It may be in a later epoch there, and would depose a controller that is none of its own.
+/// Its epoch may be higher, and would depose the controller of this cluster.
 #[test]
-fn a_node_of_another_cluster_gets_nothing_of_the_metadata_log() {
+fn a_node_of_another_cluster_cannot_fetch_the_metadata_log() {
     passes!("a fetch comes from a node of another cluster");
     let mut pair = Pair::new(&[]);
     let partition = FetchPartition {
@@ -253,9 +253,9 @@ fn a_node_of_another_cluster_gets_nothing_of_the_metadata_log() {
 }
 
 #[test]
-fn brokers_find_each_other_by_the_listener_that_is_meant_for_it() {
+fn brokers_connect_through_the_inter_broker_listener() {
     let mut pair = Pair {
-        bench: Bench::among(&[], |config| config.broker.inter_broker = "PLAINTEXT".to_owned()),
+        bench: Bench::in_cluster(&[], |config| config.broker.inter_broker = "PLAINTEXT".to_owned()),
         epoch: -1,
     };
     pair.register(&[("EXTERNAL", 19092), ("PLAINTEXT", 9092)]);
@@ -266,7 +266,7 @@ fn brokers_find_each_other_by_the_listener_that_is_meant_for_it() {
 }
 
 #[test]
-fn a_replica_of_the_metadata_log_is_told_who_leads_whatever_it_asks() {
+fn every_metadata_log_fetch_response_names_the_leader() {
     let mut pair = Pair::new(&[]);
     let request =
         metadata_fetch(FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() });
@@ -277,8 +277,8 @@ fn a_replica_of_the_metadata_log_is_told_who_leads_whatever_it_asks() {
 }
 
 #[test]
-fn each_listener_serves_what_kafkas_serves() {
-    let mut bench = Bench::among(&[], |_| ());
+fn each_listener_serves_the_same_apis_as_in_kafka() {
+    let mut bench = Bench::in_cluster(&[], |_| ());
     bench.notes.clear();
     bench.send(CLIENT, 2, VoteRequest::default());
     bench.send(NODE, 12, MetadataRequest::default());
@@ -286,8 +286,8 @@ fn each_listener_serves_what_kafkas_serves() {
 }
 
 #[test]
-fn each_listener_tells_what_it_serves() {
-    let mut bench = Bench::among(&[], |_| ());
+fn api_versions_lists_the_apis_of_its_listener() {
+    let mut bench = Bench::in_cluster(&[], |_| ());
     let named = || ApiVersionsRequest {
         client_software_name: "a".to_owned(),
         client_software_version: "1".to_owned(),
@@ -323,7 +323,7 @@ fn each_listener_tells_what_it_serves() {
 }
 
 #[test]
-fn the_metadata_log_is_served_where_the_quorum_comes_in_and_nowhere_else() {
+fn the_metadata_log_is_served_only_on_the_controller_listener() {
     let mut pair = Pair::new(&[]);
     let metadata = Uuid([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     assert_eq!(pair.fetch(metadata, 0, CLIENT), Err(E::UNKNOWN_TOPIC_ID));
@@ -332,9 +332,9 @@ fn the_metadata_log_is_served_where_the_quorum_comes_in_and_nowhere_else() {
     assert_eq!(pair.fetch(topic, 0, NODE), Err(E::UNKNOWN_TOPIC_ID));
 }
 
-/// What is said of one partition by each request that may name its topic: Produce, Fetch,
-/// ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
-fn said_of(bench: &mut Bench, name: &str, index: i32) -> [E; 5] {
+/// The error code of one partition in Produce, Fetch, ListOffsets, OffsetForLeaderEpoch and
+/// DeleteRecords.
+fn error_codes(bench: &mut Bench, name: &str, index: i32) -> [E; 5] {
     let (topic, at) = (|| name.to_owned(), PartitionIndex(index));
     let partitions =
         vec![FetchPartition { partition: at, partition_max_bytes: 1 << 20, ..Default::default() }];
@@ -369,16 +369,16 @@ fn said_of(bench: &mut Bench, name: &str, index: i32) -> [E; 5] {
     ]
 }
 
-/// A client goes where the new metadata sends it; of what is unknown it may believe that it was
-/// deleted.
+/// After "not leader" a client refreshes its metadata. After "unknown" it may assume that the topic
+/// was deleted.
 #[test]
-fn a_partition_that_lies_elsewhere_is_not_led_here_and_only_one_that_is_nowhere_is_unknown() {
+fn a_partition_on_another_broker_gets_not_leader_and_a_missing_one_is_unknown() {
     let mut pair = Pair::new(&[]);
     let topic = pair.create(&[2], &[]);
     let bench = &mut pair.bench;
-    assert_eq!(said_of(bench, "t", 0), [E::NOT_LEADER_OR_FOLLOWER; 5]);
+    assert_eq!(error_codes(bench, "t", 0), [E::NOT_LEADER_OR_FOLLOWER; 5]);
     assert_eq!(
-        [said_of(bench, "t", 1), said_of(bench, "t", -1), said_of(bench, "u", 0)],
+        [error_codes(bench, "t", 1), error_codes(bench, "t", -1), error_codes(bench, "u", 0)],
         [[E::UNKNOWN_TOPIC_OR_PARTITION; 5]; 3]
     );
     let produced = [(topic, 0), (topic, 1), (Uuid([9; 16]), 0)]
@@ -406,7 +406,7 @@ fn a_partition_that_lies_elsewhere_is_not_led_here_and_only_one_that_is_nowhere_
 }
 
 #[test]
-fn nobody_produces_to_the_offsets_topic_where_it_has_no_replica_either() {
+fn produce_to_the_offsets_topic_is_rejected_even_without_a_local_replica() {
     let mut pair = Pair::new(&[]);
     pair.create_named("__consumer_offsets", &[2], &[]);
     assert_eq!(pair.bench.produce("__consumer_offsets", 0, 1), E::INVALID_TOPIC_EXCEPTION);
@@ -414,9 +414,9 @@ fn nobody_produces_to_the_offsets_topic_where_it_has_no_replica_either() {
 }
 
 #[test]
-fn a_controller_registers_and_is_described_where_controllers_are() {
-    let mut bench = Bench::among(&[], |_| ());
-    bench.pass(Duration::from_secs(1));
+fn a_controller_registers_and_is_described_on_the_controller_listener() {
+    let mut bench = Bench::in_cluster(&[], |_| ());
+    bench.advance(Duration::from_secs(1));
     let controllers = || DescribeClusterRequest { endpoint_type: 2, ..Default::default() };
     let described = answer!(DescribeCluster, bench.ask_by(NODE, 2, controllers()));
     assert_eq!((described.error_code, described.controller_id), (E::NONE, BrokerId(1)));
@@ -438,9 +438,9 @@ fn a_controller_registers_and_is_described_where_controllers_are() {
 }
 
 #[test]
-fn fenced_brokers_are_described_to_who_asks_for_them() {
+fn fenced_brokers_are_described_on_request() {
     let mut pair = Pair::new(&[]);
-    pair.bench.pass(SESSION);
+    pair.bench.advance(SESSION);
     let mut count = |include_fenced_brokers| {
         let request = DescribeClusterRequest {
             endpoint_type: 1,
@@ -455,10 +455,10 @@ fn fenced_brokers_are_described_to_who_asks_for_them() {
 }
 
 #[test]
-fn a_voter_that_has_moved_tells_where_it_is() {
+fn a_voter_reports_its_changed_address() {
     passes!("a voter's address has changed");
     let mut bench =
-        Bench::among(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
+        Bench::in_cluster(&[], |config| config.quorum.initial.voters[0].endpoints[0].port = 1);
     let ports = |bench: &mut Bench| {
         let partitions = vec![QuorumPartition { partition_index: PartitionIndex(0) }];
         let topics = vec![QuorumTopic { topic_name: "__cluster_metadata".to_owned(), partitions }];
@@ -466,24 +466,24 @@ fn a_voter_that_has_moved_tells_where_it_is() {
         described.nodes.iter().map(|node| node.listeners[0].port).collect::<Vec<_>>()
     };
     assert_eq!(ports(&mut bench), [1]);
-    bench.pass(Duration::from_secs(4));
+    bench.advance(Duration::from_secs(4));
     assert_eq!(ports(&mut bench), [9093]);
 }
 
 #[test]
-fn a_broker_tells_in_which_directory_a_replica_lies() {
+fn a_broker_reports_the_directory_of_a_replica() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     let summary = pair.bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
-    let lies =
+    let dirs =
         [7, 8].iter().filter(|id| of_t.contains(&format!("directories [{}]", Uuid([**id; 16]))));
-    assert_eq!(lies.count(), 1, "{of_t}");
+    assert_eq!(dirs.count(), 1, "{of_t}");
 }
 
 /// KIP-827.
 #[test]
-fn the_size_of_a_directorys_file_system_is_told_and_what_is_free_of_it() {
+fn describe_log_dirs_reports_total_and_usable_bytes() {
     let mut pair = Pair::new(&[]);
     let dirs = answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None }))
         .results;
@@ -516,10 +516,10 @@ fn a_fetch_with_an_outdated_broker_epoch_commits_nothing() {
 }
 
 #[test]
-fn the_size_of_a_replica_is_told_whatever_its_role() {
+fn the_size_of_a_replica_is_reported_in_every_role() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1, 2], &[("min.insync.replicas", "1")]);
-    pair.bench.pass(SESSION);
+    pair.bench.advance(SESSION);
     assert_eq!(pair.bench.produce("t", 0, 3), E::NONE);
     let size = |pair: &mut Pair| {
         let dirs =
@@ -554,13 +554,13 @@ pub(crate) fn reassigned(
 }
 
 #[test]
-fn leaders_move_back_to_the_preferred_replica_by_themselves() {
+fn leadership_returns_to_the_preferred_replica_automatically() {
     let mut pair = Pair::new(&[("leader.imbalance.check.interval.seconds", "60")]);
     let topic = pair.create(&[2, 1], &[]);
     assert_eq!(pair.partition().leader_id, OTHER);
-    pair.bench.pass(SESSION);
+    pair.bench.advance(SESSION);
     assert_eq!(pair.partition().leader_id, BrokerId(1), "the other broker was silent");
-    assert!(!pair.beat());
+    assert!(!pair.heartbeat());
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(0));
     assert_eq!(
         (pair.partition().leader_id, pair.partition().isr_nodes.len()),
@@ -568,26 +568,26 @@ fn leaders_move_back_to_the_preferred_replica_by_themselves() {
         "it is in sync again, and does not lead"
     );
     for _ in 0..12 {
-        pair.bench.pass(Duration::from_secs(5));
-        pair.beat();
+        pair.bench.advance(Duration::from_secs(5));
+        pair.heartbeat();
         assert_eq!(pair.fetch(topic, 0, CLIENT).is_ok(), pair.partition().leader_id == BrokerId(1));
     }
     assert_eq!(pair.partition().leader_id, OTHER);
 }
 
 #[test]
-fn leaders_stay_where_they_are_if_nothing_is_to_balance_them() {
+fn leaders_do_not_move_without_automatic_rebalancing() {
     let mut pair = Pair::new(&[
         ("leader.imbalance.check.interval.seconds", "60"),
         ("auto.leader.rebalance.enable", "false"),
     ]);
     let topic = pair.create(&[2, 1], &[]);
-    pair.bench.pass(SESSION);
-    pair.beat();
+    pair.bench.advance(SESSION);
+    pair.heartbeat();
     for _ in 0..30 {
         assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(0));
-        pair.bench.pass(Duration::from_secs(5));
-        pair.beat();
+        pair.bench.advance(Duration::from_secs(5));
+        pair.heartbeat();
     }
     assert_eq!(pair.partition().leader_id, BrokerId(1));
 }
@@ -598,10 +598,10 @@ fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
     let mut pair = Pair::new(&[]);
     let topic = pair.create(&[2, 1], &[("min.insync.replicas", "1")]);
     assert_eq!(pair.other_sets_isr(topic, &[2]), E::NONE);
-    pair.bench.pass(SESSION);
+    pair.bench.advance(SESSION);
     assert_eq!(pair.partition().leader_id, BrokerId(-1), "who is left was not in sync");
     pair.set(TOPIC, "t", "unclean.leader.election.enable", "true");
-    pair.bench.pass(Duration::ZERO);
+    pair.bench.advance(Duration::ZERO);
     assert_eq!(pair.partition().leader_id, BrokerId(1));
     let told = "t-0: became leader by an unclean election; any committed records at or above \
                 offset 0 are lost";
@@ -609,7 +609,7 @@ fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
 }
 
 #[test]
-fn a_client_is_told_of_a_coordinator_that_is_another_broker() {
+fn find_coordinator_names_another_broker() {
     let mut pair = Pair::new(&[
         ("offsets.topic.num.partitions", "8"),
         ("offsets.topic.replication.factor", "1"),
@@ -640,17 +640,17 @@ fn a_throttled_follower_gets_no_more_than_its_share_until_it_is_in_sync() {
         &[1, 2],
         &[("min.insync.replicas", "1"), ("leader.replication.throttled.replicas", "0:1")],
     );
-    pair.bench.pass(SESSION);
+    pair.bench.advance(SESSION);
     pair.set(BROKER, "1", "leader.replication.throttled.rate", "50");
     for _ in 0..4 {
         assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
     }
-    pair.beat();
+    pair.heartbeat();
     let first = pair.fetch(topic, 0, CLIENT).expect("fetched");
     assert!(first > 200, "{first} bytes, which take four seconds and more");
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(0), "it has had its share");
-    pair.bench.pass(Duration::from_secs(8));
-    pair.beat();
+    pair.bench.advance(Duration::from_secs(8));
+    pair.heartbeat();
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first));
     assert_eq!(pair.fetch(topic, 4, CLIENT), Ok(0), "it has everything, and joins");
     assert_eq!(pair.partition().isr_nodes.len(), 2);
@@ -658,7 +658,7 @@ fn a_throttled_follower_gets_no_more_than_its_share_until_it_is_in_sync() {
     assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first), "who is in sync is not held up");
 }
 
-/// Asks that the replica of `t` lies in a directory, by its number.
+/// Requests a move of the replica of `t` to the directory with this number.
 fn moved(bench: &mut Bench, to: u16) -> E {
     answer!(AlterReplicaLogDirs, bench.ask(2, move_to(to))).results[0].partitions[0].error_code
 }
@@ -671,7 +671,7 @@ fn move_to(dir: u16) -> AlterReplicaLogDirsRequest {
 }
 
 /// The directory of the one replica of `t`, and the other one.
-fn lies(bench: &Bench) -> (u16, u16) {
+fn replica_dirs(bench: &Bench) -> (u16, u16) {
     match bench.dirs_with("t-0")[..] {
         [dir] => (dir, 1 - dir),
         ref more => panic!("t-0 lies in {more:?}"),
@@ -679,13 +679,13 @@ fn lies(bench: &Bench) -> (u16, u16) {
 }
 
 #[test]
-fn a_replica_moves_to_another_directory_with_all_it_holds() {
+fn a_replica_moves_to_another_directory_with_all_its_records() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     (0..5).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 3), E::NONE));
-    let (from, to) = lies(&pair.bench);
+    let (from, to) = replica_dirs(&pair.bench);
     assert_eq!(moved(&mut pair.bench, to), E::NONE);
-    assert_eq!(lies(&pair.bench), (to, from));
+    assert_eq!(replica_dirs(&pair.bench), (to, from));
     assert_eq!(pair.partition().leader_id, BrokerId(1), "it leads as before");
     assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
     let summary = pair.bench.broker.summary();
@@ -700,11 +700,11 @@ fn a_replica_moves_to_another_directory_with_all_it_holds() {
     );
     assert_eq!(moved(&mut pair.bench, to), E::NONE, "it lies there already");
     assert_eq!(moved(&mut pair.bench, from), E::NONE);
-    assert_eq!(lies(&pair.bench), (from, to));
+    assert_eq!(replica_dirs(&pair.bench), (from, to));
 }
 
 #[test]
-fn a_log_that_never_rests_moves_all_the_same() {
+fn a_log_moves_under_continuous_writes() {
     passes!("a producer waits for the end of a move to another directory");
     let (mut pair, _) = moving(0);
     let mut asked = Vec::new();
@@ -729,11 +729,11 @@ fn a_log_that_never_rests_moves_all_the_same() {
 }
 
 #[test]
-fn a_copy_that_is_not_whole_is_shown_as_such() {
+fn an_incomplete_future_log_is_described_as_such() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     (0..5).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 3), E::NONE));
-    let (from, to) = lies(&pair.bench);
+    let (from, to) = replica_dirs(&pair.bench);
     pair.bench.send(CLIENT, 2, move_to(to));
     (0..6).for_each(|_| assert!(pair.bench.step()));
     let id = pair.bench.send(CLIENT, 4, DescribeLogDirsRequest { topics: None });
@@ -756,7 +756,7 @@ fn moving(steps: usize) -> (Pair, bool) {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
-    let to = lies(&pair.bench).1;
+    let to = replica_dirs(&pair.bench).1;
     pair.bench.send(CLIENT, 2, move_to(to));
     let is_done = !(0..steps).all(|_| pair.bench.step());
     (pair, is_done)
@@ -774,7 +774,7 @@ fn a_crash_at_any_point_of_a_move_loses_nothing() {
             pair.bench.notes
         );
         pair.bench.crash();
-        lies(&pair.bench);
+        replica_dirs(&pair.bench);
         let of_t = pair
             .bench
             .broker
@@ -793,16 +793,16 @@ fn a_crash_at_any_point_of_a_move_loses_nothing() {
 
 /// The records of `t-0` that its one log holds, which must be open.
 fn end_of_t(bench: &Bench) -> i64 {
-    lies(bench);
+    replica_dirs(bench);
     let summary = bench.broker.summary();
     let of_t = summary.lines().find(|line| line.contains("t-0")).expect("it is here");
     let ends = (0..100).find(|end| of_t.contains(&format!(", end {end};")));
     ends.unwrap_or_else(|| panic!("{of_t}; {:?}", bench.notes))
 }
 
-/// The only way back is to repair it: what was acknowledged is there then, once.
+/// After the directory is repaired, each acknowledged record is there once.
 #[test]
-fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
+fn a_directory_failure_at_any_point_of_a_move_loses_nothing() {
     passes!("a stale log stays in a directory that has gone offline");
     for begins in [0, 1] {
         for steps in 0.. {
@@ -812,7 +812,7 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
             (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
             pair.bench.send(CLIENT, 2, move_to(1 - begins));
             let is_done = !(0..steps).all(|_| pair.bench.step());
-            pair.bench.break_second(true);
+            pair.bench.fail_second_dir(true);
             pair.bench.settle();
             let mut acknowledged = 6;
             for _ in 0..2 {
@@ -820,7 +820,7 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
                 pair.bench.crash();
             }
             acknowledged += i64::from(pair.bench.produce("t", 0, 1) == E::NONE);
-            pair.bench.break_second(false);
+            pair.bench.fail_second_dir(false);
             for _ in 0..2 {
                 pair.bench.crash();
                 assert_eq!(
@@ -836,8 +836,7 @@ fn a_directory_that_breaks_at_any_point_of_a_move_loses_nothing() {
     }
 }
 
-/// A full disk keeps a replica where it is, or makes it wait; either way it plays on when there is
-/// room.
+/// A full disk cancels or delays the move. Either way the replica continues when there is space.
 #[test]
 fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
     passes!("a move fails after its future log has caught up");
@@ -854,7 +853,7 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
                 pair.bench.fill(Some(full));
                 pair.bench.settle();
                 pair.bench.fill(None);
-                pair.bench.pass(SESSION);
+                pair.bench.advance(SESSION);
                 assert_eq!(
                     pair.bench.produce("t", 0, 1),
                     E::NONE,
@@ -874,16 +873,16 @@ fn a_disk_that_is_full_at_any_point_of_a_move_loses_nothing() {
     }
 }
 
-/// What a replica left behind in a directory that is offline is void once the replica comes back
-/// elsewhere: whenever the node crashes, one log is left.
+/// A replica's log in an offline directory is stale once the replica is recreated elsewhere, so one
+/// log is left whenever the node crashes.
 #[test]
-fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
+fn a_replica_reassigned_back_while_its_directory_is_offline_has_one_log() {
     passes!("a new log waits until the controller knows the replica's directory");
     for steps in 0.. {
         let mut pair = Pair::new(&[]);
         pair.create(&[1, 2], &[]);
         assert_eq!(moved(&mut pair.bench, 1), E::NONE);
-        pair.bench.break_second(true);
+        pair.bench.fail_second_dir(true);
         pair.bench.crash();
         let answer = answer!(AlterPartitionReassignments, pair.bench.ask(0, reassigned(&[2])));
         assert_eq!(answer.responses[0].partitions[0].error_code, E::NONE);
@@ -896,11 +895,11 @@ fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
                 "the one that nobody could delete, and a new one"
             );
         }
-        pair.bench.break_second(false);
+        pair.bench.fail_second_dir(false);
         pair.bench.crash();
-        // It may have been told away, and not yet back.
+        // Its removal may be committed, and its return not yet.
         answer!(AlterPartitionReassignments, pair.bench.ask(0, reassigned(&[2, 1])));
-        let (dir, _) = lies(&pair.bench);
+        let (dir, _) = replica_dirs(&pair.bench);
         assert!(!is_done || dir == 0, "the new one counts");
         let summary = pair.bench.broker.summary();
         assert!(!summary.contains("offline"), "after {steps} steps: {summary}");
@@ -910,28 +909,27 @@ fn a_replica_that_comes_back_while_its_directory_is_offline_has_one_log() {
     }
 }
 
-/// Where somebody has put back a second log of a replica, nothing tells which one counts: it is
-/// offline. If the replica moves away, both logs go, and it may come back.
+/// If an operator has restored a second log of a replica, either may be the valid one, so the
+/// replica is offline. Removing the replica deletes both, and it can be added again.
 #[test]
 fn a_replica_with_two_logs_is_offline_until_it_moves_away() {
     passes!("two logs of one replica are found at the start");
     let mut pair = Pair::new(&[]);
     pair.create(&[1, 2], &[]);
-    let (_, other) = lies(&pair.bench);
-    pair.bench.double("t-0", other);
+    let (_, other) = replica_dirs(&pair.bench);
+    pair.bench.duplicate_log("t-0", other);
     pair.bench.crash();
     assert!(pair.bench.broker.summary().contains("each hold a log of it"));
     answer!(AlterPartitionReassignments, pair.bench.ask(0, reassigned(&[2])));
     assert!(pair.bench.dirs_with("t-0").is_empty());
     answer!(AlterPartitionReassignments, pair.bench.ask(0, reassigned(&[2, 1])));
-    lies(&pair.bench);
+    replica_dirs(&pair.bench);
     assert!(!pair.bench.broker.summary().contains("offline"));
 }
 
-/// A log that is opened anew is copied anew: the copy before goes, and the one in its place is void
-/// all the same.
+/// The move restarts: the previous future log is deleted, and its replacement is stale too.
 #[test]
-fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
+fn a_move_restarts_when_its_log_is_reopened() {
     passes!("a move restarts in the place of a deleted future log");
     for steps in 0.. {
         let (mut pair, is_done) = moving(steps);
@@ -945,28 +943,28 @@ fn a_log_that_is_opened_anew_in_the_midst_of_a_move_is_copied_anew() {
     }
 }
 
-/// A copy in the second directory has been made, and waits for what it has asked to read.
-fn with_an_idle_copy() -> Pair {
+/// A future log exists in the second directory, and waits for a read.
+fn with_idle_future_log() -> Pair {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     assert_eq!(moved(&mut pair.bench, 0), E::NONE);
     (0..3).for_each(|_| assert_eq!(pair.bench.produce("t", 0, 2), E::NONE));
-    pair.bench.pass(Duration::from_secs(2));
+    pair.bench.advance(Duration::from_secs(2));
     pair.bench.send(CLIENT, 2, move_to(1));
     pair.bench.hold(|op| matches!(op, StoreOp::Load { .. }));
     assert_eq!(pair.bench.dirs_with("t-0"), [0, 1]);
     pair
 }
 
-/// Seed 51052: that the second copy was never made was taken to say that the first one was gone,
-/// and the next start found two logs.
+/// Seed 51052: the failure to create the second future log was taken for the deletion of the first,
+/// and the next startup found two logs.
 #[test]
-fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_made_there() {
-    let mut pair = with_an_idle_copy();
-    pair.bench.break_second(true);
+fn a_future_log_in_a_failed_directory_stays_stale_when_the_next_cannot_be_created() {
+    let mut pair = with_idle_future_log();
+    pair.bench.fail_second_dir(true);
     pair.bench.refuse_append("t-0");
     pair.bench.produce("t", 0, 1);
-    pair.bench.break_second(false);
+    pair.bench.fail_second_dir(false);
     pair.bench.crash();
     assert_eq!(
         (pair.bench.dirs_with("t-0"), pair.bench.produce("t", 0, 1)),
@@ -977,9 +975,9 @@ fn a_copy_in_a_directory_that_has_failed_stays_void_when_another_one_cannot_be_m
 }
 
 #[test]
-fn a_copy_that_is_still_being_deleted_stays_void_when_the_next_one_is_given_up() {
+fn a_future_log_being_deleted_stays_stale_when_the_next_move_is_cancelled() {
     passes!("a move is cancelled while the previous future log is being deleted");
-    let mut pair = with_an_idle_copy();
+    let mut pair = with_idle_future_log();
     pair.bench.refuse_append("t-0");
     pair.bench.begin_produce("t");
     pair.bench.settle_until(|op| matches!(op, StoreOp::Delete { .. }));
@@ -994,9 +992,9 @@ fn a_copy_that_is_still_being_deleted_stays_void_when_the_next_one_is_given_up()
     );
 }
 
-/// What was deleted stays deleted, and is not copied; what is known of a producer comes along.
+/// Deleted records are not copied, but the producer state is.
 #[test]
-fn a_log_whose_beginning_was_deleted_moves() {
+fn a_log_with_deleted_records_moves() {
     for steps in 0.. {
         let mut pair = Pair::new(&[]);
         pair.create(&[1], &[("segment.ms", "1")]);
@@ -1004,7 +1002,7 @@ fn a_log_whose_beginning_was_deleted_moves() {
             Identity { id: ProducerId(0), epoch: ProducerEpoch(0), sequence: Sequence(0) };
         assert_eq!(pair.bench.produce_as("t", 0, identity), E::NONE);
         for _ in 0..3 {
-            pair.bench.pass(Duration::from_millis(10));
+            pair.bench.advance(Duration::from_millis(10));
             assert_eq!(pair.bench.produce("t", 0, 2), E::NONE);
         }
         let request = DeleteRecordsRequest {
@@ -1018,7 +1016,7 @@ fn a_log_whose_beginning_was_deleted_moves() {
             timeout_ms: 1000,
         };
         pair.bench.ask(2, request);
-        let (from, to) = lies(&pair.bench);
+        let (from, to) = replica_dirs(&pair.bench);
         pair.bench.send(CLIENT, 2, move_to(to));
         let is_done = !(0..steps).all(|_| pair.bench.step());
         if steps % 2 == 0 {
@@ -1035,14 +1033,14 @@ fn a_log_whose_beginning_was_deleted_moves() {
         assert_eq!(end_of_t(&pair.bench), 7);
         assert_eq!(pair.bench.start_of("t-0"), Offset(4), "after {steps} steps");
         if is_done {
-            assert_eq!(lies(&pair.bench), (to, from));
+            assert_eq!(replica_dirs(&pair.bench), (to, from));
             break;
         }
     }
 }
 
 #[test]
-fn what_cannot_move_is_refused() {
+fn invalid_moves_are_rejected() {
     let mut pair = Pair::new(&[]);
     assert_eq!(moved(&mut pair.bench, 1), E::UNKNOWN_TOPIC_OR_PARTITION);
     let topic =
@@ -1058,15 +1056,15 @@ fn what_cannot_move_is_refused() {
     pair.create(&[2], &[]);
     assert_eq!(moved(&mut pair.bench, 0), E::REPLICA_NOT_AVAILABLE, "it is not here");
     pair.bench.ask(1, reassigned(&[2, 1]));
-    assert_eq!(lies(&pair.bench).0, 0, "when it comes it lies where it was wanted");
+    assert_eq!(replica_dirs(&pair.bench).0, 0, "when it comes it lies where it was wanted");
 }
 
 #[test]
-fn a_topic_that_is_deleted_takes_its_copy_along() {
+fn deleting_a_topic_deletes_its_future_log() {
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[]);
     assert_eq!(pair.bench.produce("t", 0, 2), E::NONE);
-    let to = lies(&pair.bench).1;
+    let to = replica_dirs(&pair.bench).1;
     pair.bench.send(CLIENT, 2, move_to(to));
     (0..4).for_each(|_| assert!(pair.bench.step()));
     let topics = vec![DeleteTopicState { name: Some("t".to_owned()), ..Default::default() }];
@@ -1074,8 +1072,8 @@ fn a_topic_that_is_deleted_takes_its_copy_along() {
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
 }
 
-/// Gives `t` six records in one directory, and moves it until all that is left to do is to write
-/// down that the copy counts: that is held.
+/// Gives `t` six records in one directory, moves it, and holds the write that makes the future log
+/// the current one.
 fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
     pair.create(&[1], &[]);
     assert_eq!(moved(&mut pair.bench, from), E::NONE);
@@ -1086,13 +1084,13 @@ fn hold_switch(pair: &mut Pair, from: u16, to: u16) {
 }
 
 #[test]
-fn a_topic_that_is_deleted_while_its_copy_takes_its_place_leaves_neither_log() {
+fn deleting_a_topic_during_the_switch_deletes_both_logs() {
     passes!("a replica is deleted while it switches to its future log");
     let mut pair = Pair::new(&[]);
     hold_switch(&mut pair, 0, 1);
     let topics = vec![DeleteTopicState { name: Some("t".to_owned()), ..Default::default() }];
     pair.bench.ask(6, DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() });
-    pair.bench.let_go();
+    pair.bench.stop_holding();
     assert_eq!(pair.bench.dirs_with("t-0"), [0; 0]);
     assert_eq!(pair.bench.file("void-logs"), "");
     pair.create(&[1], &[]);
@@ -1102,13 +1100,13 @@ fn a_topic_that_is_deleted_while_its_copy_takes_its_place_leaves_neither_log() {
 }
 
 #[test]
-fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_the_last_moment() {
+fn a_replica_stays_online_when_the_target_directory_fails_during_the_switch() {
     passes!("a switch is rolled back because the target directory went offline");
     let mut pair = Pair::new(&[]);
     hold_switch(&mut pair, 0, 1);
-    pair.bench.break_second(true);
-    pair.bench.pass(Duration::from_secs(2));
-    pair.bench.let_go();
+    pair.bench.fail_second_dir(true);
+    pair.bench.advance(Duration::from_secs(2));
+    pair.bench.stop_holding();
     assert!(
         pair.bench.notes.iter().any(|note| note.starts_with(
             "t-0: the move to another log directory failed, and the replica stays where it is"
@@ -1117,29 +1115,29 @@ fn a_replica_stays_in_use_where_it_is_when_the_directory_of_its_copy_fails_at_th
         pair.bench.notes
     );
     assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
-    pair.bench.break_second(false);
+    pair.bench.fail_second_dir(false);
     pair.bench.crash();
     assert_eq!(
-        (lies(&pair.bench).0, end_of_t(&pair.bench)),
+        (replica_dirs(&pair.bench).0, end_of_t(&pair.bench)),
         (0, 7),
         "the copy lacks the last record, and does not count"
     );
 }
 
-/// Were the controller told of the old directory's failure before the move, it would take the log
-/// in the new one for empty, and nobody could lead.
+/// If the controller learned of the old directory's failure before the move, it would take the log
+/// in the new one for empty, and no replica could lead.
 #[test]
-fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_last_moment() {
+fn a_replica_is_offline_until_the_target_returns_if_both_directories_fail_during_the_switch() {
     passes!("a replica has moved to a directory that went offline meanwhile");
     let third = LogDir { path: "/third".to_owned(), id: Uuid([9; 16]) };
     let mut pair =
-        Pair { bench: Bench::among(&[], |config| config.broker.dirs.push(third)), epoch: -1 };
+        Pair { bench: Bench::in_cluster(&[], |config| config.broker.dirs.push(third)), epoch: -1 };
     hold_switch(&mut pair, 2, 1);
-    pair.bench.break_dirs(&[1, 2]);
-    pair.bench.pass(Duration::from_secs(2));
-    pair.bench.let_go();
+    pair.bench.fail_dirs(&[1, 2]);
+    pair.bench.advance(Duration::from_secs(2));
+    pair.bench.stop_holding();
     assert_eq!(pair.bench.produce("t", 0, 1), E::KAFKA_STORAGE_ERROR);
-    pair.bench.pass(Duration::from_secs(5));
+    pair.bench.advance(Duration::from_secs(5));
     let (_, image) = pair.bench.broker.committed_metadata();
     assert_eq!(
         image.brokers()[&BrokerId(1)].directories,
@@ -1147,14 +1145,14 @@ fn a_replica_is_offline_until_its_new_directory_is_back_when_both_fail_at_the_la
         "both failures are told in the end"
     );
     assert_eq!(pair.partition().leader_id, BrokerId(-1));
-    pair.bench.break_dirs(&[]);
+    pair.bench.fail_dirs(&[]);
     pair.bench.crash();
     assert_eq!(pair.bench.produce("t", 0, 1), E::NONE);
-    assert_eq!((lies(&pair.bench).0, end_of_t(&pair.bench)), (1, 7));
+    assert_eq!((replica_dirs(&pair.bench).0, end_of_t(&pair.bench)), (1, 7));
 }
 
 #[test]
-fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_no_new_one() {
+fn a_replica_added_and_removed_while_its_old_log_is_deleted_gets_no_new_log() {
     passes!("a replica is reassigned again before its folder is free");
     let mut pair = Pair::new(&[]);
     pair.create(&[1, 2], &[]);
@@ -1165,7 +1163,7 @@ fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_
     pair.bench.settle();
     pair.bench.ask(0, reassigned(&[2]));
     assert_eq!(pair.bench.answer(back), None, "it waits for the log");
-    pair.bench.let_go();
+    pair.bench.stop_holding();
     let answered = answer!(
         AlterPartitionReassignments,
         pair.bench.answer(back).expect("there is nothing to wait for")
@@ -1175,15 +1173,15 @@ fn a_replica_that_comes_back_and_leaves_again_while_its_old_log_is_deleted_gets_
 }
 
 #[test]
-fn a_copy_begins_anew_when_what_it_was_about_to_read_is_deleted() {
+fn a_move_restarts_when_the_records_to_copy_are_deleted() {
     passes!("records were deleted before a move had copied them");
     let mut pair = Pair::new(&[]);
     pair.create(&[1], &[("segment.ms", "1")]);
     for _ in 0..3 {
-        pair.bench.pass(Duration::from_millis(10));
+        pair.bench.advance(Duration::from_millis(10));
         assert_eq!(pair.bench.produce("t", 0, 2), E::NONE);
     }
-    let (from, to) = lies(&pair.bench);
+    let (from, to) = replica_dirs(&pair.bench);
     pair.bench.send(CLIENT, 2, move_to(to));
     pair.bench.hold(|op| matches!(op, StoreOp::Load { .. }));
     let partitions =
@@ -1195,15 +1193,15 @@ fn a_copy_begins_anew_when_what_it_was_about_to_read_is_deleted() {
             timeout_ms: 1000,
         },
     );
-    pair.bench.let_go();
-    assert_eq!(lies(&pair.bench), (to, from), "{:?}", pair.bench.notes);
+    pair.bench.stop_holding();
+    assert_eq!(replica_dirs(&pair.bench), (to, from), "{:?}", pair.bench.notes);
     pair.bench.crash();
     assert_eq!((pair.bench.start_of("t-0"), end_of_t(&pair.bench)), (Offset(4), 6));
 }
 
-/// A leader that is named and not among the brokers is one that no client can find.
+/// A client cannot reach a leader that is not in the list of brokers.
 #[test]
-fn a_leader_without_the_listener_of_who_asks_is_not_named() {
+fn a_leader_without_the_clients_listener_is_omitted_from_metadata() {
     let mut pair = Pair::new(&[]);
     pair.create(&[2, 1], &[]);
     assert_eq!((pair.partition().error_code, pair.partition().leader_id), (E::NONE, OTHER));

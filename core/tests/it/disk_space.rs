@@ -27,13 +27,13 @@ fn create_topic(bench: &mut Bench) {
 #[test]
 fn produce_stops_at_the_reserve_between_two_measurements() {
     // The bench's disks always measure 2^40 free bytes.
-    let mut bench = Bench::among(&[], |config| config.reserve_bytes = (1 << 40) - 10_000);
+    let mut bench = Bench::in_cluster(&[], |config| config.reserve_bytes = (1 << 40) - 10_000);
     create_topic(&mut bench);
-    bench.pass(Duration::from_secs(1));
+    bench.advance(Duration::from_secs(1));
     // Each batch has about 4,000 bytes, and no time passes.
     let codes = [(); 4].map(|()| bench.produce("t", 0, 450));
     assert_eq!(codes, [E::NONE, E::NONE, E::NONE, E::KAFKA_STORAGE_ERROR]);
-    bench.pass(Duration::from_secs(1));
+    bench.advance(Duration::from_secs(1));
     assert_eq!(bench.produce("t", 0, 1), E::NONE, "a new measurement replaces the estimate");
 }
 
@@ -46,7 +46,7 @@ fn only_retention_bytes_of_zero_deletes_the_active_segment() {
         ]);
         create_topic(&mut bench);
         assert_eq!(bench.produce("t", 0, 3), E::NONE);
-        bench.pass(Duration::from_secs(2));
+        bench.advance(Duration::from_secs(2));
         assert_eq!(bench.start_of("t-0"), Offset(start), "retention.bytes={bytes}");
     }
 }

@@ -60,14 +60,14 @@ fn captured() -> Vec<Captured> {
 }
 
 /// The API and version of a captured message, if they are supported.
-fn spoken_as(c: &Captured) -> Option<(ApiKey, i16)> {
+fn supported_api(c: &Captured) -> Option<(ApiKey, i16)> {
     let api =
         ApiKey::ALL.iter().find(|api| api.name() == c.api && api.versions().contains(&c.version));
     api.map(|api| (*api, c.version))
 }
 
 /// Checks one frame; `None` when it asks an API that is not spoken.
-fn read_and_written_again(c: &Captured) -> Option<&'static str> {
+fn round_trip(c: &Captured) -> Option<&'static str> {
     let what = format!(
         "{} {} v{} {}",
         c.client,
@@ -75,7 +75,7 @@ fn read_and_written_again(c: &Captured) -> Option<&'static str> {
         c.version,
         if c.request { "request" } else { "response" }
     );
-    let Some((api, version)) = spoken_as(c) else {
+    let Some((api, version)) = supported_api(c) else {
         if c.request {
             let refused = decode_request(c.frame.clone()).expect_err("it is not spoken");
             assert!(
@@ -100,9 +100,9 @@ fn read_and_written_again(c: &Captured) -> Option<&'static str> {
 }
 
 #[test]
-fn frames_of_real_clients_are_read_and_written_again() {
+fn frames_of_real_clients_round_trip() {
     let captured = captured();
-    let spoken: BTreeSet<&str> = captured.iter().filter_map(read_and_written_again).collect();
+    let spoken: BTreeSet<&str> = captured.iter().filter_map(round_trip).collect();
     let clients: BTreeSet<_> = captured.iter().map(|c| &c.client).collect();
     assert!(clients.len() >= 9, "{clients:?}");
     // Fewer would mean that a fixture was lost, or that an API is not spoken any more.

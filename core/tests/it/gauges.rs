@@ -1,4 +1,4 @@
-//! What an operator watches of a cluster, while a follower goes away and comes back.
+//! The gauges of a cluster while a follower fails and returns.
 
 use crate::trio::Trio;
 use klamm_core::broker::{Gauges, LeaderGauges};
@@ -21,11 +21,11 @@ fn led(gauges: &Gauges) -> LeaderGauges {
 }
 
 #[test]
-fn a_follower_that_is_away_is_seen_at_its_leader_and_at_the_controller() {
+fn the_gauges_of_the_leader_and_the_controller_show_an_offline_follower() {
     let mut trio = Trio::new(&[("min.insync.replicas", "3")]);
     trio.create("t", 3, &[]);
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     let (leader, late) = (trio.leader("t"), trio.followers("t")[0]);
     let seen = gauges(&trio, leader);
     assert_eq!(
@@ -40,7 +40,7 @@ fn a_follower_that_is_away_is_seen_at_its_leader_and_at_the_controller() {
     assert_eq!((at_leader.replicated_out, at_leader.bytes_out), (2 * at_leader.bytes_in, 0));
 
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     let seen = gauges(&trio, trio.leader("t"));
     assert_eq!(
         (led(&seen), seen.isr_shrinks),
@@ -67,21 +67,21 @@ fn a_follower_that_is_away_is_seen_at_its_leader_and_at_the_controller() {
     assert!(lag(late) > 0 && lag(controller.node.0) == 0);
 
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     let seen = gauges(&trio, trio.leader("t"));
     assert_eq!((led(&seen).in_sync, seen.isr_expands), (3, 1));
 }
 
 #[test]
-fn a_broker_without_heartbeats_says_why_it_is_not_ready() {
+fn a_broker_without_heartbeats_reports_why_it_is_not_ready() {
     let mut trio = Trio::new(&[]);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     let node = [1, 2, 3]
         .into_iter()
         .find(|node| gauges(&trio, *node).cluster.is_none())
         .expect("one is active at most");
-    trio.lose(node, ApiKey::BrokerHeartbeat);
-    trio.pass(Duration::from_secs(30));
+    trio.drop_requests(node, ApiKey::BrokerHeartbeat);
+    trio.advance(Duration::from_secs(30));
     let why = gauges(&trio, node).unready.expect("it is fenced");
     assert!(why.starts_with("the broker is fenced"), "{why}");
 }

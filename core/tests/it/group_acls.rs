@@ -23,7 +23,7 @@ fn broker() -> Bench {
         ("allow.everyone.if.no.acl.found", "true"),
         ("offsets.topic.num.partitions", "1"),
     ];
-    let mut bench = Bench::among(&configs, |_| {});
+    let mut bench = Bench::in_cluster(&configs, |_| {});
     let denial = |resource: ResourceType| AclCreation {
         resource_type: resource.0,
         resource_name: DENIED.into(),

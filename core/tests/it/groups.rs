@@ -1,5 +1,4 @@
-//! Groups through a whole broker: who coordinates, what is acknowledged when, and what a restart
-//! finds.
+//! Groups through a whole broker: coordinators, acknowledgements, and the state after a restart.
 
 use crate::answer;
 use crate::bench::Bench;
@@ -89,7 +88,7 @@ fn join(bench: &mut Bench, member: &str) -> JoinGroupResponse {
     };
     let correlation = bench.send(ConnId(1), 9, body);
     bench.settle();
-    bench.pass(Duration::ZERO);
+    bench.advance(Duration::ZERO);
     bench.settle();
     answer!(JoinGroup, bench.answer(correlation).expect("nobody else is to come"))
 }
@@ -174,7 +173,7 @@ fn stable(bench: &mut Bench) -> (String, i32) {
 }
 
 #[test]
-fn the_first_question_for_a_coordinator_makes_its_topic() {
+fn the_first_find_coordinator_request_creates_the_offsets_topic() {
     let mut bench = Bench::new(&[]);
     let correlation = bench.send(
         ConnId(1),
@@ -217,7 +216,7 @@ fn an_invalid_key_has_no_coordinator() {
 }
 
 #[test]
-fn an_assignment_is_told_when_it_is_on_disk() {
+fn an_assignment_is_returned_once_it_is_durable() {
     let mut bench = ready();
     let member = join(&mut bench, "").member_id;
     let generation = join(&mut bench, &member).generation_id;
@@ -229,7 +228,7 @@ fn an_assignment_is_told_when_it_is_on_disk() {
 }
 
 #[test]
-fn a_commit_that_was_acknowledged_survives_a_crash_and_the_group_too() {
+fn an_acknowledged_commit_and_its_group_survive_a_crash() {
     let mut bench = ready();
     let (member, generation) = stable(&mut bench);
     let commit = bench.send(ConnId(1), 9, commit_request(&member, generation, 42));
@@ -250,13 +249,13 @@ fn a_commit_that_was_acknowledged_survives_a_crash_and_the_group_too() {
         committed(bench.ask(9, commit_request(&member, generation - 1, 7))),
         E::ILLEGAL_GENERATION
     );
-    bench.pass(Duration::from_secs(11));
+    bench.advance(Duration::from_secs(11));
     assert_eq!(heartbeat(&mut bench, &member, generation), E::UNKNOWN_MEMBER_ID);
     assert_eq!(fetch(&mut bench).0, 42);
 }
 
 #[test]
-fn a_commit_that_was_not_acknowledged_may_be_gone() {
+fn an_unacknowledged_commit_may_be_lost() {
     let mut bench = ready();
     assert_eq!(committed(bench.ask(9, commit_request("", -1, 1))), E::NONE);
     bench.send(ConnId(1), 9, commit_request("", -1, 2));
@@ -266,7 +265,7 @@ fn a_commit_that_was_not_acknowledged_may_be_gone() {
 }
 
 #[test]
-fn a_fetch_does_not_show_what_a_crash_may_take_back() {
+fn offset_fetch_returns_only_durable_offsets() {
     let mut bench = ready();
     bench.open(ConnId(2));
     bench.send(ConnId(1), 9, commit_request("", -1, 2));
@@ -292,7 +291,7 @@ fn a_fetch_does_not_show_what_a_crash_may_take_back() {
 }
 
 #[test]
-fn offsets_go_with_their_topic() {
+fn offsets_are_deleted_with_their_topic() {
     let mut bench = ready();
     assert_eq!(committed(bench.ask(9, commit_request("", -1, 5))), E::NONE);
     bench.ask(5, DeleteTopicsRequest { topic_names: vec!["t".to_owned()], ..Default::default() });
@@ -304,7 +303,7 @@ fn offsets_go_with_their_topic() {
 }
 
 #[test]
-fn groups_begin_anew_when_their_topic_is_deleted() {
+fn groups_are_reset_when_the_offsets_topic_is_deleted() {
     let mut bench = ready_with(&[("internal.topic.protection.enable", "false")]);
     let (member, generation) = stable(&mut bench);
     bench.ask(
@@ -324,7 +323,7 @@ fn groups_begin_anew_when_their_topic_is_deleted() {
 }
 
 #[test]
-fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
+fn a_failed_load_is_retried_and_does_not_leave_groups_empty() {
     passes!("a coordinator loads a partition again after a failed read");
     let mut bench = ready();
     assert_eq!(committed(bench.ask(9, commit_request("", -1, 42))), E::NONE);
@@ -335,14 +334,14 @@ fn groups_that_cannot_be_read_are_not_taken_for_empty_and_are_read_again() {
         E::NOT_COORDINATOR
     );
     bench.refuse_loads(None);
-    bench.pass(Duration::from_secs(11));
+    bench.advance(Duration::from_secs(11));
     assert_eq!(fetch(&mut bench).0, 42);
 }
 
-/// It would not read that commit, though its followers get it, and the next coordinator would tell
-/// another offset.
+/// Otherwise it would miss a commit that its followers replicate, and the next coordinator would
+/// return another offset.
 #[test]
-fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() {
+fn a_reelected_coordinator_loads_its_groups_after_its_writes_complete() {
     passes!("a coordinator waits for its own writes before it loads");
     const OFFSETS: &str = "__consumer_offsets";
     let mut trio = Trio::new(&[("offsets.topic.num.partitions", "1")]);
@@ -362,7 +361,7 @@ fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() 
         4,
         FindCoordinatorRequest { coordinator_keys: vec!["g".to_owned()], ..Default::default() },
     );
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     let (leader, follower) = (trio.leader(OFFSETS), trio.followers(OFFSETS)[0]);
     let slow = trio.log(leader, OFFSETS);
     trio.hold(
@@ -370,11 +369,11 @@ fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() 
         move |op| matches!(op, StoreOp::Append { log, .. } | StoreOp::Sync { log } if *log == slow),
     );
     let commit = trio.send_by(2, leader, 9, commit_request("", -1, 42), Vec::new());
-    // A replica that is taken away ends the epoch.
+    // Removing a replica bumps the leader epoch.
     let mut fewer = reassigned(&[leader, follower]);
     fewer.topics[0].name = OFFSETS.to_owned();
     trio.ask(leader, 0, fewer);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     assert_eq!(
         (trio.leader(OFFSETS), trio.answer(commit).map(committed)),
         (leader, Some(E::NOT_COORDINATOR))
@@ -383,8 +382,8 @@ fn a_coordinator_that_leads_anew_reads_its_groups_when_all_of_them_is_written() 
         answer!(OffsetFetch, trio.ask(leader, 8, fetch_request())).groups[0].error_code,
         E::NOT_COORDINATOR
     );
-    trio.let_go(leader);
-    trio.pass(Duration::from_secs(2));
+    trio.stop_holding(leader);
+    trio.advance(Duration::from_secs(2));
     let fetched = answer!(OffsetFetch, trio.ask(leader, 8, fetch_request()));
     assert_eq!(
         (fetched.groups[0].error_code, fetched.groups[0].topics[0].partitions[0].committed_offset),

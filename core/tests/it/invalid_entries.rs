@@ -21,7 +21,7 @@ const TOPIC: i8 = 2;
 
 /// A broker with the topic `t`, and that topic's id.
 fn with_topic(configs: &[(&str, &str)]) -> (Bench, Uuid) {
-    let mut bench = Bench::among(configs, |_| {});
+    let mut bench = Bench::in_cluster(configs, |_| {});
     let topics = vec![CreatableTopic {
         name: "t".into(),
         num_partitions: 1,

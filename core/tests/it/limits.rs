@@ -178,8 +178,8 @@ fn crashed_after(generations: i64, limit: (&str, &str)) -> Bench {
     let mut bench = with_topic(&[limit, ("producer.id.expiration.ms", "1000")]);
     for generation in 0..generations {
         assert_eq!(accepted(&mut bench, 0, generation * 40..(generation + 1) * 40), 40);
-        bench.later(Duration::from_secs(601));
-        bench.pass(Duration::from_secs(30));
+        bench.jump(Duration::from_secs(601));
+        bench.advance(Duration::from_secs(30));
     }
     bench.crash();
     bench
@@ -232,10 +232,10 @@ fn many_groups_and_transactional_ids_expire_in_steps() {
         );
     }
     // A jump of the clock would fence the broker, and reload its coordinators.
-    (0..60).for_each(|_| bench.later(Duration::from_secs(1)));
+    (0..60).for_each(|_| bench.jump(Duration::from_secs(1)));
     let left = [Duration::from_secs(1), Duration::from_millis(100), Duration::from_millis(100)]
         .map(|pause| {
-            bench.later(pause);
+            bench.jump(pause);
             let view = bench.broker.view();
             (
                 view.limit_usage()

@@ -1,5 +1,4 @@
-//! Produce and the requests that ask about a log's ends: what they do with repetitions and odd
-//! epochs.
+//! Produce and the requests for a log's offsets, with repeated partitions and unusual epochs.
 
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
@@ -63,7 +62,7 @@ fn latest(bench: &mut Bench, indexes: &[i32], epoch: i32) -> Vec<ListOffsetsPart
 }
 
 #[test]
-fn of_a_partition_named_twice_the_last_batch_counts_and_is_answered_once() {
+fn a_repeated_partition_in_produce_appends_its_last_batch_and_gets_one_result() {
     passes!("a produce request names a partition twice");
     let mut bench = with_topic("t");
     let answer = bench.produce_all(&[("t", 0, 3), ("t", 1, 1), ("t", 0, 5)]);
@@ -89,7 +88,7 @@ fn a_partition_listed_twice_is_refused_once() {
 }
 
 #[test]
-fn only_minus_one_says_nothing_of_the_epoch() {
+fn only_leader_epoch_minus_one_skips_the_epoch_check() {
     let mut bench = with_topic("t");
     for (epoch, code) in
         [(-1, E::NONE), (0, E::NONE), (1, E::UNKNOWN_LEADER_EPOCH), (-2, E::FENCED_LEADER_EPOCH)]
@@ -98,9 +97,9 @@ fn only_minus_one_says_nothing_of_the_epoch() {
     }
 }
 
-/// Seed 3: clients that went on kept a node from ever stopping.
+/// Seed 3: clients that kept sending requests prevented a shutdown.
 #[test]
-fn a_node_that_stops_decides_nothing_more() {
+fn a_stopping_node_handles_no_more_requests() {
     let mut bench = with_topic("t");
     bench.stop();
     assert_eq!(bench.halted(), None, "it has something to write first");
@@ -130,14 +129,14 @@ fn epochs_that_a_full_disk_refused_are_saved_later_or_at_shutdown() {
         "Kafka would forget the producers"
     );
     bench.fill(None);
-    bench.pass(std::time::Duration::from_secs(10));
+    bench.advance(std::time::Duration::from_secs(10));
     assert_eq!(&bench.file(EPOCHS)[..], b"0\n1\n0 0\n");
     bench.stop();
     bench.settle();
     assert!(bench.files().any(|path| path == "t-0/00000000000000000001.snapshot"));
 }
 
-/// An empty answer with the bounds of before would tell the client that its position is good.
+/// An empty response with the earlier offsets would make the client's position look valid.
 #[test]
 fn records_that_are_deleted_while_they_are_looked_up_are_out_of_range() {
     passes!("a located range is gone");
@@ -155,7 +154,7 @@ fn records_that_are_deleted_while_they_are_looked_up_are_out_of_range() {
     let topics = vec![DeleteRecordsTopic { name: "t".to_owned(), partitions }];
     bench.open(ConnId(3));
     bench.ask_by(ConnId(3), 2, DeleteRecordsRequest { topics, timeout_ms: 1000 });
-    bench.let_go();
+    bench.stop_holding();
     let fetched = answer!(Fetch, bench.answer(asked).expect("the store has looked"));
     assert_eq!(fetched.responses[0].partitions[0].error_code, E::OFFSET_OUT_OF_RANGE);
 }

@@ -12,7 +12,7 @@ mod groups;
 mod invalid_entries;
 mod limits;
 mod log;
-mod news;
+mod log_messages;
 mod produce_gate;
 mod replication;
 mod responses;

@@ -67,9 +67,9 @@ fn outcome(bench: &mut Bench, correlation: CorrelationId) -> Option<(E, Offset)>
 fn produce_requests_wait_in_order_for_a_log_that_is_opening() {
     let mut bench = opening();
     let sent = [bench.begin_produce("t"), bench.begin_produce("t")];
-    bench.later(Duration::from_millis(999));
+    bench.jump(Duration::from_millis(999));
     assert_eq!(sent.map(|sent| outcome(&mut bench, sent)), [None, None]);
-    bench.let_go();
+    bench.stop_holding();
     assert_eq!(
         sent.map(|sent| outcome(&mut bench, sent)),
         [Some((E::NONE, Offset(0))), Some((E::NONE, Offset(1)))]
@@ -81,12 +81,12 @@ fn the_wait_for_a_log_ends_with_the_timeout_of_each_request() {
     let mut bench = opening();
     let sent = [bench.begin_produce("t"), bench.begin_produce("t")];
     assert_eq!(outcome(&mut bench, sent[0]), None);
-    bench.later(Duration::from_secs(1));
+    bench.jump(Duration::from_secs(1));
     assert_eq!(
         sent.map(|sent| outcome(&mut bench, sent)),
         [Some((E::NOT_LEADER_OR_FOLLOWER, Offset::UNKNOWN)); 2]
     );
-    bench.let_go();
+    bench.stop_holding();
     let retry = bench.begin_produce("t");
     bench.settle();
     assert_eq!(
@@ -122,7 +122,7 @@ fn offer(
     bench
         .broker
         .handle_input(now, Input::Request { conn: CLIENT, header, body: body.into(), batches });
-    bench.later(Duration::ZERO);
+    bench.jump(Duration::ZERO);
 }
 
 /// The check that the broker asks for, if any, and how many requests it has decided.
@@ -136,7 +136,7 @@ fn run(bench: &mut Bench, mut check: RecordCheck) {
     check.run(&mut Work::unlimited()).expect("the budget is unlimited");
     let now = bench.now();
     bench.broker.handle_input(now, Input::RecordsChecked { conn: CLIENT, check: Box::new(check) });
-    bench.later(Duration::ZERO);
+    bench.jump(Duration::ZERO);
 }
 
 #[test]

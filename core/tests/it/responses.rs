@@ -122,9 +122,9 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
     };
     trio.ask(1, 7, assigned("grown", &[3, 1, 2]));
     trio.ask(1, 7, assigned("moved", &[1, 2]));
-    trio.pass(SECOND);
+    trio.advance(SECOND);
     trio.stop(3);
-    trio.pass(15 * SECOND);
+    trio.advance(15 * SECOND);
     assert!(trio.broker(1).view().image().brokers()[&BrokerId(3)].is_stopping);
 
     trio.create("created", 3, &[]);
@@ -153,7 +153,7 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
             3,
             FindCoordinatorRequest { key: "k".to_owned(), key_type, ..Default::default() },
         );
-        trio.pass(SECOND);
+        trio.advance(SECOND);
     }
     let sizes = |trio: &Trio| -> Vec<_> {
         let partitions =
@@ -162,7 +162,7 @@ fn a_cleanly_stopped_broker_gets_replicas_outside_the_isr() {
     };
     assert_eq!(sizes(&trio), [(3, 2); 8]);
     trio.start(3);
-    trio.pass(15 * SECOND);
+    trio.advance(15 * SECOND);
     assert_eq!(sizes(&trio), [(3, 3); 8]);
 }
 
@@ -177,8 +177,8 @@ fn a_write_does_not_time_out_on_the_local_disk_unless_that_stalls() {
     ] {
         let sent = bench.send_records(CLIENT, acks, timeout_ms, &[1]);
         bench.hold(is_sync);
-        bench.pass(delay * SECOND);
-        bench.let_go();
+        bench.advance(delay * SECOND);
+        bench.stop_holding();
         assert_eq!(
             bench.answer(sent).map(produced),
             Some(code),
@@ -267,15 +267,15 @@ fn every_request_for_a_new_partition_waits_for_its_log() {
         for (version, request) in &requests {
             let mut bench = recreating(slow);
             let early = bench.send(CLIENT, *version, request.clone());
-            bench.let_go();
+            bench.stop_holding();
             assert_eq!(bench.answer(early), Some(bench.ask(*version, request.clone())));
         }
         let mut bench = recreating(slow);
         let expiring = bench.send(CLIENT, 7, list_offsets(LATEST));
-        bench.pass(SECOND);
+        bench.advance(SECOND);
         assert_eq!(bench.answer(expiring).map(listed), Some((E::NOT_LEADER_OR_FOLLOWER, -1)));
         let write = bench.send_records(CLIENT, 1, 0, &[1]);
-        bench.let_go();
+        bench.stop_holding();
         assert_eq!(bench.answer(write).map(produced), Some(E::NONE));
     }
 }

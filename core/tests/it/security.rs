@@ -33,7 +33,7 @@ const ANN: ConnId = ConnId(77);
 /// A broker with the topic `t`. `CLIENT` is a super user, and `ANN` is not.
 fn secured() -> Bench {
     let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER), (SUPER_USERS, "User:ANONYMOUS")];
-    let mut bench = Bench::among(&fixed, |config| config.has_dynamic_security = true);
+    let mut bench = Bench::in_cluster(&fixed, |config| config.has_dynamic_security = true);
     assert_eq!(create_topic(&mut bench, CLIENT, "t", 1), E::NONE);
     bench.open_as(ANN, Some("ann"));
     bench
@@ -129,7 +129,7 @@ fn a_client_that_ignores_throttle_times_gets_its_byte_rate() {
     set_quota(&mut bench, quota::CONSUMER_BYTE_RATE, 1000.0);
     let (mut bytes, mut call) = (0, bench.send(ANN, 12, fetch(0)));
     for _ in 0..3000 {
-        bench.later(Duration::from_millis(10));
+        bench.jump(Duration::from_millis(10));
         if let Some(response) = bench.answer(call) {
             (bytes, call) = (bytes + fetched(response).1, bench.send(ANN, 12, fetch(0)));
         }
@@ -169,7 +169,7 @@ fn new_and_waiting_connections_share_the_consumer_quota() {
         ((false, true), &[(true, false); 5][..]),
         "(is throttled, has records)"
     );
-    bench.later(Duration::from_secs(5));
+    bench.jump(Duration::from_secs(5));
     assert!(fetched(bench.ask_by(ANN, 12, fetch(0))).1 > 0, "withheld records are not charged");
 }
 
@@ -185,7 +185,7 @@ fn no_consumer_is_starved_by_others_with_the_same_quota() {
         .map(|number| reconnect(&mut bench, number))
         .map(|conn| (conn, bench.send(conn, 12, fetch(0)), 0));
     for _ in 0..300 {
-        bench.pass(Duration::from_millis(100));
+        bench.advance(Duration::from_millis(100));
         for (conn, sent, served) in &mut consumers {
             while let Some(response) = bench.answer(*sent) {
                 *served += usize::from(fetched(response).1 > 0);
@@ -210,9 +210,9 @@ fn a_new_connection_waits_for_the_throttle_time_of_its_client() {
         let conn = reconnect(&mut bench, 0);
         let sent = bench.send_records(conn, 1, 1000, &[1]);
         bench.settle();
-        bench.pass(Duration::from_secs(2));
+        bench.advance(Duration::from_secs(2));
         assert!(bench.answer(sent).is_none(), "{key}");
-        bench.pass(Duration::from_secs(1));
+        bench.advance(Duration::from_secs(1));
         assert_eq!(
             answer!(Produce, bench.answer(sent).expect(key)).responses[0].partition_responses[0]
                 .error_code,
@@ -262,7 +262,7 @@ fn a_regular_expression_matches_only_the_topics_that_the_member_may_describe() {
         // still be noticed.
         heartbeat(&mut bench, "silent", 0);
         for _ in 0..2 {
-            bench.pass(Duration::from_secs(30));
+            bench.advance(Duration::from_secs(30));
             epoch = heartbeat(&mut bench, "m", epoch);
         }
     }
@@ -278,7 +278,7 @@ fn partitions_are_created_at_the_mutation_rate() {
     let other = ConnId(78);
     bench.open_as(other, Some("ann"));
     assert_eq!(create_topic(&mut bench, other, "next", 1), E::THROTTLING_QUOTA_EXCEEDED);
-    bench.later(Duration::from_secs(5));
+    bench.jump(Duration::from_secs(5));
     assert_eq!(create_topic(&mut bench, other, "next", 1), E::NONE);
 }
 
@@ -288,7 +288,7 @@ fn the_audit_log_is_limited_and_counts_what_it_leaves_out() {
     (0..150).for_each(|_| {
         assert_eq!(fetched(bench.ask_by(ANN, 12, fetch(0))).0, E::TOPIC_AUTHORIZATION_FAILED)
     });
-    bench.later(Duration::from_secs(1));
+    bench.jump(Duration::from_secs(1));
     let events = bench.security;
     assert!(
         matches!(&events[0], SecurityEvent::Denied { identity, api: "Fetch", name, .. } if identity.name() == "ann" && name == "t")
@@ -361,7 +361,7 @@ fn set_trust_store(
         .drain(..)
         .any(|event| matches!(event, SecurityEvent::ValidateConfigs { .. }));
     bench.broker.handle_input(now, Input::ConfigsValidated { conn, outcome: verdict });
-    bench.later(Duration::ZERO);
+    bench.jump(Duration::ZERO);
     (
         was_asked,
         answer!(AlterConfigs, bench.answer(sent).expect("a response")).responses[0].error_code,

@@ -166,7 +166,7 @@ fn a_waiting_fetch_gets_no_records_after_its_token_has_expired() {
         outcome: Ok(Verified { subject: "ann".to_owned(), expires }),
     });
     let waiting = bench.send(FIRST, 12, fetch(60_000));
-    bench.pass(Duration::from_secs(6));
+    bench.advance(Duration::from_secs(6));
     assert_eq!(bench.produce("t", 0, 1), ErrorCode::NONE);
     let response = answer!(Fetch, bench.answer(waiting).expect("it has ended with the token"));
     assert_eq!(

@@ -41,7 +41,7 @@ fn with_records(fixed: &[(&str, &str)]) -> Trio {
 }
 
 fn log_start(trio: &mut Trio) -> i64 {
-    trio.pass(Duration::from_secs(30));
+    trio.advance(Duration::from_secs(30));
     trio.ends(trio.leader("t"), "t")[0]
 }
 
@@ -98,7 +98,7 @@ fn set_retention(trio: &mut Trio, broker: &str) {
 }
 
 fn may_describe(trio: &mut Trio, node: i32, user: &str) -> bool {
-    trio.name_client(2, node, user);
+    trio.reconnect_as(2, node, user);
     let sent = trio.send_by(2, node, 4, describe(TOPIC, "t", "retention.ms"), Vec::new());
     answer!(DescribeConfigs, trio.answer(sent).expect("a response")).results[0].error_code
         == E::NONE
@@ -118,7 +118,7 @@ fn add_acl(trio: &mut Trio) -> E {
     let code = answer!(CreateAcls, trio.ask(node, 2, CreateAclsRequest { creations: vec![acl] }))
         .results[0]
         .error_code;
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     code
 }
 
@@ -150,7 +150,7 @@ fn a_broker_stays_registered_while_only_it_sets_a_longer_retention_than_the_defa
     trio.restart_with(1, &[OFTEN]);
     trio.restart_with(2, &[OFTEN]);
     trio.kill(3);
-    trio.pass(Duration::from_secs(30));
+    trio.advance(Duration::from_secs(30));
     let unregister = |trio: &mut Trio| {
         answer!(
             UnregisterBroker,
@@ -215,7 +215,7 @@ fn a_controller_deletes_no_topic_and_elects_no_unclean_leader_that_another_node_
         trio.restart_with(node, &[("unclean.leader.election.enable", "true")]);
     }
     trio.kill(3);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     let response = trio.ask(
         1,
         5,
@@ -282,7 +282,7 @@ fn a_file_that_lacks_the_principal_of_the_nodes_does_not_stop_the_others() {
             .find(|node| *node != active_controller(&trio))
             .expect("two followers");
         trio.restart_with(node, wrong);
-        trio.pass(Duration::from_secs(60));
+        trio.advance(Duration::from_secs(60));
         assert_eq!(
             (trio.isr("t").len(), may_describe(&mut trio, leader, "admin")),
             (3, admin_remains)

@@ -1,5 +1,5 @@
-//! Snapshots of the metadata log (KIP-630): written by bytes and by time, started from, sent to who
-//! lacks them, and the only thing that is left of old metadata.
+//! Snapshots of the metadata log (KIP-630): when they are written, loaded and sent, and how they
+//! replace old metadata.
 
 use crate::answer;
 use crate::bench::{Bench, NODE};
@@ -51,7 +51,7 @@ fn snapshots(bench: &Bench) -> Vec<SnapshotId> {
 }
 
 #[test]
-fn a_node_starts_from_its_snapshot_and_the_log_behind_it() {
+fn a_node_starts_from_its_snapshot_and_the_log_after_it() {
     let mut bench = Bench::new(TINY);
     for name in ["a", "b", "c", "d"] {
         create(&mut bench, name);
@@ -70,7 +70,7 @@ fn a_node_starts_from_its_snapshot_and_the_log_behind_it() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
+fn a_corrupt_snapshot_is_skipped_while_the_log_is_complete() {
     passes!("a metadata snapshot is corrupt at startup");
     let mut bench = Bench::new(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
     create(&mut bench, "a");
@@ -92,7 +92,7 @@ fn a_damaged_snapshot_is_passed_over_while_the_log_is_whole() {
 }
 
 #[test]
-fn a_node_that_has_only_damaged_snapshots_below_its_log_does_not_start() {
+fn a_node_with_only_corrupt_snapshots_below_its_log_does_not_start() {
     let mut bench = Bench::new(TINY);
     create(&mut bench, "a");
     for id in snapshots(&bench) {
@@ -107,14 +107,14 @@ fn a_node_that_has_only_damaged_snapshots_below_its_log_does_not_start() {
 }
 
 #[test]
-fn a_snapshot_that_the_log_does_not_reach_takes_its_place() {
+fn a_snapshot_beyond_the_log_end_replaces_the_log() {
     let mut bench = Bench::new(&[("metadata.log.max.record.bytes.between.snapshots", "1")]);
     create(&mut bench, "a");
     // One for each change, unless the one before is still being written: then the next change makes
     // it.
     create(&mut bench, "last");
     let newest = *snapshots(&bench).last().expect("there was more than one change");
-    bench.cut("__cluster_metadata-0", 1);
+    bench.truncate("__cluster_metadata-0", 1);
     bench.crash();
     assert_eq!(topics(&mut bench)[0], "a");
     assert_eq!(
@@ -126,16 +126,16 @@ fn a_snapshot_that_the_log_does_not_reach_takes_its_place() {
 }
 
 #[test]
-fn time_alone_makes_a_snapshot_if_there_is_something_new() {
+fn the_snapshot_interval_applies_only_if_there_are_new_records() {
     let mut bench = Bench::new(&[
         ("metadata.log.max.snapshot.interval.ms", "5000"),
         ("log.retention.check.interval.ms", "60000"),
     ]);
     create(&mut bench, "a");
     assert!(snapshots(&bench).is_empty());
-    // In steps: a broker that is silent for long is fenced, which is something new.
+    // In steps, because a broker without heartbeats is fenced, which adds a record.
     let wait =
-        |bench: &mut Bench, seconds| (0..seconds).for_each(|_| bench.later(Duration::from_secs(1)));
+        |bench: &mut Bench, seconds| (0..seconds).for_each(|_| bench.jump(Duration::from_secs(1)));
     wait(&mut bench, 60);
     assert_eq!(snapshots(&bench).len(), 1);
     wait(&mut bench, 500);
@@ -164,10 +164,10 @@ fn piece(
     response.topics.remove(0).partitions.remove(0)
 }
 
-/// Seed 183 of three nodes: whoever was far behind had to begin with a newer one each time.
+/// Seed 183 of three nodes: a lagging replica had to restart with a newer snapshot each time.
 #[test]
-fn a_snapshot_that_somebody_fetches_stays_for_a_while() {
-    let mut bench = Bench::among(TINY, |_| ());
+fn a_snapshot_that_is_being_fetched_is_retained() {
+    let mut bench = Bench::in_cluster(TINY, |_| ());
     create(&mut bench, "a");
     let id = *snapshots(&bench).last().expect("a snapshot");
     assert_eq!(piece(&mut bench, |_, _| ()).error_code, ErrorCode::NONE);
@@ -175,16 +175,16 @@ fn a_snapshot_that_somebody_fetches_stays_for_a_while() {
         create(&mut bench, name);
     }
     assert!(snapshots(&bench).contains(&id), "its reader must come to its end");
-    (0..61).for_each(|_| bench.later(Duration::from_secs(1)));
+    (0..61).for_each(|_| bench.jump(Duration::from_secs(1)));
     create(&mut bench, "d");
     create(&mut bench, "e");
     assert!(!snapshots(&bench).contains(&id), "nobody reads it any more");
 }
 
 #[test]
-fn pieces_are_bounded_and_their_bounds_are_checked() {
+fn snapshot_chunks_are_bounded_and_their_positions_are_checked() {
     let mut bench =
-        Bench::among(&[("metadata.log.max.record.bytes.between.snapshots", "1")], |_| ());
+        Bench::in_cluster(&[("metadata.log.max.record.bytes.between.snapshots", "1")], |_| ());
     create(&mut bench, "a");
     let mut whole = Vec::new();
     loop {
@@ -234,41 +234,41 @@ fn pieces_are_bounded_and_their_bounds_are_checked() {
 }
 
 #[test]
-fn a_replica_that_was_away_for_too_long_takes_its_leaders_snapshot() {
+fn a_replica_behind_the_log_start_installs_the_leaders_snapshot() {
     let in_pieces = [TINY, &[("controller.quorum.fetch.snapshot.max.bytes", "100")]].concat();
     let mut trio = Trio::new(&in_pieces);
     trio.kill(3);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     trio.create("first", 2, &[]);
     let kept = trio.metadata_start(1);
     for name in ["a", "b", "c", "d"] {
         trio.create(name, 2, &[]);
     }
     assert_eq!(trio.metadata_start(1), kept, "who is a moment behind needs no snapshot");
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     trio.create("later", 2, &[]);
     let begun = trio.metadata_start(3);
     trio.start(3);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert!(trio.metadata_start(3) > begun, "its log begins anew");
     assert!(
         trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
         "it has other metadata than its leader"
     );
-    // From there on it follows the log, and starts from what it took.
+    // From there on it follows the log, and restarts from the fetched snapshot.
     trio.create("e", 3, &[]);
     trio.kill(3);
     trio.start(3);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert!(trio.broker(3).committed_metadata().1.topic("e").is_some());
 }
 
-/// Node 3 is down, and lacks what the log of its leader begins with; where its own begins.
-fn left_behind() -> (Trio, Offset) {
+/// Node 3 is down, and behind its leader's log start offset. Also returns its own log start offset.
+fn with_lagging_voter() -> (Trio, Offset) {
     let mut trio = Trio::new(&[TINY, &[("controlled.shutdown.enable", "false")]].concat());
     trio.kill(3);
     for name in ["a", "b", "c"] {
-        trio.pass(Duration::from_secs(3));
+        trio.advance(Duration::from_secs(3));
         trio.create(name, 2, &[]);
     }
     let begun = trio.metadata_start(3);
@@ -284,17 +284,17 @@ fn pieces(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapsho
     topics.iter_mut().flat_map(|topic| &mut topic.partitions)
 }
 
-/// Node 3 takes no snapshot while that happens to the answers, and takes one after. What it has
-/// said.
-fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
-    let (mut trio, begun) = left_behind();
+/// Node 3 installs no snapshot while the responses are modified, and one afterwards. Returns its
+/// log lines.
+fn log_of_retried_snapshot_fetch(change: fn(&mut Response)) -> String {
+    let (mut trio, begun) = with_lagging_voter();
     trio.tamper(3, Some(change));
     trio.start(3);
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     assert_eq!(trio.metadata_start(3), begun, "its log stays");
     assert!(trio.broker(3).committed_metadata().1.topic("a").is_none());
     trio.tamper(3, None);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert!(trio.metadata_start(3) > begun, "its log begins anew");
     assert!(
         trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
@@ -304,9 +304,9 @@ fn said_by_who_asks_again(change: fn(&mut Response)) -> String {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
+fn a_snapshot_corrupted_in_transit_is_rejected_and_fetched_again() {
     passes!("a fetched snapshot is corrupt");
-    let said = said_by_who_asks_again(|response| {
+    let said = log_of_retried_snapshot_fetch(|response| {
         pieces(response).for_each(|piece| flip(&mut piece.unaligned_records))
     });
     assert!(
@@ -317,9 +317,9 @@ fn a_snapshot_that_is_damaged_on_its_way_is_not_taken_and_is_fetched_again() {
 }
 
 #[test]
-fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
+fn a_snapshot_fetch_restarts_when_a_chunk_is_refused() {
     passes!("a chunk of a snapshot is refused");
-    let said = said_by_who_asks_again(|response| {
+    let said = log_of_retried_snapshot_fetch(|response| {
         pieces(response).for_each(|piece| piece.error_code = ErrorCode::SNAPSHOT_NOT_FOUND)
     });
     assert!(
@@ -329,20 +329,20 @@ fn a_replica_that_is_refused_a_piece_of_a_snapshot_begins_again() {
 }
 
 #[test]
-fn a_snapshot_that_is_saved_as_its_node_stops_is_left_to_the_next_start() {
+fn a_snapshot_saved_during_shutdown_is_installed_at_the_next_startup() {
     passes!("a snapshot came too late to be of use");
-    let (mut trio, begun) = left_behind();
+    let (mut trio, begun) = with_lagging_voter();
     trio.hold(
         3,
         |op| matches!(op, StoreOp::Save { name, .. } if SnapshotId::of_file(name).is_some()),
     );
     trio.start(3);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     trio.stop(3);
-    trio.let_go(3);
+    trio.stop_holding(3);
     assert!(trio.notes.contains(&(3, "stopped".to_owned())), "{:?}", trio.notes);
     assert_eq!(trio.metadata_start(3), begun, "nothing is begun any more");
-    // It has nobody to ask again.
+    // It has no leader to fetch from again.
     [1, 2].into_iter().for_each(|node| trio.kill(node));
     trio.start(3);
     assert!(trio.metadata_start(3) > begun, "its log begins anew");

@@ -1,5 +1,5 @@
-//! Three brokers, each a voter, over stores in memory: what one asks of another arrives at once,
-//! and time passes from deadline to deadline.
+//! Three brokers, each a voter, over in-memory stores. Requests between them arrive at once, and
+//! time advances from deadline to deadline.
 
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
@@ -31,7 +31,7 @@ use klamm_protocol::{ApiKey, Request, RequestHeader, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// A log: what of it is appended is durable.
+/// An in-memory log. Every append is durable.
 #[derive(Clone, Debug)]
 struct MemoryLog {
     dir: DirId,
@@ -43,7 +43,7 @@ struct MemoryLog {
     batches: Vec<Batch>,
     /// Where segments begin.
     rolls: BTreeSet<Offset>,
-    /// A bad batch that was found in it.
+    /// A corrupt batch that was found in it.
     damage: Option<Offset>,
 }
 
@@ -91,23 +91,23 @@ struct Member {
     full: BTreeSet<DirId>,
     /// The free space of the others.
     free_bytes: u64,
-    /// Logs that must be opened anew before they are cut or take appends, since a full disk has
-    /// refused something.
+    /// Logs that must be reopened before a truncation or an append, because a full disk has refused
+    /// a write.
     closed: BTreeSet<LogId>,
     seed: u64,
-    /// How much of its newest records it keeps in memory, if not the usual.
+    /// The size of its tail cache, if it is not the default.
     tail_bytes: Option<u64>,
-    /// Calls that others made and await, by connection and request.
-    owed: BTreeMap<(ConnId, CorrelationId), (i32, CallId)>,
+    /// The calls of other nodes that await a response, by connection and request.
+    pending_calls: BTreeMap<(ConnId, CorrelationId), (i32, CallId)>,
     /// Reads that fail, by log.
-    rotten: BTreeMap<LogId, Offset>,
+    read_faults: BTreeMap<LogId, Offset>,
     /// The batch that fails its checksum. Its header is intact, so only a load notices.
     corrupt_batch: Option<(LogId, BatchHeader)>,
-    /// Which operations take long.
+    /// Selects the operations to hold.
     slow: Option<Slow>,
-    /// Those of them that are under way.
+    /// The operations that are held.
     held: Vec<(Ticket, StoreOp)>,
-    /// What happens to the answers of other nodes on their way here.
+    /// Modifies the responses that this node receives from others.
     tamper: Option<fn(&mut Response)>,
 }
 
@@ -127,17 +127,17 @@ type Slow = Box<dyn Fn(&StoreOp) -> bool>;
 pub(crate) struct Trio {
     members: BTreeMap<i32, Member>,
     inputs: VecDeque<(i32, Input)>,
-    /// Nodes whose processes stand still, and what has come for them.
+    /// Frozen nodes, with their queued inputs.
     frozen: BTreeMap<i32, Vec<Input>>,
-    /// What the client was answered.
+    /// The responses to the client.
     replies: BTreeMap<CorrelationId, Response>,
     pub(crate) notes: Vec<(i32, String)>,
-    /// What a node asks of others by these APIs is lost.
+    /// A node's requests with these APIs are dropped.
     lost: BTreeSet<(i32, ApiKey)>,
-    /// Nodes whose fetches of records are lost.
-    starved: BTreeSet<i32>,
-    /// How often the next dead node's door still opens, and closes without a word.
-    ajar: usize,
+    /// Nodes whose replica fetches are dropped.
+    dropped_fetches: BTreeSet<i32>,
+    /// How many connections the next killed node still accepts and then closes.
+    lingering_accepts: usize,
     /// A node that halts is noted and killed, and does not fail the test.
     may_halt: bool,
     now: Now,
@@ -184,7 +184,7 @@ fn directory(node: i32, dir: DirId) -> Uuid {
     Uuid([u8::try_from(node + 16 * i32::from(dir.0)).expect("few nodes"); 16])
 }
 
-/// The last bit of some records flips.
+/// Flips the last bit of the records.
 pub(crate) fn flip(records: &mut Records) {
     let mut bytes = records.bytes().expect("what is on its way is in memory").to_vec();
     if let Some(last) = bytes.last_mut() {
@@ -193,7 +193,7 @@ pub(crate) fn flip(records: &mut Records) {
     }
 }
 
-/// Connections to the listener of the quorum begin here.
+/// The first connection id of the controller listener.
 pub(crate) const QUORUM: ConnId = ConnId(20_000);
 
 impl Trio {
@@ -209,8 +209,8 @@ impl Trio {
             free_bytes: 1 << 40,
             closed: BTreeSet::new(),
             seed: u64::try_from(node).expect("positive"),
-            owed: BTreeMap::new(),
-            rotten: BTreeMap::new(),
+            pending_calls: BTreeMap::new(),
+            read_faults: BTreeMap::new(),
             corrupt_batch: None,
             tail_bytes: None,
             slow: None,
@@ -224,15 +224,15 @@ impl Trio {
             replies: BTreeMap::new(),
             notes: Vec::new(),
             lost: BTreeSet::new(),
-            starved: BTreeSet::new(),
-            ajar: 0,
+            dropped_fetches: BTreeSet::new(),
+            lingering_accepts: 0,
             may_halt: false,
             now: Now { at: Instant(1), wall: Timestamp(1_000_000) },
             clock_errors: BTreeMap::new(),
             next: 0,
         };
         NODES.iter().for_each(|node| trio.start(*node));
-        trio.pass(Duration::from_secs(10));
+        trio.advance(Duration::from_secs(10));
         trio
     }
 
@@ -244,25 +244,25 @@ impl Trio {
         self.members[&node].broker.as_ref().expect("it is up")
     }
 
-    /// The process starts over what lies on its disk.
+    /// Starts the node's process with the contents of its disks.
     pub(crate) fn start(&mut self, node: i32) {
         self.start_with(node, &DIRS);
     }
 
-    /// The node restarts with another file.
+    /// Restarts the node with another config file.
     pub(crate) fn restart_with(&mut self, node: i32, fixed: &[(&str, &str)]) {
         self.kill(node);
         self.member(node).config = config(node, fixed);
         self.start(node);
-        self.pass(Duration::from_secs(20));
+        self.advance(Duration::from_secs(20));
     }
 
     pub(crate) fn is_up(&self, node: i32) -> bool {
         self.members[&node].broker.is_some()
     }
 
-    /// A client connects again to the node's current process, as this user.
-    pub(crate) fn name_client(&mut self, client: u64, node: i32, user: &str) {
+    /// Reconnects a client to the node's current process, as this user.
+    pub(crate) fn reconnect_as(&mut self, client: u64, node: i32, user: &str) {
         assert!(self.is_up(node));
         let (conn, peer) = (ConnId(client), ([127, 0, 0, 1], 5).into());
         let certificate_name = Some(user.to_owned());
@@ -271,18 +271,18 @@ impl Trio {
         self.settle();
     }
 
-    /// The process starts, and the directory of its topics cannot be opened.
+    /// Starts the node with its topic directory offline.
     pub(crate) fn start_without_topics(&mut self, node: i32) {
         self.start_with(node, &DIRS[..1]);
     }
 
-    /// All start anew, and read everything from their disks from now on.
-    pub(crate) fn keep_nothing_in_memory(&mut self) {
+    /// Restarts all nodes without a tail cache, so that every read goes to disk.
+    pub(crate) fn disable_tail_caches(&mut self) {
         for node in NODES {
             self.member(node).tail_bytes = Some(0);
             self.kill(node);
             self.start(node);
-            self.pass(Duration::from_secs(20));
+            self.advance(Duration::from_secs(20));
         }
     }
 
@@ -298,7 +298,7 @@ impl Trio {
         let offline: Vec<(DirId, String)> =
             missing.map(|dir| (*dir, "no such folder".to_owned())).collect();
         let mut config = member.config.clone();
-        // Such a directory has not told its id.
+        // The id of an offline directory is unknown.
         offline.iter().for_each(|(dir, _)| config.dirs[usize::from(dir.0)].id = Uuid::ZERO);
         let mut config = Config::of(config, DIRS[0], &dirs).expect("valid");
         config.tail_bytes_max = member.tail_bytes.unwrap_or(config.tail_bytes_max);
@@ -325,16 +325,16 @@ impl Trio {
         self.settle();
     }
 
-    /// The process dies.
+    /// Kills the node's process.
     pub(crate) fn kill(&mut self, node: i32) {
         let member = self.member(node);
         member.broker = None;
         member.held.clear();
-        let lost = std::mem::take(&mut member.owed);
+        let lost = std::mem::take(&mut member.pending_calls);
         self.inputs.retain(|(to, _)| *to != node);
         self.frozen.remove(&node);
         for other in NODES.iter().filter(|other| **other != node) {
-            self.member(*other).owed.retain(|_, (from, _)| *from != node);
+            self.member(*other).pending_calls.retain(|_, (from, _)| *from != node);
         }
         for (from, call) in lost.into_values() {
             self.inputs.push_back((
@@ -364,23 +364,23 @@ impl Trio {
         self.settle();
     }
 
-    /// The process dies, while so many new connections to it are still made, and then lost.
-    pub(crate) fn kill_ajar(&mut self, node: i32, connections: usize) {
-        self.ajar = connections;
+    /// Kills the process. It still accepts this many connections, and then closes them.
+    pub(crate) fn kill_while_accepting(&mut self, node: i32, connections: usize) {
+        self.lingering_accepts = connections;
         self.kill(node);
     }
 
-    /// A heartbeat of `from` comes to `to` by a connection of whose end `to` never hears.
-    pub(crate) fn beat_half_open(&mut self, from: i32, to: i32) {
-        self.beat_late(
+    /// Sends a heartbeat of `from` to `to` over a connection that `to` never sees closed.
+    pub(crate) fn heartbeat_half_open(&mut self, from: i32, to: i32) {
+        self.heartbeat_late(
             from,
             self.broker(from).view().broker_epoch().expect("it is registered"),
             to,
         );
     }
 
-    /// The same of a registration, whose process may be gone by now.
-    pub(crate) fn beat_late(&mut self, from: i32, broker_epoch: i64, to: i32) {
+    /// The same, with the broker epoch of a process that may have exited.
+    pub(crate) fn heartbeat_late(&mut self, from: i32, broker_epoch: i64, to: i32) {
         let body = BrokerHeartbeatRequest {
             broker_id: BrokerId(from),
             broker_epoch,
@@ -401,7 +401,7 @@ impl Trio {
         self.settle();
     }
 
-    /// The process is asked to stop.
+    /// Requests a shutdown.
     pub(crate) fn stop(&mut self, node: i32) {
         self.inputs.push_back((node, Input::Stop));
         self.settle();
@@ -412,60 +412,60 @@ impl Trio {
         self.member(node).saved.insert((DIRS[0], CLEAN.to_owned()), Bytes::new());
     }
 
-    /// The process stands still: nothing is lost, nor answered.
+    /// Pauses the process. Its inputs are queued.
     pub(crate) fn freeze(&mut self, node: i32) {
         self.frozen.insert(node, Vec::new());
     }
 
-    /// It goes on with what has come in the meantime.
+    /// Resumes the process, which handles its queued inputs.
     pub(crate) fn thaw(&mut self, node: i32) {
         let later = self.frozen.remove(&node).expect("it stands still");
         self.inputs.extend(later.into_iter().map(|input| (node, input)));
         self.settle();
     }
 
-    /// What a node asks of others by an API is lost from now on, on its way.
-    pub(crate) fn lose(&mut self, node: i32, api: ApiKey) {
+    /// Drops the node's requests with this API from now on.
+    pub(crate) fn drop_requests(&mut self, node: i32, api: ApiKey) {
         self.lost.insert((node, api));
     }
 
-    /// A node's fetches of records are lost from now on, or are no more.
-    pub(crate) fn starve(&mut self, node: i32, is_starved: bool) {
-        self.starved.remove(&node);
-        self.starved.extend(is_starved.then_some(node));
+    /// Starts or stops dropping the node's replica fetches.
+    pub(crate) fn drop_fetches(&mut self, node: i32, is_dropped: bool) {
+        self.dropped_fetches.remove(&node);
+        self.dropped_fetches.extend(is_dropped.then_some(node));
     }
 
-    /// Nothing is lost any more.
-    pub(crate) fn lose_nothing(&mut self) {
+    /// Stops dropping requests.
+    pub(crate) fn stop_dropping(&mut self) {
         self.lost.clear();
     }
 
-    /// What other nodes answer a node is changed on its way from now on, or is no more.
+    /// Starts or stops modifying the responses that the node receives.
     pub(crate) fn tamper(&mut self, node: i32, change: Option<fn(&mut Response)>) {
         self.member(node).tamper = change;
     }
 
-    /// The operations of a node's store that `slow` names take until they are let go; others are
-    /// done meanwhile.
+    /// Holds the store operations that `slow` selects until they are released. Others complete
+    /// meanwhile.
     pub(crate) fn hold(&mut self, node: i32, slow: impl Fn(&StoreOp) -> bool + 'static) {
         self.member(node).slow = Some(Box::new(slow));
     }
 
-    /// Those that are under way are done, and the next ones are held again.
-    pub(crate) fn let_some_go(&mut self, node: i32) {
+    /// Completes the held operations. Later ones are held again.
+    pub(crate) fn release_held(&mut self, node: i32) {
         for (ticket, op) in std::mem::take(&mut self.member(node).held) {
             self.execute(node, ticket, op);
         }
         self.settle();
     }
 
-    /// Nothing takes long any more.
-    pub(crate) fn let_go(&mut self, node: i32) {
+    /// Completes the held operations, and holds no more.
+    pub(crate) fn stop_holding(&mut self, node: i32) {
         self.member(node).slow = None;
-        self.let_some_go(node);
+        self.release_held(node);
     }
 
-    /// Everything that can happen now, happens.
+    /// Runs until nothing more can happen without time passing.
     pub(crate) fn settle(&mut self) {
         let mut steps = 0;
         while let Some((node, input)) = self.inputs.pop_front() {
@@ -493,7 +493,9 @@ impl Trio {
                 drop(self.replies.insert(correlation, body))
             }
             Effect::Reply { conn, correlation, body, .. } => {
-                let Some((from, call)) = self.member(node).owed.remove(&(conn, correlation)) else {
+                let Some((from, call)) =
+                    self.member(node).pending_calls.remove(&(conn, correlation))
+                else {
                     return;
                 };
                 let mut body = self.read_regions(node, body);
@@ -508,7 +510,7 @@ impl Trio {
                     NODES[usize::from(to.address.host.as_bytes()[1] - b'1')]
                 };
                 if self.lost.contains(&(node, body.api()))
-                    || (to.lane == Lane::Replica && self.starved.contains(&node))
+                    || (to.lane == Lane::Replica && self.dropped_fetches.contains(&node))
                 {
                     return self.inputs.push_back((
                         node,
@@ -520,8 +522,12 @@ impl Trio {
                     ));
                 }
                 if self.members[&target].broker.is_none() {
-                    let why = if self.ajar > 0 { Unreachable::Lost } else { Unreachable::Refused };
-                    self.ajar = self.ajar.saturating_sub(1);
+                    let why = if self.lingering_accepts > 0 {
+                        Unreachable::Lost
+                    } else {
+                        Unreachable::Refused
+                    };
+                    self.lingering_accepts = self.lingering_accepts.saturating_sub(1);
                     return self.inputs.push_back((
                         node,
                         Input::Answer { call, outcome: Err(why), batches: Vec::new() },
@@ -531,7 +537,7 @@ impl Trio {
                 let (lane, correlation) = (to.lane as u64, CorrelationId(self.next));
                 let base = if to.address.port == 9093 { QUORUM.0 } else { 10_000 };
                 let conn = ConnId(base + u64::try_from(node).expect("positive") * 100 + lane);
-                self.member(target).owed.insert((conn, correlation), (node, call));
+                self.member(target).pending_calls.insert((conn, correlation), (node, call));
                 let header = RequestHeader::new(
                     body.api(),
                     version,
@@ -545,7 +551,7 @@ impl Trio {
             }
             Effect::HangUp { call } => {
                 for member in self.members.values_mut() {
-                    member.owed.retain(|_, owed| *owed != (node, call));
+                    member.pending_calls.retain(|_, pending_calls| *pending_calls != (node, call));
                 }
             }
             Effect::Store { ticket, op }
@@ -598,8 +604,8 @@ impl Trio {
         }
     }
 
-    /// What a region stands for: its position is the base offset of its first batch, its length how
-    /// many batches there are.
+    /// Reads fake regions: the position is the first batch's base offset, and the length is the
+    /// number of batches.
     pub(crate) fn read_regions(&self, node: i32, mut body: Response) -> Response {
         let Response::Fetch(fetch) = &mut body else { return body };
         for answer in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -636,8 +642,8 @@ impl Trio {
         self.inputs.push_back((node, Input::Stored { ticket, outcome }));
     }
 
-    /// Lets time pass, deadline by deadline.
-    pub(crate) fn pass(&mut self, by: Duration) {
+    /// Advances time, deadline by deadline.
+    pub(crate) fn advance(&mut self, by: Duration) {
         self.settle();
         let end = self.now.at.after(by);
         let due = |trio: &Self| {
@@ -682,7 +688,7 @@ impl Trio {
         self.send_by(1, node, version, body, batches)
     }
 
-    /// Sends a request of one of the clients: each is answered in its own order.
+    /// Sends a request of one of the clients. Responses are ordered per client.
     pub(crate) fn send_by(
         &mut self,
         client: u64,
@@ -702,24 +708,24 @@ impl Trio {
         correlation
     }
 
-    /// The answer to a request, if it has come.
+    /// The response to a request, if it has arrived.
     pub(crate) fn answer(&mut self, correlation: CorrelationId) -> Option<Response> {
         self.replies.remove(&correlation)
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its response.
     pub(crate) fn ask(&mut self, node: i32, version: i16, body: impl Into<Request>) -> Response {
         let correlation = self.send(node, version, body, Vec::new());
         for _ in 0..300 {
             if let Some(answer) = self.answer(correlation) {
                 return answer;
             }
-            self.pass(Duration::from_millis(100));
+            self.advance(Duration::from_millis(100));
         }
         panic!("no answer; notes: {:?}", self.notes)
     }
 
-    /// A topic of one partition on so many of the nodes.
+    /// Creates a topic of one partition with this many replicas.
     pub(crate) fn create(&mut self, name: &str, replicas: i16, configs: &[(&str, &str)]) {
         let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
             name: (*name).to_owned(),
@@ -738,10 +744,10 @@ impl Trio {
             panic!("another answer")
         };
         assert_eq!(made.topics[0].error_code, ErrorCode::NONE);
-        self.pass(Duration::from_secs(2));
+        self.advance(Duration::from_secs(2));
     }
 
-    /// Who leads the topic's partition, by what the nodes themselves say.
+    /// The node that considers itself the leader of the topic's partition.
     pub(crate) fn leader(&self, topic: &str) -> i32 {
         let leads = |node: &&i32| {
             self.members[node]
@@ -752,13 +758,13 @@ impl Trio {
         *NODES.iter().find(leads).unwrap_or_else(|| panic!("{topic} has no leader"))
     }
 
-    /// The others.
+    /// The followers of the topic's partition.
     pub(crate) fn followers(&self, topic: &str) -> Vec<i32> {
         let leader = self.leader(topic);
         NODES.iter().copied().filter(|node| *node != leader).collect()
     }
 
-    /// Where a node's metadata log begins.
+    /// The log start offset of a node's metadata log.
     pub(crate) fn metadata_start(&self, node: i32) -> Offset {
         self.members[&node]
             .logs
@@ -768,7 +774,7 @@ impl Trio {
             .base
     }
 
-    /// What a node says of its replica.
+    /// The state of a node's replica.
     pub(crate) fn state(&self, node: i32, topic: &str) -> String {
         let summary = self.broker(node).summary();
         let line = summary
@@ -784,7 +790,7 @@ impl Trio {
         members.split(',').map(|id| id.parse().expect("a broker id")).collect()
     }
 
-    /// Where a node's replica begins, is committed, is durable, and ends.
+    /// The log start offset, high watermark, durable offset and log end offset of a node's replica.
     pub(crate) fn ends(&self, node: i32, topic: &str) -> [i64; 4] {
         let state = self.state(node, topic);
         let text =
@@ -815,7 +821,7 @@ impl Trio {
         let leader = self.leader(topic);
         for _ in 0..batches {
             let correlation = self.begin_produce(leader, topic, records, acks);
-            self.pass(Duration::from_millis(20));
+            self.advance(Duration::from_millis(20));
             let code = match self.answer(correlation) {
                 Some(Response::Produce(body)) => {
                     body.responses[0].partition_responses[0].error_code
@@ -833,14 +839,14 @@ impl Trio {
     pub(crate) fn produce_as(&mut self, topic: &str, identity: Identity) -> ErrorCode {
         let leader = self.leader(topic);
         let correlation = self.begin_produce_as(leader, topic, 1, -1, identity);
-        self.pass(Duration::from_millis(20));
+        self.advance(Duration::from_millis(20));
         match self.answer(correlation) {
             Some(Response::Produce(body)) => body.responses[0].partition_responses[0].error_code,
             other => panic!("another answer: {other:?}"),
         }
     }
 
-    /// Sends one batch of so many records to a node, and does not wait for the answer.
+    /// Sends one batch of this many records to a node, without waiting for the response.
     pub(crate) fn begin_produce(
         &mut self,
         node: i32,
@@ -881,8 +887,14 @@ impl Trio {
         self.send(node, 9, request, vec![builder.finish(identity)])
     }
 
-    /// A batch of a node's replica rots; reads, or the next start, will find it.
-    pub(crate) fn rot(&mut self, node: i32, topic: &str, at: i64, is_found_at_start: bool) {
+    /// Corrupts a batch of a node's replica. A read or the next startup finds it.
+    pub(crate) fn corrupt_batch(
+        &mut self,
+        node: i32,
+        topic: &str,
+        at: i64,
+        is_found_at_start: bool,
+    ) {
         let member = self.member(node);
         let (id, log) = member
             .logs
@@ -892,7 +904,7 @@ impl Trio {
         if is_found_at_start {
             log.damage = Some(Offset(at));
         }
-        member.rotten.insert(*id, Offset(at));
+        member.read_faults.insert(*id, Offset(at));
     }
 
     /// A bit flips in the records of a batch of a node's replica.
@@ -915,8 +927,8 @@ impl Trio {
         }
     }
 
-    /// The offset of a batch of a node's replica rots, which no checksum covers.
-    pub(crate) fn displace(&mut self, node: i32, topic: &str, at: i64, to: i64) {
+    /// Corrupts the base offset of a batch, which no checksum covers.
+    pub(crate) fn corrupt_base_offset(&mut self, node: i32, topic: &str, at: i64, to: i64) {
         let log = self
             .member(node)
             .logs
@@ -931,8 +943,8 @@ impl Trio {
         *batch = batch.stamp(Offset(to), batch.header().leader_epoch);
     }
 
-    /// The epoch of a batch of a node's replica rots, which no checksum covers either.
-    pub(crate) fn misname(&mut self, node: i32, topic: &str, at: i64, epoch: i32) {
+    /// Corrupts the leader epoch of a batch, which no checksum covers.
+    pub(crate) fn corrupt_leader_epoch(&mut self, node: i32, topic: &str, at: i64, epoch: i32) {
         let log = self
             .member(node)
             .logs
@@ -947,12 +959,12 @@ impl Trio {
         *batch = batch.stamp(Offset(at), LeaderEpoch(epoch));
     }
 
-    /// How many logs of a partition lie on a node's disk.
+    /// The number of logs of a partition on a node's disks.
     pub(crate) fn copies(&self, node: i32, topic: &str) -> usize {
         self.members[&node].logs.values().filter(|log| log.name == format!("{topic}-0")).count()
     }
 
-    /// Where the batches of a node's replica begin.
+    /// The base offsets of the batches of a node's replica.
     pub(crate) fn bases(&self, node: i32, topic: &str) -> Vec<i64> {
         let log = self.members[&node]
             .logs
@@ -972,8 +984,8 @@ impl Trio {
             .0
     }
 
-    /// Where a node's replica lies.
-    fn home(&self, node: i32, topic: &str) -> DirId {
+    /// The log directory of a node's replica.
+    fn replica_dir(&self, node: i32, topic: &str) -> DirId {
         self.members[&node]
             .logs
             .values()
@@ -984,7 +996,7 @@ impl Trio {
 
     /// The disk under a node's replica fails.
     pub(crate) fn fail_disk(&mut self, node: i32, topic: &str) {
-        let dir = self.home(node, topic);
+        let dir = self.replica_dir(node, topic);
         self.member(node).failed.insert(dir);
     }
 
@@ -1004,7 +1016,7 @@ impl Trio {
     }
 
     /// Replaces the contents of the disks of a node that is down.
-    pub(crate) fn put_back(&mut self, node: i32, copy: DiskCopy) {
+    pub(crate) fn restore_disks(&mut self, node: i32, copy: DiskCopy) {
         let member = self.member(node);
         (member.logs, member.saved) = (copy.logs, copy.saved);
     }
@@ -1043,14 +1055,14 @@ impl Trio {
         self.on_first_disk(node, name).is_some()
     }
 
-    /// Somebody makes room there.
-    pub(crate) fn make_room(&mut self, node: i32) {
+    /// Frees the space on the node's full disks.
+    pub(crate) fn free_space(&mut self, node: i32) {
         self.member(node).full.clear();
     }
 
     /// Writes a small file beside a node's replica, while the node is down.
     pub(crate) fn write(&mut self, node: i32, topic: &str, name: &str, text: &str) {
-        let dir = self.home(node, topic);
+        let dir = self.replica_dir(node, topic);
         self.member(node)
             .saved
             .insert((dir, name.to_owned()), Bytes::copy_from_slice(text.as_bytes()));
@@ -1058,7 +1070,8 @@ impl Trio {
 
     /// A small file beside a node's replica.
     pub(crate) fn saved(&self, node: i32, topic: &str, name: &str) -> Option<String> {
-        let bytes = self.members[&node].saved.get(&(self.home(node, topic), name.to_owned()));
+        let bytes =
+            self.members[&node].saved.get(&(self.replica_dir(node, topic), name.to_owned()));
         bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 }
@@ -1159,7 +1172,7 @@ impl Member {
                 Stored::Reopened(Box::new(log.state()?))
             }
             StoreOp::Restart { log: id, at } => {
-                self.rotten.remove(&id);
+                self.read_faults.remove(&id);
                 let log = self.logs.get_mut(&id).ok_or(StoreFault::Gone)?;
                 (log.base, log.producers, log.damage) = (at, Producers::default(), None);
                 log.batches.clear();
@@ -1173,7 +1186,9 @@ impl Member {
             StoreOp::Clean { .. } => return Err(StoreFault::Gone),
             StoreOp::Reopen { log } => Stored::Reopened(Box::new(of(log)?.state()?)),
             StoreOp::Locate { log, from, until, .. } => {
-                if let Some(at) = self.rotten.get(&log).filter(|at| (from..until).contains(*at)) {
+                if let Some(at) =
+                    self.read_faults.get(&log).filter(|at| (from..until).contains(*at))
+                {
                     return Err(StoreFault::Damaged {
                         at: *at,
                         why: "a bit has rotted".to_owned(),
@@ -1201,7 +1216,7 @@ impl Member {
             StoreOp::Load { log, from, until, .. } => {
                 let batches: Vec<Batch> = of(log)?.inside(from, until).take(20).cloned().collect();
                 let is_corrupt = |it: &&BatchHeader| {
-                    self.rotten.get(&log) == Some(&it.base_offset)
+                    self.read_faults.get(&log) == Some(&it.base_offset)
                         || self.corrupt_batch == Some((log, **it))
                 };
                 if let Some(header) = batches.iter().map(Batch::header).find(is_corrupt) {
@@ -1241,7 +1256,7 @@ impl Member {
         })
     }
 
-    /// What a full disk refuses, and a log that it has closed.
+    /// A full disk refuses some operations, and closes their log.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "of all operations, those that take room, or open what is closed"
@@ -1249,7 +1264,7 @@ impl Member {
     fn refuse(&mut self, op: &StoreOp, is_full: bool) -> Result<(), StoreFault> {
         match op {
             StoreOp::Create { .. } | StoreOp::Save { .. } if is_full => Err(StoreFault::Full),
-            // The metadata log has room in its last block: else the node would stop.
+            // The metadata log has space in its last block. Otherwise the node would stop.
             StoreOp::Append { .. } if is_full && self.dir_of(op) == Some(DIRS[0]) => Ok(()),
             StoreOp::Append { log, .. } | StoreOp::Truncate { log, .. }
                 if self.closed.contains(log) =>

@@ -10,13 +10,13 @@ const SETTLED: Duration = Duration::from_secs(20);
 /// Returns the active controller, and a voter that is down and has missed some topics.
 fn with_lagging_voter(properties: &[(&str, &str)]) -> (Trio, i32, i32) {
     let mut trio = Trio::new(properties);
-    trio.keep_nothing_in_memory();
+    trio.disable_tail_caches();
     let controller =
         (1..=3).find(|node| trio.broker(*node).view().quorum_led().is_some()).expect("one leads");
     let lagging = if controller == 3 { 2 } else { 3 };
     trio.kill(lagging);
     for name in ["a", "b", "c"] {
-        trio.pass(Duration::from_secs(3));
+        trio.advance(Duration::from_secs(3));
         trio.create(name, 2, &[]);
     }
     (trio, controller, lagging)
@@ -24,7 +24,7 @@ fn with_lagging_voter(properties: &[(&str, &str)]) -> (Trio, i32, i32) {
 
 fn assert_catches_up(trio: &mut Trio, node: i32) {
     trio.start(node);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     let view = trio.broker(node).view();
     assert!(
         view.is_serving() && view.image().topic("c").is_some(),
@@ -43,7 +43,8 @@ fn a_corrupt_batch_is_replaced_by_a_snapshot_and_never_sent() {
     );
     assert_catches_up(&mut trio, lagging);
     assert!(
-        says(&trio, controller, "replacing it with a snapshot") && !says(&trio, lagging, "corrupt"),
+        logged(&trio, controller, "replacing it with a snapshot")
+            && !logged(&trio, lagging, "corrupt"),
         "{:?}",
         trio.notes
     );
@@ -83,10 +84,10 @@ fn a_corrupt_snapshot_is_written_again() {
     ];
     let (mut trio, controller, lagging) = with_lagging_voter(&snapshots);
     // A registration would add a record, and with it a new snapshot.
-    trio.lose(lagging, ApiKey::BrokerRegistration);
-    trio.lose(lagging, ApiKey::ControllerRegistration);
+    trio.drop_requests(lagging, ApiKey::BrokerRegistration);
+    trio.drop_requests(lagging, ApiKey::ControllerRegistration);
     trio.corrupt_files(controller, ".checkpoint");
     trio.start(lagging);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert!(trio.broker(lagging).view().image().topic("c").is_some(), "{:?}", trio.notes.last());
 }

@@ -1,5 +1,4 @@
-//! Where replicas lie (KIP-858): directories that fill up, fail, are missing or replaced, and moves
-//! between them.
+//! Log directories (KIP-858): full, failed, missing and replaced ones, and moves between them.
 
 use super::*;
 use klamm_protocol::wire::api::assign_replicas_to_dirs as assign;
@@ -20,44 +19,44 @@ fn create_on(trio: &mut Trio, nodes: &[i32]) {
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() };
     assert_eq!(answer!(CreateTopics, trio.ask(1, 7, request)).topics[0].error_code, E::NONE);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
 }
 
-/// Else its disk might be replaced, and it lead with an empty log as the last one that did: the
-/// others would be cut to that.
+/// Otherwise its disk could be replaced. It would then lead with an empty log as the last known
+/// leader, and the others would truncate to that.
 #[test]
-fn a_leader_commits_nothing_before_the_controller_knows_where_its_log_lies() {
+fn a_leader_commits_nothing_before_the_controller_knows_its_directory() {
     let mut trio = Trio::new(&[]);
     let [leader, follower] = others(controller(&trio))[..] else { panic!("two others") };
-    trio.lose(leader, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(leader, ApiKey::AssignReplicasToDirs);
     create_on(&mut trio, &[leader, follower]);
     let asked = trio.begin_produce(leader, "t", 1, -1);
-    trio.pass(Duration::from_millis(500));
+    trio.advance(Duration::from_millis(500));
     assert!(trio.answer(asked).is_none());
     assert_eq!([leader, follower].map(|node| trio.ends(node, "t")), [[0, 0, 1, 1]; 2]);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(40));
-    [leader, follower].into_iter().for_each(|node| assert_filled(&trio, node, 1));
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(40));
+    [leader, follower].into_iter().for_each(|node| assert_re_replicated(&trio, node, 1));
 }
 
 #[test]
-fn nobody_follows_before_the_controller_knows_where_its_log_lies() {
+fn a_follower_does_not_fetch_before_the_controller_knows_its_directory() {
     let mut trio = Trio::new(&[]);
     let [leader, follower] = others(controller(&trio))[..] else { panic!("two others") };
-    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
     create_on(&mut trio, &[leader, follower]);
     assert_eq!(trio.produce("t", 8, 1), E::NONE);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     assert_eq!([leader, follower].map(|node| trio.ends(node, "t")), [[0, 0, 8, 8], [0; 4]]);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(40));
-    assert_filled(&trio, follower, 8);
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(40));
+    assert_re_replicated(&trio, follower, 8);
 }
 
-/// A replica whose disk is full is offline, and says so once; it comes back when there is room, and
-/// has all that the others have.
-fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
-    trio.pass(Duration::from_secs(30));
+/// A replica whose disk is full goes offline, and logs that once. It returns when there is space,
+/// and catches up.
+fn assert_recovers(trio: &mut Trio, node: i32, ends: [i64; 4]) {
+    trio.advance(Duration::from_secs(30));
     assert!(
         trio.state(node, "t").starts_with("offline: the disk is full"),
         "{}",
@@ -70,12 +69,12 @@ fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
         .count();
     assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
     let asked = trio.begin_produce(node, "t", 1, -1);
-    trio.pass(Duration::from_millis(20));
+    trio.advance(Duration::from_millis(20));
     let answered = answer!(Produce, trio.answer(asked).expect("at once"));
     assert_eq!(answered.responses[0].partition_responses[0].error_code, E::KAFKA_STORAGE_ERROR);
-    trio.make_room(node);
-    trio.pass(Duration::from_secs(10));
-    assert!(says(trio, node, "t-0 is online"), "{:?}", trio.notes);
+    trio.free_space(node);
+    trio.advance(Duration::from_secs(10));
+    assert!(logged(trio, node, "t-0 is online"), "{:?}", trio.notes);
     assert_eq!(trio.ends(node, "t"), ends);
     let leader = trio.leader("t");
     let state = trio.state(leader, "t");
@@ -83,121 +82,120 @@ fn assert_comes_back(trio: &mut Trio, node: i32, ends: [i64; 4]) {
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
 }
 
-/// Without them a directory that does not open at the next start would have no name.
+/// Without them, a directory that fails to open at the next startup could not be identified.
 #[test]
-fn the_ids_of_directories_are_written_down_once_a_full_disk_has_room() {
+fn directory_ids_are_saved_once_a_full_disk_has_space() {
     let mut trio = Trio::new(&[]);
     trio.kill(1);
     trio.fill_first_disk_without(1, "directory-ids");
     trio.start(1);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert!(!trio.is_on_first_disk(1, "directory-ids"));
-    trio.make_room(1);
-    trio.pass(Duration::from_secs(10));
+    trio.free_space(1);
+    trio.advance(Duration::from_secs(10));
     assert!(trio.is_on_first_disk(1, "directory-ids"));
 }
 
-/// Without it the next process would count as one that has lost something.
+/// Without it, the next process would be treated as having lost records.
 #[test]
-fn the_broker_epoch_is_written_down_once_a_full_disk_has_room() {
+fn the_broker_epoch_is_saved_once_a_full_disk_has_space() {
     passes!("a broker saves its epoch when its disk has room again");
     let mut trio = Trio::new(&[]);
     let node = others(controller(&trio))[0];
     trio.kill(node);
     trio.fill_first_disk_without(node, "broker-epoch");
     trio.start(node);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert!(trio.broker(node).view().broker_epoch().is_some(), "it is registered all the same");
     assert!(!trio.is_on_first_disk(node, "broker-epoch"));
-    trio.make_room(node);
-    trio.pass(Duration::from_secs(10));
+    trio.free_space(node);
+    trio.advance(Duration::from_secs(10));
     assert!(trio.is_on_first_disk(node, "broker-epoch"));
 }
 
-/// The controller would have it lead where it takes its place for one that can be read, and whoever
-/// has everything would wait for it.
+/// The controller would elect it if it took its directory for a readable one, and the complete
+/// replica would wait for it.
 #[test]
-fn a_replica_in_a_directory_that_is_missing_at_the_start_leads_nothing_whatever_was_told_of_its_place()
- {
+fn a_replica_in_a_missing_directory_does_not_lead_whatever_its_reported_directory() {
     for (is_told, has_moved) in [(true, false), (false, false), (false, true)] {
         let mut trio = Trio::new(&[]);
         let controller = controller(&trio);
         let [leader, follower] = others(controller)[..] else { panic!("two others") };
         if !is_told && !has_moved {
-            trio.lose(follower, ApiKey::AssignReplicasToDirs);
+            trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
         }
         create_on(&mut trio, &[leader, follower]);
         assert_eq!(trio.produce("t", 8, if is_told || has_moved { -1 } else { 1 }), E::NONE);
         if has_moved {
             move_to(&mut trio, follower, "/data-0");
-            trio.lose(follower, ApiKey::AssignReplicasToDirs);
+            trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
             move_to(&mut trio, follower, "/data-1");
         }
         trio.kill(follower);
-        trio.pass(Duration::from_secs(40));
-        trio.lose_nothing();
+        trio.advance(Duration::from_secs(40));
+        trio.stop_dropping();
         trio.start_without_topics(follower);
-        trio.pass(Duration::from_secs(20));
+        trio.advance(Duration::from_secs(20));
         trio.kill(leader);
-        trio.pass(Duration::from_secs(40));
+        trio.advance(Duration::from_secs(40));
         trio.start(leader);
-        trio.pass(Duration::from_secs(20));
+        trio.advance(Duration::from_secs(20));
         let states = [leader, follower].map(|node| trio.state(node, "t"));
         assert!(states[0].starts_with("leader"), "told {is_told}, moved {has_moved}: {states:?}");
         assert_eq!(trio.produce("t", 1, 1), E::NONE);
         trio.kill(follower);
         trio.start(follower);
-        trio.pass(Duration::from_secs(20));
-        assert_filled(&trio, follower, 9);
+        trio.advance(Duration::from_secs(20));
+        assert_re_replicated(&trio, follower, 9);
     }
 }
 
-/// Seed 301755: the controller took the log for a new one, and nobody could lead.
+/// Seed 301755: the controller took the log for a new one, and no replica could lead.
 #[test]
-fn the_only_replica_leads_though_it_has_just_left_a_directory_that_is_missing_now() {
-    let mut trio = beside_the_controller(1, &[]);
+fn the_only_replica_leads_after_moving_out_of_a_directory_that_is_now_missing() {
+    let mut trio = with_replicas_off_the_controller(1, &[]);
     let node = trio.leader("t");
-    trio.lose(node, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(node, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, node, "/data-0");
     trio.kill(node);
-    trio.lose_nothing();
+    trio.stop_dropping();
     trio.start_without_topics(node);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(node, "t"), [0, 9, 9, 9]);
 }
 
 #[test]
-fn the_only_replica_leads_though_it_has_just_left_a_disk_that_is_replaced_now() {
-    let mut trio = beside_the_controller(1, &[]);
+fn the_only_replica_leads_after_moving_off_a_disk_that_is_now_replaced() {
+    let mut trio = with_replicas_off_the_controller(1, &[]);
     let node = trio.leader("t");
-    trio.lose(node, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(node, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, node, "/data-0");
     trio.kill(node);
-    trio.lose_nothing();
+    trio.stop_dropping();
     trio.replace_disk(node);
     trio.start(node);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(node, "t"), [0, 9, 9, 9]);
 }
 
-/// The controller has given it up, and the broker has yet to hear so.
+/// The controller has written it off, and the broker does not know that yet.
 #[test]
-fn a_replica_without_a_log_is_filled_though_the_one_that_it_left_is_deleted_late() {
-    let mut trio = beside_the_controller(2, &[]);
+fn a_replica_without_a_log_is_re_replicated_although_its_old_log_is_deleted_late() {
+    let mut trio = with_replicas_off_the_controller(2, &[]);
     let follower = trio
         .followers("t")
         .into_iter()
         .find(|node| *node != controller(&trio))
         .expect("one of two");
     move_to(&mut trio, follower, "/data-0");
-    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
     trio.hold(follower, |op| matches!(op, StoreOp::Delete { .. }));
     move_to(&mut trio, follower, "/data-1");
     trio.kill(follower);
     trio.replace_disk(follower);
-    trio.lose_nothing();
+    trio.stop_dropping();
     trio.tamper(
         follower,
         Some(|response| {
@@ -207,63 +205,62 @@ fn a_replica_without_a_log_is_filled_though_the_one_that_it_left_is_deleted_late
         }),
     );
     trio.start(follower);
-    trio.pass(Duration::from_secs(20));
-    trio.let_go(follower);
+    trio.advance(Duration::from_secs(20));
+    trio.stop_holding(follower);
     trio.tamper(follower, None);
-    trio.pass(Duration::from_secs(20));
-    assert_filled(&trio, follower, 8);
+    trio.advance(Duration::from_secs(20));
+    assert_re_replicated(&trio, follower, 8);
 }
 
-/// The controller takes it to lie where it was before, and would count on an empty log there.
+/// The controller still has its previous directory, and would rely on an empty log there.
 #[test]
-fn a_replica_that_has_just_moved_to_a_disk_that_is_replaced_is_offline_until_it_can_be_filled_anew()
-{
+fn a_replica_moved_to_a_replaced_disk_is_offline_until_it_can_be_re_replicated() {
     passes!("a replica has moved to a directory that is lost before the controller knew");
     passes!("a replica whose log is gone gets a new one");
-    let mut trio = beside_the_controller(2, &[]);
+    let mut trio = with_replicas_off_the_controller(2, &[]);
     let leader = trio.leader("t");
     let follower =
         others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
     move_to(&mut trio, follower, "/data-0");
-    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, follower, "/data-1");
     [follower, leader].into_iter().for_each(|node| trio.kill(node));
-    trio.lose_nothing();
+    trio.stop_dropping();
     trio.replace_disk(follower);
     trio.start(follower);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert!(
-        says(&trio, follower, "which was replaced before the controller learned"),
+        logged(&trio, follower, "which was replaced before the controller learned"),
         "{:?}",
         trio.notes
     );
     assert!(trio.state(follower, "t").starts_with("offline"), "{}", trio.state(follower, "t"));
     assert_eq!(trio.copies(follower, "t"), 0);
     trio.start(leader);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.leader("t"), leader);
-    assert_filled(&trio, follower, 8);
+    assert_re_replicated(&trio, follower, 8);
 }
 
 #[test]
 fn a_leader_whose_log_is_lost_yields_to_a_replica_that_started_uncleanly() {
-    let mut trio = beside_the_controller(2, &[]);
+    let mut trio = with_replicas_off_the_controller(2, &[]);
     let leader = trio.leader("t");
     let follower =
         others(controller(&trio)).into_iter().find(|node| *node != leader).expect("one of two");
     move_to(&mut trio, follower, "/data-0");
-    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
     move_to(&mut trio, follower, "/data-1");
     [follower, leader].into_iter().for_each(|node| trio.kill(node));
-    trio.lose_nothing();
+    trio.stop_dropping();
     trio.replace_disk(follower);
     trio.start(follower);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     trio.corrupt_files(leader, "broker-epoch");
     trio.start(leader);
-    trio.pass(Duration::from_secs(30));
+    trio.advance(Duration::from_secs(30));
     assert_eq!(trio.leader("t"), leader);
-    assert_filled(&trio, follower, 8);
+    assert_re_replicated(&trio, follower, 8);
 }
 
 /// `emptied` is down, with its log on its second disk, but the controller has it on the first. The
@@ -271,27 +268,27 @@ fn a_leader_whose_log_is_lost_yields_to_a_replica_that_started_uncleanly() {
 fn assert_no_empty_log_is_elected(trio: &mut Trio, intact: i32, emptied: i32) {
     passes!("a log was lost with a directory to which it was not assigned");
     trio.kill(intact);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     trio.replace_disk(emptied);
     // The first process ends before it has registered, and the second one after that.
-    trio.lose(emptied, ApiKey::BrokerRegistration);
+    trio.drop_requests(emptied, ApiKey::BrokerRegistration);
     for _ in 0..2 {
         trio.start(emptied);
-        trio.pass(Duration::from_secs(15));
+        trio.advance(Duration::from_secs(15));
         trio.kill(emptied);
-        trio.lose_nothing();
+        trio.stop_dropping();
     }
     for node in [emptied, intact] {
         trio.start(node);
-        trio.pass(Duration::from_secs(20));
+        trio.advance(Duration::from_secs(20));
     }
     assert_eq!(trio.ends(intact, "t"), [0, 8, 8, 8]);
-    assert_filled(trio, emptied, 8);
+    assert_re_replicated(trio, emptied, 8);
 }
 
 #[test]
 fn a_late_directory_assignment_does_not_make_an_empty_log_complete() {
-    let mut trio = beside_the_controller(2, &[]);
+    let mut trio = with_replicas_off_the_controller(2, &[]);
     let (leader, controller) = (trio.leader("t"), controller(&trio));
     let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
     move_to(&mut trio, follower, "/data-0");
@@ -312,63 +309,63 @@ fn a_late_directory_assignment_does_not_make_an_empty_log_complete() {
     move_to(&mut trio, follower, "/data-1");
     trio.kill(follower);
     trio.send_by(crate::trio::QUORUM.0, controller, 0, late, Vec::new());
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     assert_no_empty_log_is_elected(&mut trio, leader, follower);
 }
 
 #[test]
 fn a_directory_that_the_controller_guessed_does_not_make_an_empty_log_complete() {
-    let mut trio = beside_the_controller(2, &[]);
+    let mut trio = with_replicas_off_the_controller(2, &[]);
     let (leader, controller) = (trio.leader("t"), controller(&trio));
     let follower = others(controller).into_iter().find(|node| *node != leader).expect("one of two");
     trio.kill(follower);
     trio.start_without_topics(follower);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     trio.kill(follower);
     for replicas in [&[leader][..], &[leader, follower]] {
         trio.ask(controller, 0, reassigned(replicas));
-        trio.pass(Duration::from_secs(5));
+        trio.advance(Duration::from_secs(5));
     }
-    trio.lose(follower, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
     trio.start(follower);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert!(trio.isr("t").contains(&follower));
     trio.kill(follower);
     assert_no_empty_log_is_elected(&mut trio, leader, follower);
 }
 
-/// Seed 406865: it was given up in favour of one that had lost its log and could not yet say so,
-/// and nobody led with records ever again.
+/// Seed 406865: it was discarded in favor of a replica that had lost its log but not reported that
+/// yet, so no replica with records led again.
 #[test]
-fn a_replica_that_has_just_moved_to_a_directory_that_is_missing_counts_when_that_is_back() {
-    let mut trio = beside_the_controller(2, &[("min.insync.replicas", "2")]);
+fn a_replica_moved_to_a_missing_directory_is_valid_when_the_directory_returns() {
+    let mut trio = with_replicas_off_the_controller(2, &[("min.insync.replicas", "2")]);
     let [emptied, away] = others(controller(&trio))[..] else { panic!("two others") };
     for node in [emptied, away] {
         move_to(&mut trio, node, "/data-0");
-        trio.lose(node, ApiKey::AssignReplicasToDirs);
+        trio.drop_requests(node, ApiKey::AssignReplicasToDirs);
         move_to(&mut trio, node, "/data-1");
     }
     [emptied, away].into_iter().for_each(|node| trio.kill(node));
-    trio.pass(Duration::from_secs(40));
-    trio.lose_nothing();
+    trio.advance(Duration::from_secs(40));
+    trio.stop_dropping();
     trio.replace_disk(emptied);
     trio.start(emptied);
-    trio.pass(Duration::from_secs(20));
-    // Its word that it has no log must not be the first to arrive.
-    trio.lose(emptied, ApiKey::AssignReplicasToDirs);
+    trio.advance(Duration::from_secs(20));
+    // Its report that it has no log must not arrive first.
+    trio.drop_requests(emptied, ApiKey::AssignReplicasToDirs);
     trio.start_without_topics(away);
-    trio.pass(Duration::from_secs(20));
-    trio.lose_nothing();
+    trio.advance(Duration::from_secs(20));
+    trio.stop_dropping();
     trio.kill(away);
     trio.start(away);
-    trio.pass(Duration::from_secs(60));
+    trio.advance(Duration::from_secs(60));
     assert_eq!(trio.leader("t"), away);
-    assert_filled(&trio, emptied, 8);
+    assert_re_replicated(&trio, emptied, 8);
 }
 
 /// The copy is kept at the start, since it may be all that is left of the replica.
 #[test]
-fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() {
+fn a_replica_reassigned_back_gets_a_new_log_despite_a_leftover_future_log() {
     let mut trio = with_records(&[], 8);
     let node = others(controller(&trio))
         .into_iter()
@@ -379,61 +376,61 @@ fn a_replica_that_returns_gets_a_new_log_where_a_copy_of_its_old_one_was_left() 
     assert_eq!(trio.copies(node, "t"), 2);
     trio.kill(node);
     trio.start_without_topics(node);
-    trio.let_go(node);
-    trio.pass(Duration::from_secs(20));
+    trio.stop_holding(node);
+    trio.advance(Duration::from_secs(20));
     for replicas in [&others(node)[..], &[1, 2, 3]] {
         trio.ask(controller(&trio), 0, reassigned(replicas));
-        trio.pass(Duration::from_secs(20));
+        trio.advance(Duration::from_secs(20));
     }
-    assert_filled(&trio, node, 8);
+    assert_re_replicated(&trio, node, 8);
     trio.kill(node);
     trio.start(node);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.copies(node, "t"), 1);
-    assert_filled(&trio, node, 8);
+    assert_re_replicated(&trio, node, 8);
 }
 
-/// Seed 110867 of five nodes: the controller took note of the first place when the replica had left
-/// it, and its broker had forgotten that one. The disk of the second place was lost, and an empty
-/// log in the first one counted as holding everything.
+/// Seed 110867 of five nodes: the controller recorded the first directory after the replica had
+/// left it and its broker had forgotten it. The second disk was lost, and an empty log in the first
+/// directory counted as complete.
 #[test]
-fn a_replica_does_not_leave_a_place_before_the_controller_is_seen_to_know_it() {
+fn a_move_waits_until_the_metadata_has_the_current_directory() {
     passes!("a move waits until the controller knows the current directory");
     let mut trio = Trio::new(&[]);
     let [node, follower] = others(controller(&trio))[..] else { panic!("two others") };
-    trio.lose(node, ApiKey::AssignReplicasToDirs);
+    trio.drop_requests(node, ApiKey::AssignReplicasToDirs);
     create_on(&mut trio, &[node, follower]);
     assert_eq!(trio.produce("t", 8, 1), E::NONE);
     ask_to_move(&mut trio, node, "/data-0");
     assert_eq!(trio.produce("t", 8, 1), E::NONE);
-    trio.pass(Duration::from_secs(5));
-    assert!(!says(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(60));
-    assert!(says(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
-    assert_filled(&trio, node, 16);
+    trio.advance(Duration::from_secs(5));
+    assert!(!logged(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(60));
+    assert!(logged(&trio, node, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
+    assert_re_replicated(&trio, node, 16);
 }
 
 #[test]
-fn a_new_log_is_made_where_the_controller_has_put_the_replica() {
+fn a_new_log_is_created_in_its_assigned_directory() {
     let mut trio = Trio::new(&[]);
     let node = others(controller(&trio))[1];
     trio.kill(node);
     trio.start_without_topics(node);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     trio.kill(node);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     trio.create("t", 3, &[]);
     assert_eq!(trio.produce("t", 8, -1), E::NONE);
     trio.start(node);
-    trio.pass(Duration::from_secs(20));
-    assert_filled(&trio, node, 8);
-    // So it did not lie there, though that has the fewest logs.
+    trio.advance(Duration::from_secs(20));
+    assert_re_replicated(&trio, node, 8);
+    // So it was not created there, although that directory has the fewest logs.
     move_to(&mut trio, node, "/data-1");
 }
 
 #[test]
-fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() {
+fn a_busy_follower_pauses_its_appends_to_complete_a_move() {
     passes!("a follower waits for the end of a move to another directory");
     let mut trio = with_records(&[], 4);
     let follower = trio.followers("t")[0];
@@ -442,63 +439,63 @@ fn a_follower_that_never_rests_takes_nothing_for_a_moment_so_that_it_can_move() 
     // A record comes during each read of the copy.
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     let refused = (5..20).find(|offset| {
-        trio.let_some_go(follower);
+        trio.release_held(follower);
         assert_eq!(trio.produce("t", 1, 1), E::NONE);
         trio.ends(follower, "t")[3] == *offset
     });
     let refused = refused.expect("the copy never catches up");
-    trio.let_some_go(follower);
-    assert!(says(&trio, follower, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
-    trio.let_go(follower);
-    trio.pass(Duration::from_secs(3));
-    assert_filled(&trio, follower, refused + 1);
+    trio.release_held(follower);
+    assert!(logged(&trio, follower, "t-0: moved to log directory /data-0"), "{:?}", trio.notes);
+    trio.stop_holding(follower);
+    trio.advance(Duration::from_secs(3));
+    assert_re_replicated(&trio, follower, refused + 1);
 }
 
 #[test]
-fn a_log_that_there_was_no_room_to_make_is_made_when_there_is() {
+fn a_creation_refused_by_a_full_disk_completes_when_there_is_space() {
     passes!("a log operation that a full disk refused is completed");
     for node in [1, 2, 3] {
         let mut trio = Trio::new(&[]);
         trio.fill_disk(node);
         trio.create("t", 3, &[]);
-        assert_comes_back(&mut trio, node, [0, 0, 0, 0]);
+        assert_recovers(&mut trio, node, [0, 0, 0, 0]);
         // It is the log that the next start finds.
         assert_eq!(trio.copies(node, "t"), 1);
         trio.kill(node);
         trio.start(node);
-        trio.pass(Duration::from_secs(20));
+        trio.advance(Duration::from_secs(20));
         assert_eq!(trio.ends(node, "t"), [0, 1, 1, 1]);
     }
 }
 
 #[test]
-fn a_log_that_there_was_no_room_to_cut_is_cut_when_there_is() {
+fn a_truncation_refused_by_a_full_disk_completes_when_there_is_space() {
     let mut trio = with_records(&[("log.dir.probation.ms", "0")], 8);
     let (former, followers) = (trio.leader("t"), trio.followers("t"));
     followers.iter().for_each(|node| trio.freeze(*node));
     assert_eq!(trio.produce("t", 2, 1), E::NONE);
     trio.kill(former);
     followers.iter().for_each(|node| trio.thaw(*node));
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     trio.fill_disk(former);
     trio.start(former);
-    // Of the two that only the former leader had taken, the others were about to take the first.
-    assert_comes_back(&mut trio, former, [0, 10, 10, 10]);
+    // Only the former leader had these two records, and the others were about to append the first.
+    assert_recovers(&mut trio, former, [0, 10, 10, 10]);
 }
 
 #[test]
-fn a_log_that_there_was_no_room_to_begin_anew_begins_anew_when_there_is() {
+fn a_log_restart_refused_by_a_full_disk_completes_when_there_is_space() {
     let mut trio = with_records(&[("log.dir.probation.ms", "0")], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert_eq!(trio.produce("t", 8, -1), E::NONE);
     let leader = trio.leader("t");
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(9, 10_000)));
     trio.fill_disk(late);
     trio.start(late);
-    assert_comes_back(&mut trio, late, [9, 12, 12, 12]);
+    assert_recovers(&mut trio, late, [9, 12, 12, 12]);
 }
 
 #[test]
@@ -506,11 +503,11 @@ fn a_disk_that_fails_takes_only_its_own_replicas_offline() {
     let mut trio = with_records(&[], 8);
     trio.create("u", 3, &[]);
     assert_eq!(trio.produce("u", 4, -1), E::NONE);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     let leader = trio.leader("t");
     let of_u = [trio.ends(1, "u"), trio.ends(2, "u"), trio.ends(3, "u")];
     trio.fail_disk(leader, "t");
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     assert!(trio.state(leader, "t").starts_with("offline"), "{}", trio.state(leader, "t"));
     assert_ne!(trio.leader("t"), leader, "another one leads");
     let topics =
@@ -532,25 +529,25 @@ fn a_disk_that_fails_takes_only_its_own_replicas_offline() {
         "what lies on the other disk is served on"
     );
     assert_eq!((trio.produce("t", 2, -1), trio.produce("u", 2, -1)), (E::NONE, E::NONE));
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     assert_eq!(trio.ends(leader, "u"), [0, 6, 6, 6]);
 }
 
-/// Seed 5: the leader forgot what it had asked the controller for as its replica moved to another
-/// directory, and no longer waited for who had been granted to join meanwhile.
+/// Seed 5: the leader forgot its pending ISR change when its replica moved to another directory,
+/// and no longer waited for the follower that had joined meanwhile.
 #[test]
-fn a_leader_that_moves_to_another_directory_remembers_what_it_asked_of_the_controller() {
+fn a_leader_keeps_its_pending_isr_change_across_a_move() {
     let mut trio = with_records(&[("replica.lag.time.max.ms", "3000")], 4);
     let leader = trio.leader("t");
     others(leader).into_iter().for_each(|node| trio.freeze(node));
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "so that they lag");
-    trio.pass(Duration::from_secs(6));
+    trio.advance(Duration::from_secs(6));
     let asked = format!("ISR [1,2,3], proposed [{leader}];");
     assert!(trio.state(leader, "t").contains(&asked), "{}", trio.state(leader, "t"));
     move_to(&mut trio, leader, "/data-0");
     assert!(trio.state(leader, "t").contains(&asked), "{}", trio.state(leader, "t"));
     others(leader).into_iter().for_each(|node| trio.thaw(node));
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(
         (trio.produce("t", 1, -1), [1, 2, 3].map(|node| trio.ends(node, "t")[3])),
         (E::NONE, [6; 3])

@@ -49,13 +49,13 @@ impl Behind {
     /// that its successor has all records.
     fn assert_hands_over(&mut self) {
         let Self { trio, leader, followers } = self;
-        trio.pass(Duration::from_millis(300));
+        trio.advance(Duration::from_millis(300));
         assert_eq!(trio.leader("t"), *leader);
         let held = trio.begin_produce(*leader, "t", 1, 1);
-        trio.pass(Duration::from_millis(100));
+        trio.advance(Duration::from_millis(100));
         assert!(trio.answer(held).is_none(), "acks=1 waits for the followers");
-        followers.iter().for_each(|node| trio.let_go(*node));
-        trio.pass(CATCH_UP);
+        followers.iter().for_each(|node| trio.stop_holding(*node));
+        trio.advance(CATCH_UP);
         let successor = followers
             .iter()
             .find(|node| trio.state(**node, "t").starts_with("leader"))
@@ -79,10 +79,10 @@ fn a_controlled_shutdown_waits_for_the_followers() {
 }
 
 #[test]
-fn a_controlled_shutdown_does_not_wait_for_ever() {
+fn a_controlled_shutdown_does_not_wait_forever() {
     let Behind { mut trio, leader, .. } = Behind::new(&[NO_DEMOTION]);
     trio.stop(leader);
-    trio.pass(Duration::from_secs(12));
+    trio.advance(Duration::from_secs(12));
     assert_ne!(trio.leader("t"), leader);
     assert!(
         trio.notes
@@ -106,7 +106,7 @@ fn a_preferred_election_waits_for_the_followers() {
 fn an_automatic_election_waits_for_the_followers() {
     let mut behind = Behind::new(&[NO_DEMOTION, ("leader.imbalance.check.interval.seconds", "1")]);
     behind.prefer_follower();
-    behind.trio.pass(Duration::from_secs(1));
+    behind.trio.advance(Duration::from_secs(1));
     behind.assert_hands_over();
 }
 
@@ -126,12 +126,12 @@ fn a_demotion_waits_for_the_followers() {
     let Behind { trio, leader, followers } = &mut behind;
     trio.set_free_bytes(*leader, 1 << 20);
     while !trio.notes.iter().any(|(_, note)| note.contains("free")) {
-        trio.pass(Duration::from_millis(100));
+        trio.advance(Duration::from_millis(100));
     }
-    trio.pass(Duration::from_millis(600));
+    trio.advance(Duration::from_millis(600));
     assert_eq!(trio.leader("t"), *leader);
-    followers.iter().for_each(|node| trio.let_go(*node));
-    trio.pass(CATCH_UP);
+    followers.iter().for_each(|node| trio.stop_holding(*node));
+    trio.advance(CATCH_UP);
     assert_ne!(trio.leader("t"), *leader);
     assert_eq!(trio.ends(trio.leader("t"), "t")[1], 7);
 }
@@ -146,8 +146,8 @@ fn the_last_new_replica_joins_only_with_all_acknowledged_records() {
     trio.hold(target, |op| matches!(op, StoreOp::Create { .. }));
     trio.ask(leader, 0, reassigned(&[target]));
     assert_eq!(trio.produce("t", 50, 1), E::NONE);
-    trio.let_go(target);
-    trio.pass(CATCH_UP);
+    trio.stop_holding(target);
+    trio.advance(CATCH_UP);
     assert!(trio.state(target, "t").starts_with("leader"));
     assert_eq!(trio.ends(target, "t")[1], 50);
 }
@@ -159,11 +159,11 @@ fn an_election_is_refused_while_the_followers_lack_records() {
     behind.prefer_follower();
     let request = behind.elect();
     let Behind { mut trio, leader, .. } = behind;
-    trio.pass(Duration::from_secs(6));
+    trio.advance(Duration::from_secs(6));
     assert_eq!(
         (election_result(&mut trio, request), trio.leader("t")),
         (E::PREFERRED_LEADER_NOT_AVAILABLE, leader)
     );
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "the handover has ended");
 }

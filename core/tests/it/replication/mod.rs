@@ -1,13 +1,13 @@
-//! What followers do: where their logs begin and end, and how they get on after they were away.
+//! Replication: the offsets of followers' logs, and how followers catch up after a failure.
 
 mod corrupt_controller;
-mod damage;
+mod corruption;
 mod directories;
 mod handover;
+mod impaired_disks;
 mod old_disks;
 mod recovery;
 mod restart;
-mod sick_disks;
 
 use crate::answer;
 use crate::cluster::reassigned;
@@ -54,12 +54,12 @@ fn with_records(fixed: &[(&str, &str)], records: usize) -> Trio {
     let mut trio = Trio::new(fixed);
     trio.create("t", 3, &[]);
     assert_eq!(trio.produce("t", records, -1), E::NONE);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     trio
 }
 
 #[test]
-fn deleted_records_are_gone_from_all_replicas_when_it_is_said() {
+fn delete_records_responds_once_all_replicas_have_deleted() {
     let mut trio = with_records(&[], 8);
     let leader = trio.leader("t");
     let answered = answer!(DeleteRecords, trio.ask(leader, 2, deletion(5, 10_000)));
@@ -68,20 +68,20 @@ fn deleted_records_are_gone_from_all_replicas_when_it_is_said() {
     for node in [1, 2, 3] {
         assert_eq!(trio.ends(node, "t"), [5, 8, 8, 8], "node {node}");
     }
-    // What lies further back is deleted already, and that is no error.
+    // Lower offsets are deleted already, which is no error.
     let answered = answer!(DeleteRecords, trio.ask(leader, 2, deletion(3, 10_000)));
     assert_eq!(answered.topics[0].partitions[0].low_watermark, Offset(5));
 }
 
 #[test]
-fn a_deletion_does_not_wait_for_the_dead_but_for_the_living() {
+fn delete_records_waits_only_for_live_replicas() {
     let mut trio = with_records(&[("broker.session.timeout.ms", "6000")], 8);
     let (leader, followers) = (trio.leader("t"), trio.followers("t"));
     trio.kill(followers[0]);
-    trio.pass(Duration::from_millis(5));
+    trio.advance(Duration::from_millis(5));
     let early = trio.send(leader, 2, deletion(5, 200), Vec::new());
-    trio.pass(Duration::from_millis(400));
-    // Refused connections may have had it fenced by now; if not, the time is over.
+    trio.advance(Duration::from_millis(400));
+    // Refused connections may have fenced it by now. Otherwise the request times out.
     let early = answer!(DeleteRecords, trio.answer(early).expect("in time"));
     let code = early.topics[0].partitions[0].error_code;
     assert!([E::NONE, E::REQUEST_TIMED_OUT].contains(&code), "{code:?}");
@@ -91,40 +91,39 @@ fn a_deletion_does_not_wait_for_the_dead_but_for_the_living() {
 }
 
 #[test]
-fn a_follower_that_lacks_what_was_deleted_begins_where_its_leader_does() {
+fn a_follower_behind_the_leaders_log_start_restarts_there() {
     let mut trio = with_records(&[], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert_eq!(trio.produce("t", 8, -1), E::NONE);
     let leader = trio.leader("t");
     let answered = answer!(DeleteRecords, trio.ask(leader, 2, deletion(9, 10_000)));
     assert_eq!(answered.topics[0].partitions[0].error_code, E::NONE);
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.ends(late, "t"), [9, 12, 12, 12]);
     assert_eq!(trio.bases(late, "t"), [9, 10, 11]);
-    // Its epochs begin there too: it may lead.
+    // Its leader epochs start there too, so it can lead.
     let state = trio.state(leader, "t");
     assert!(trio.isr("t").contains(&late), "it is in sync again: {state}");
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(late, "t")[3], 13);
 }
 
-/// Seed 100 of three nodes: such a follower took nothing of what it was sent, and asked for it
-/// again and again.
+/// Seed 100 of three nodes: such a follower appended nothing, and repeated its fetch forever.
 #[test]
-fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
+fn a_follower_restarts_with_the_batch_that_contains_the_leaders_log_start() {
     passes!("a follower restarts with a batch that straddles its leader's log start");
     let mut trio = with_records(&[], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert_eq!(trio.produce_many("t", 2, 4, -1), E::NONE);
     let leader = trio.leader("t");
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(6, 10_000)));
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.bases(late, "t"), [4, 8]);
     assert_eq!(trio.ends(late, "t"), [6, 12, 12, 12]);
     let state = trio.state(leader, "t");
@@ -132,19 +131,19 @@ fn a_follower_begins_with_the_batch_in_which_its_leaders_log_begins() {
 }
 
 #[test]
-fn a_follower_of_a_log_that_is_empty_at_a_later_offset_begins_there() {
+fn a_follower_of_an_empty_log_restarts_at_its_log_start_offset() {
     let mut trio = with_records(&[], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
     let leader = trio.leader("t");
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.ends(late, "t"), [8, 8, 8, 8]);
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     assert_eq!(trio.bases(late, "t"), [8, 9]);
 }
 
@@ -161,10 +160,10 @@ fn a_batch_that_overtakes_one_refused_below_the_minimum_isr_is_retried_too() {
     assert_eq!(trio.produce_as("t", of(2)), E::OUT_OF_ORDER_SEQUENCE_NUMBER);
     let follower = trio.followers("t")[0];
     trio.stop(follower);
-    trio.pass(Duration::from_secs(15));
+    trio.advance(Duration::from_secs(15));
     assert_eq!(trio.produce_as("t", of(1)), E::NOT_ENOUGH_REPLICAS);
     trio.start(follower);
-    trio.pass(Duration::from_secs(15));
+    trio.advance(Duration::from_secs(15));
     assert_eq!(
         [2, 1, 2].map(|sequence| trio.produce_as("t", of(sequence))),
         [E::NOT_ENOUGH_REPLICAS, E::NONE, E::NONE]
@@ -172,7 +171,7 @@ fn a_batch_that_overtakes_one_refused_below_the_minimum_isr_is_retried_too() {
 }
 
 #[test]
-fn a_follower_forgets_silent_producers_as_its_leader_does() {
+fn a_follower_expires_idle_producers_like_its_leader() {
     let mut trio = Trio::new(&[
         ("producer.id.expiration.ms", "60000"),
         ("producer.id.expiration.check.interval.ms", "20000"),
@@ -184,13 +183,13 @@ fn a_follower_forgets_silent_producers_as_its_leader_does() {
         sequence: Sequence(sequence),
     };
     assert_eq!(trio.produce_as("t", of(1, 0)), E::NONE);
-    trio.pass(Duration::from_secs(60));
+    trio.advance(Duration::from_secs(60));
     assert_eq!(trio.produce_as("t", of(2, 0)), E::NONE);
-    trio.pass(Duration::from_secs(25));
+    trio.advance(Duration::from_secs(25));
     let before = trio.leader("t");
     trio.stop(before);
-    // Sooner than the new leader looks for them again.
-    trio.pass(Duration::from_millis(500));
+    // Before the new leader's next expiry check.
+    trio.advance(Duration::from_millis(500));
     assert_ne!(trio.leader("t"), before);
     assert_eq!(
         trio.produce_as("t", of(2, 7)),
@@ -207,11 +206,11 @@ fn a_follower_forgets_silent_producers_as_its_leader_does() {
 
 const HIGHS: &str = "replication-offset-checkpoint";
 
-/// A leader that has not heard of its third follower since it came back, with all in-sync replicas
-/// wanted: what is committed, only its file tells.
-fn alone_again(file: Option<&str>) -> Trio {
+/// A restarted leader that needs all replicas in sync, and from which one follower has not fetched
+/// yet. Only its checkpoint has the high watermark.
+fn restarted_leader(file: Option<&str>) -> Trio {
     let mut trio = with_records(&[("min.insync.replicas", "3")], 8);
-    trio.pass(Duration::from_secs(6));
+    trio.advance(Duration::from_secs(6));
     assert!(trio.saved(1, "t", HIGHS).expect("it is saved").contains("\nt 0 8\n"));
     [1, 2, 3].into_iter().for_each(|node| trio.kill(node));
     for node in [1, 2] {
@@ -220,28 +219,28 @@ fn alone_again(file: Option<&str>) -> Trio {
         }
         trio.start(node);
     }
-    trio.pass(Duration::from_secs(15));
+    trio.advance(Duration::from_secs(15));
     trio
 }
 
 #[test]
-fn what_was_committed_is_known_after_a_start() {
-    let trio = alone_again(None);
+fn the_high_watermark_survives_a_restart() {
+    let trio = restarted_leader(None);
     assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 8, 8, 8]);
 }
 
 #[test]
-fn a_high_watermark_from_a_file_is_bounded_by_the_log_and_forgiven_if_it_is_nonsense() {
-    let trio = alone_again(Some("0\n1\nt 0 100\n"));
+fn a_checkpointed_high_watermark_is_bounded_by_the_log_and_ignored_if_malformed() {
+    let trio = restarted_leader(Some("0\n1\nt 0 100\n"));
     assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 8, 8, 8]);
-    let trio = alone_again(Some("0\n2\nt 0 100\n"));
+    let trio = restarted_leader(Some("0\n2\nt 0 100\n"));
     assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 0, 8, 8]);
 }
 
 #[test]
 fn a_log_does_not_get_the_high_watermark_of_an_older_one_of_its_name() {
     let mut trio = with_records(&[], 8);
-    trio.pass(Duration::from_secs(6));
+    trio.advance(Duration::from_secs(6));
     let request = DeleteTopicsRequest {
         topic_names: vec!["t".to_owned()],
         timeout_ms: 1000,
@@ -249,7 +248,7 @@ fn a_log_does_not_get_the_high_watermark_of_an_older_one_of_its_name() {
     };
     let answered = answer!(DeleteTopics, trio.ask(1, 5, request));
     assert_eq!(answered.responses[0].error_code, E::NONE);
-    // Sooner than the next checkpoint by its interval.
+    // Before the next periodic checkpoint.
     trio.create("t", 3, &[]);
     for node in [1, 2, 3] {
         let saved = trio.saved(node, "t", HIGHS).expect("it is saved");
@@ -260,7 +259,7 @@ fn a_log_does_not_get_the_high_watermark_of_an_older_one_of_its_name() {
     }
 }
 
-fn assert_filled(trio: &Trio, node: i32, records: i64) {
+fn assert_re_replicated(trio: &Trio, node: i32, records: i64) {
     assert_eq!(trio.ends(node, "t"), [0, records, records, records]);
     assert_eq!(trio.bases(node, "t"), (0..records).collect::<Vec<_>>());
     let state = trio.state(trio.leader("t"), "t");
@@ -283,42 +282,42 @@ fn ask_to_move(trio: &mut Trio, node: i32, path: &str) {
             .error_code,
         E::NONE
     );
-    trio.pass(Duration::from_millis(500));
+    trio.advance(Duration::from_millis(500));
 }
 
 fn move_to(trio: &mut Trio, node: i32, path: &str) {
     ask_to_move(trio, node, path);
-    assert!(says(trio, node, &format!("t-0: moved to log directory {path}")), "{:?}", trio.notes);
+    assert!(logged(trio, node, &format!("t-0: moved to log directory {path}")), "{:?}", trio.notes);
 }
 
-fn says(trio: &Trio, node: i32, what: &str) -> bool {
+fn logged(trio: &Trio, node: i32, what: &str) -> bool {
     trio.notes.iter().any(|(who, text)| *who == node && text.contains(what))
 }
 
 #[test]
-fn a_replica_that_moved_away_while_its_broker_was_down_is_deleted_at_the_start_and_may_come_back() {
+fn a_replica_removed_while_its_broker_was_down_is_deleted_at_startup_and_can_be_added_again() {
     let mut trio = with_records(&[], 8);
     let follower = trio.followers("t")[0];
     let others: Vec<i32> = [1, 2, 3].into_iter().filter(|node| *node != follower).collect();
     trio.kill(follower);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     let leader = trio.leader("t");
     trio.ask(leader, 1, reassigned(&others));
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     trio.start(follower);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.copies(follower, "t"), 0);
     let leader = trio.leader("t");
     trio.ask(leader, 1, reassigned(&[1, 2, 3]));
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.copies(follower, "t"), 1);
-    assert_filled(&trio, follower, 8);
+    assert_re_replicated(&trio, follower, 8);
 }
 
-/// Seeds 329 and 662: it was told that there is no such partition, though its records were in the
-/// log that others went on with.
+/// Seeds 329 and 662: the producer got "unknown partition", although the other replicas had its
+/// records.
 #[test]
-fn who_waits_for_a_leader_whose_replica_moves_away_is_told_that_it_leads_no_more() {
+fn requests_waiting_on_a_removed_leader_get_not_leader() {
     for (is_deleted, code) in
         [(false, E::NOT_LEADER_OR_FOLLOWER), (true, E::UNKNOWN_TOPIC_OR_PARTITION)]
     {
@@ -329,14 +328,14 @@ fn who_waits_for_a_leader_whose_replica_moves_away_is_told_that_it_leads_no_more
         trio.freeze(slow);
         let asked = trio.begin_produce(leader, "t", 1, -1);
         assert_eq!(trio.answer(asked), None, "it waits for {slow}");
-        // What comes on the leader's connection waits behind it.
+        // Later requests on the leader's connection wait behind it.
         let other = others(leader).into_iter().find(|node| *node != slow).expect("one of two");
         if is_deleted {
             trio.send(other, 5, removal(), Vec::new());
         } else {
             trio.send(other, 1, reassigned(&others(leader)), Vec::new());
         }
-        trio.pass(Duration::from_secs(2));
+        trio.advance(Duration::from_secs(2));
         let answered = answer!(Produce, trio.answer(asked).expect("the replica is gone"));
         let answer = &answered.responses[0].partition_responses[0];
         assert_eq!(answer.error_code, code);
@@ -348,9 +347,9 @@ fn who_waits_for_a_leader_whose_replica_moves_away_is_told_that_it_leads_no_more
     }
 }
 
-/// KIP-951: it can go on there at once, without a question for metadata.
+/// KIP-951: the client can continue there without a Metadata request.
 #[test]
-fn who_asks_a_broker_that_does_not_lead_is_told_who_does_and_where() {
+fn a_not_leader_response_names_the_leader_and_its_endpoint() {
     let mut trio = with_records(&[], 4);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     let expected = (BrokerId(leader), format!("n{leader}"), 9092, Some(format!("r{leader}")));
@@ -367,7 +366,7 @@ fn who_asks_a_broker_that_does_not_lead_is_told_who_does_and_where() {
         .map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone()))
         .collect();
     assert_eq!(told, std::slice::from_ref(&expected));
-    // Who reads by epochs may read from a follower.
+    // A client that sends leader epochs may read from a follower.
     let fetched = answer!(Fetch, trio.ask(follower, 10, reading(0, "", 0)));
     let data = &fetched.responses[0].partitions[0];
     assert_eq!(
@@ -383,27 +382,27 @@ fn who_asks_a_broker_that_does_not_lead_is_told_who_does_and_where() {
 }
 
 #[test]
-fn a_follower_that_is_still_silent_does_not_join_with_one_that_is_back() {
+fn an_unresponsive_follower_does_not_join_the_isr_with_one_that_has_returned() {
     let mut trio = with_records(&[("replica.lag.time.max.ms", "2000")], 4);
     let (leader, followers) = (trio.leader("t"), trio.followers("t"));
-    followers.iter().for_each(|node| trio.starve(*node, true));
-    trio.pass(Duration::from_secs(1));
+    followers.iter().for_each(|node| trio.drop_fetches(*node, true));
+    trio.advance(Duration::from_secs(1));
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
-    trio.pass(Duration::from_secs(5));
-    assert!(says(&trio, leader, "rejecting acks=all"), "{:?}", trio.notes);
-    trio.starve(followers[0], false);
-    trio.pass(Duration::from_secs(1));
-    assert!(!says(&trio, leader, "to 1,2,3"), "{:?}", trio.notes);
+    trio.advance(Duration::from_secs(5));
+    assert!(logged(&trio, leader, "rejecting acks=all"), "{:?}", trio.notes);
+    trio.drop_fetches(followers[0], false);
+    trio.advance(Duration::from_secs(1));
+    assert!(!logged(&trio, leader, "to 1,2,3"), "{:?}", trio.notes);
     assert_eq!(trio.ends(leader, "t"), [0, 5, 5, 5]);
 }
 
-/// Eight records on so many replicas, none of which is with the controller.
-fn beside_the_controller(replicas: usize, configs: &[(&str, &str)]) -> Trio {
+/// Eight records on this many replicas, none of which is on the active controller.
+fn with_replicas_off_the_controller(replicas: usize, configs: &[(&str, &str)]) -> Trio {
     let mut trio = Trio::new(&[]);
     let controller = controller(&trio);
     trio.create("t", replicas as i16, configs);
     trio.ask(controller, 0, reassigned(&others(controller)[..replicas]));
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     assert_eq!(trio.produce("t", 8, -1), E::NONE);
     trio
 }
@@ -433,7 +432,7 @@ fn reading(offset: i64, rack: &str, max_wait_ms: i32) -> FetchRequest {
     }
 }
 
-/// What a client in `rack` is answered by a node.
+/// A node's response to a client in `rack`.
 fn read(trio: &mut Trio, node: i32, version: i16, offset: i64, rack: &str) -> PartitionData {
     answer!(Fetch, trio.ask(node, version, reading(offset, rack, 0)))
         .responses
@@ -470,7 +469,7 @@ fn a_client_is_sent_to_the_replica_in_its_rack() {
 }
 
 #[test]
-fn a_client_stays_with_the_leader_unless_racks_count_or_the_follower_lacks_what_it_wants() {
+fn a_client_is_redirected_only_with_rack_awareness_and_to_a_follower_with_its_offset() {
     let mut trio = with_records(&[], 8);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     assert!(
@@ -480,7 +479,7 @@ fn a_client_stays_with_the_leader_unless_racks_count_or_the_follower_lacks_what_
     let mut trio = with_records(&[RACKS], 8);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     trio.kill(follower);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     assert!(
         has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))),
         "who is not in sync is nobody's choice"
@@ -492,7 +491,7 @@ fn a_client_stays_with_the_leader_unless_racks_count_or_the_follower_lacks_what_
 }
 
 #[test]
-fn a_follower_shows_clients_what_is_committed() {
+fn a_follower_serves_clients_only_committed_records() {
     let mut trio = with_records(&[RACKS], 8);
     let follower = trio.followers("t")[0];
     let shown = read(&mut trio, follower, 12, 3, "");
@@ -506,17 +505,17 @@ fn a_follower_shows_clients_what_is_committed() {
         E::NOT_LEADER_OR_FOLLOWER,
         "who cannot be told of replicas reads from leaders"
     );
-    // A client that waits there is answered when more is committed.
+    // A waiting fetch completes when more is committed.
     let waits = trio.send(follower, 12, reading(8, "", 5_000), Vec::new());
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
-    // As soon as it is: not when the follower's own fetch has waited for records in vain.
-    trio.pass(Duration::from_millis(5));
+    // It does so at once, not after the follower's own fetch has timed out.
+    trio.advance(Duration::from_millis(5));
     let answered = answer!(Fetch, trio.answer(waits).expect("well before its time is over"));
     assert!(has_records(&answered.responses[0].partitions[0]));
 }
 
 #[test]
-fn a_follower_answers_clients_of_its_own_epoch_only() {
+fn a_follower_serves_only_clients_with_its_leader_epoch() {
     let mut trio = with_records(&[RACKS], 8);
     let (former, followers) = (trio.leader("t"), trio.followers("t"));
     let named = |trio: &mut Trio, node, epoch| {
@@ -531,7 +530,7 @@ fn a_follower_answers_clients_of_its_own_epoch_only() {
         "it has not heard of that one yet"
     );
     trio.kill(former);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     let follower = if trio.leader("t") == followers[0] { followers[1] } else { followers[0] };
     let fenced = named(&mut trio, follower, 0);
     assert_eq!(
@@ -541,7 +540,7 @@ fn a_follower_answers_clients_of_its_own_epoch_only() {
     );
 }
 
-/// Who is the active controller, by what it told its operator last.
+/// The active controller, according to the latest log lines.
 fn controller(trio: &Trio) -> i32 {
     let told = trio
         .notes
@@ -552,7 +551,7 @@ fn controller(trio: &Trio) -> i32 {
 }
 
 #[test]
-fn a_new_controller_hears_of_each_brokers_death_by_its_connection() {
+fn a_new_controller_detects_a_broker_failure_by_its_closed_connection() {
     // Between two heartbeats there is time enough for everything.
     let mut trio = Trio::new(&[
         ("broker.heartbeat.interval.ms", "30000"),
@@ -560,26 +559,26 @@ fn a_new_controller_hears_of_each_brokers_death_by_its_connection() {
     ]);
     let first = controller(&trio);
     trio.kill(first);
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     trio.start(first);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     let second = controller(&trio);
     assert_ne!(first, second);
     let third = 6 - first - second;
     trio.kill(third);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     assert!(is_fenced(&trio, third), "{:?}", trio.notes);
 }
 
-/// A process that is being torn down is still connected to: a controller that asked only once
-/// waited for the session to end.
+/// An exiting process still accepts connections. A controller that probed only once waited for the
+/// session to expire.
 #[test]
-fn a_broker_whose_door_still_opens_as_it_dies_is_fenced_at_once() {
+fn an_exiting_broker_that_still_accepts_connections_is_fenced_at_once() {
     let mut trio = with_records(&[], 4);
     let controller = controller(&trio);
     let dead = others(controller)[0];
-    trio.kill_ajar(dead, 8);
-    trio.pass(Duration::from_secs(1));
+    trio.kill_while_accepting(dead, 8);
+    trio.advance(Duration::from_secs(1));
     assert!(is_fenced(&trio, dead), "{:?}", trio.notes);
 }
 
@@ -588,23 +587,23 @@ fn is_fenced(trio: &Trio, node: i32) -> bool {
     trio.notes.iter().any(|(_, text)| text.starts_with(&fenced))
 }
 
-/// Seed 11: the controller knew a second connection of the broker, from before the network was cut,
-/// and took it for a sign of life.
+/// Seed 11: the controller took a connection from before a network partition as proof that the
+/// broker was alive.
 #[test]
-fn a_connection_that_was_given_up_does_not_speak_for_a_broker() {
+fn a_half_open_connection_does_not_keep_a_broker_alive() {
     let mut trio = with_records(&[], 4);
     let controller = controller(&trio);
     let dead = others(controller)[0];
-    trio.beat_half_open(dead, controller);
-    trio.pass(Duration::from_secs(5));
-    trio.kill_ajar(dead, 8);
-    trio.pass(Duration::from_secs(1));
+    trio.heartbeat_half_open(dead, controller);
+    trio.advance(Duration::from_secs(5));
+    trio.kill_while_accepting(dead, 8);
+    trio.advance(Duration::from_secs(1));
     assert!(is_fenced(&trio, dead), "{:?}", trio.notes);
 }
 
-/// A refusal may be older than what was heard since, from a process that has its door open by now.
+/// A refusal may be older than a heartbeat from a process that accepts connections by now.
 #[test]
-fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() {
+fn a_broker_that_heartbeats_during_a_probe_is_fenced_only_by_its_session_timeout() {
     passes!("a broker that refused a probe has reconnected");
     let mut trio = with_records(&[], 4);
     let controller = controller(&trio);
@@ -612,12 +611,12 @@ fn a_broker_that_speaks_while_its_door_is_tried_is_fenced_by_its_session_only() 
     let epoch = trio.broker(dead).view().broker_epoch().expect("it is registered");
     trio.freeze(controller);
     trio.kill(dead);
-    trio.beat_late(dead, epoch, controller);
+    trio.heartbeat_late(dead, epoch, controller);
     trio.thaw(controller);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert!(!is_fenced(&trio, dead), "{:?}", trio.notes);
     assert!(
-        says(&trio, controller, &format!("fenced broker {dead}: no heartbeat")),
+        logged(&trio, controller, &format!("fenced broker {dead}: no heartbeat")),
         "{:?}",
         trio.notes
     );
@@ -629,27 +628,27 @@ fn a_broker_that_stops_need_not_wait_for_the_heartbeats_of_others() {
     let mut trio = with_records(&slow, 4);
     let leader = trio.leader("t");
     trio.stop(leader);
-    trio.pass(Duration::from_millis(200));
-    assert!(says(&trio, leader, "stopped"), "{:?}", trio.notes);
+    trio.advance(Duration::from_millis(200));
+    assert!(logged(&trio, leader, "stopped"), "{:?}", trio.notes);
     assert_ne!(trio.leader("t"), leader);
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
 }
 
 #[test]
-fn a_broker_that_is_told_not_to_hand_over_stops_at_once() {
+fn a_broker_without_controlled_shutdown_stops_at_once() {
     for (enabled, stops) in [("true", false), ("false", true)] {
         let mut trio = with_records(&[("controlled.shutdown.enable", enabled)], 4);
         let controller = controller(&trio);
         let stopping = others(controller)[0];
         trio.freeze(controller);
         trio.stop(stopping);
-        trio.pass(Duration::from_millis(100));
-        assert_eq!(says(&trio, stopping, "stopped"), stops, "{:?}", trio.notes);
+        trio.advance(Duration::from_millis(100));
+        assert_eq!(logged(&trio, stopping, "stopped"), stops, "{:?}", trio.notes);
     }
 }
 
 #[test]
-fn a_client_gets_no_more_at_once_than_the_broker_allows() {
+fn a_fetch_response_is_limited_by_the_brokers_maximum() {
     let mut trio = with_records(&[("fetch.max.bytes", "1024")], 40);
     let leader = trio.leader("t");
     let got =
@@ -657,15 +656,15 @@ fn a_client_gets_no_more_at_once_than_the_broker_allows() {
     assert!((500..=1024).contains(&got), "{got} bytes");
 }
 
-/// A cluster whose active controller is asked to delete a topic while no other voter moves, until
-/// it is active no more; the controller, and the token of the request.
+/// The active controller gets a DeleteTopics request while the other voters are frozen, and then
+/// resigns. Returns the controller and the request's token.
 fn deletion_in_doubt() -> (Trio, i32, CorrelationId) {
     let mut trio = with_records(&[], 4);
     let leader = controller(&trio);
     others(leader).into_iter().for_each(|node| trio.freeze(node));
     let asked = trio.send(leader, 5, removal(), Vec::new());
-    trio.pass(Duration::from_secs(5));
-    assert!(says(&trio, leader, "no longer the active controller"), "{:?}", trio.notes);
+    trio.advance(Duration::from_secs(5));
+    assert!(logged(&trio, leader, "no longer the active controller"), "{:?}", trio.notes);
     assert_eq!(trio.answer(asked), None);
     (trio, leader, asked)
 }
@@ -686,28 +685,28 @@ fn deleted(response: Response) -> E {
     answer!(DeleteTopics, response).responses[0].error_code
 }
 
-/// To send the client to the next controller would have it told that there is no such topic.
+/// A redirect to the next controller would get the client "unknown topic".
 #[test]
-fn what_a_controller_that_lost_its_voters_has_proposed_is_answered_when_the_next_one_commits_it() {
+fn a_deposed_controller_responds_when_its_successor_commits_the_proposal() {
     let (mut trio, leader, asked) = deletion_in_doubt();
     others(leader).into_iter().for_each(|node| trio.thaw(node));
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert_eq!(trio.answer(asked).map(deleted), Some(E::NONE), "{:?}", trio.notes);
 }
 
 #[test]
-fn who_waits_for_what_the_next_controller_does_not_have_asks_again() {
+fn a_proposal_that_the_next_controller_lacks_must_be_retried() {
     let (mut trio, leader, asked) = deletion_in_doubt();
     trio.freeze(leader);
-    // What had come for them is gone with their processes.
+    // Their queued inputs are lost with their processes.
     others(leader).into_iter().for_each(|node| trio.kill(node));
     others(leader).into_iter().for_each(|node| trio.start(node));
-    trio.pass(Duration::from_secs(25));
+    trio.advance(Duration::from_secs(25));
     trio.thaw(leader);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert_eq!(trio.answer(asked), None);
     assert!(
-        says(
+        logged(
             &trio,
             leader,
             "closed: this node stopped being the active controller during a request"
@@ -718,7 +717,7 @@ fn who_waits_for_what_the_next_controller_does_not_have_asks_again() {
     assert_eq!(deleted(trio.ask(others(leader)[0], 5, removal())), E::NONE);
 }
 
-/// A topic that the active controller leads, and the request of a client that asks who does.
+/// A topic that the active controller leads, and a Metadata request for it.
 fn led_by_the_controller() -> (Trio, i32, MetadataRequest) {
     let mut trio = with_records(&[], 4);
     let leader = controller(&trio);
@@ -726,20 +725,20 @@ fn led_by_the_controller() -> (Trio, i32, MetadataRequest) {
         let others = [1, 2, 3].into_iter().filter(|node| *node != leader);
         let replicas: Vec<i32> = [leader].into_iter().chain(others).collect();
         trio.ask(leader, 0, reassigned(&replicas));
-        trio.pass(Duration::from_secs(400));
+        trio.advance(Duration::from_secs(400));
     }
     assert_eq!((trio.leader("t"), controller(&trio)), (leader, leader));
     let topic = MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() };
     (trio, leader, MetadataRequest { topics: Some(vec![topic]), ..Default::default() })
 }
 
-fn leader_told(response: Response) -> (E, BrokerId) {
+fn reported_leader(response: Response) -> (E, BrokerId) {
     let partition = &answer!(Metadata, response).topics[0].partitions[0];
     (partition.error_code, partition.leader_id)
 }
 
 #[test]
-fn who_asks_for_a_leader_that_has_just_died_is_told_the_next() {
+fn metadata_waits_for_the_successor_of_a_failed_leader() {
     let (mut trio, dead, request) = led_by_the_controller();
     trio.kill(dead);
     let asked = [1, 2, 3]
@@ -750,34 +749,37 @@ fn who_asks_for_a_leader_that_has_just_died_is_told_the_next() {
     for (_, token) in &asked {
         assert_eq!(trio.answer(*token), None);
     }
-    trio.pass(Duration::from_millis(499));
+    trio.advance(Duration::from_millis(499));
     let next = trio.leader("t");
     assert_ne!(next, dead);
     for (node, token) in asked {
-        let told = trio.answer(token).map(leader_told);
+        let told = trio.answer(token).map(reported_leader);
         assert_eq!(told, Some((E::NONE, BrokerId(next))), "node {node}; {:?}", trio.notes);
     }
 }
 
 #[test]
-fn who_asks_for_a_leader_that_nobody_can_replace_is_told_so_soon() {
+fn metadata_soon_reports_a_failed_leader_without_a_successor() {
     let (mut trio, dead, request) = led_by_the_controller();
     let others: Vec<i32> = trio.followers("t");
     trio.kill(others[0]);
     trio.kill(dead);
     let asked = trio.send(others[1], 12, request, Vec::new());
-    trio.pass(Duration::from_millis(499));
+    trio.advance(Duration::from_millis(499));
     assert_eq!(trio.answer(asked), None);
-    trio.pass(Duration::from_millis(1));
-    assert_eq!(trio.answer(asked).map(leader_told), Some((E::LEADER_NOT_AVAILABLE, BrokerId(-1))));
+    trio.advance(Duration::from_millis(1));
+    assert_eq!(
+        trio.answer(asked).map(reported_leader),
+        Some((E::LEADER_NOT_AVAILABLE, BrokerId(-1)))
+    );
 }
 
 #[test]
-fn who_asks_for_a_change_while_there_is_no_controller_is_refused_in_time() {
+fn an_admin_request_without_a_controller_fails_in_time() {
     passes!("no controller was found for a forwarded request");
     let mut trio = with_records(&[], 1);
     others(1).into_iter().for_each(|node| trio.kill(node));
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     let resource = AlterConfigsResource {
         resource_type: 2,
         resource_name: "t".to_owned(),
@@ -791,7 +793,7 @@ fn who_asks_for_a_change_while_there_is_no_controller_is_refused_in_time() {
         Vec::new(),
     );
     let quorum = trio.send(1, 2, DescribeQuorumRequest::default(), Vec::new());
-    trio.pass(Duration::from_secs(91));
+    trio.advance(Duration::from_secs(91));
     assert_eq!(trio.answer(deletion).map(deleted), Some(E::REQUEST_TIMED_OUT));
     let changed = answer!(IncrementalAlterConfigs, trio.answer(change).expect("in time"));
     assert_eq!(
@@ -818,16 +820,16 @@ fn with_minimum(value: &str) -> IncrementalAlterConfigsRequest {
     IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false }
 }
 
-/// What clears the ELR moves the epochs of partitions: a leader that is not told asks from an epoch
-/// that is out of date, and nobody ever joins again.
+/// Clearing the ELR bumps the partition epoch. A leader that misses this proposes with an outdated
+/// epoch, and no replica can rejoin.
 #[test]
-fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
+fn a_replica_rejoins_the_isr_after_min_isr_is_lowered() {
     let mut trio = Trio::new(&[]);
     trio.create("t", 2, &[]);
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
     trio.kill(follower);
-    trio.pass(Duration::from_secs(12));
+    trio.advance(Duration::from_secs(12));
     assert_eq!(
         answer!(IncrementalAlterConfigs, trio.ask(leader, 1, with_minimum("1"))).responses[0]
             .error_code,
@@ -835,7 +837,7 @@ fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
     );
     assert_eq!(trio.produce("t", 1, -1), E::NONE, "one is enough now");
     trio.start(follower);
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     let both = format!(
         "leader in epoch 0, ISR [{},{}], proposed none;",
         leader.min(follower),
@@ -844,16 +846,16 @@ fn a_replica_joins_again_after_the_minimum_in_sync_was_lowered() {
     assert!(trio.state(leader, "t").starts_with(&both), "{}", trio.state(leader, "t"));
 }
 
-/// A leader that was away hears at once of one ISR, a higher minimum, and another ISR, whose former
-/// member is eligible by that minimum.
+/// A returning leader applies an ISR, a higher minimum and another ISR at once. The removed member
+/// is eligible by that minimum.
 #[test]
-fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
+fn a_leader_uses_the_isr_and_min_isr_of_the_same_metadata_offset() {
     let mut trio = Trio::new(&[]);
     trio.create("t", 3, &[("min.insync.replicas", "1")]);
     let boss = controller(&trio);
     let (leader, follower) = (others(boss)[0], others(boss)[1]);
     trio.ask(boss, 0, reassigned(&[leader, follower]));
-    trio.pass(Duration::from_secs(400));
+    trio.advance(Duration::from_secs(400));
     assert_eq!(
         (controller(&trio), trio.leader("t"), trio.produce("t", 4, -1)),
         (boss, leader, E::NONE)
@@ -861,8 +863,8 @@ fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     trio.freeze(follower);
     assert_eq!(trio.produce("t", 1, 1), E::NONE, "what the other one has not got");
     trio.freeze(leader);
-    trio.starve(boss, true);
-    // What is proposed first comes alone.
+    trio.drop_fetches(boss, true);
+    // The first proposal arrives alone.
     let other = CreatableTopic {
         name: "other".to_owned(),
         num_partitions: 1,
@@ -879,14 +881,14 @@ fn a_leader_goes_by_members_and_minimum_of_the_same_moment() {
     trio.send_by(2, boss, 0, reassigned(&[leader, follower, boss]), Vec::new());
     trio.send_by(3, boss, 1, with_minimum("2"), Vec::new());
     trio.kill(follower);
-    trio.pass(Duration::from_millis(100));
+    trio.advance(Duration::from_millis(100));
     trio.thaw(leader);
     let state = trio.state(leader, "t");
     assert!(state.starts_with(&format!("leader in epoch 1, ISR [{leader}],")), "{state}");
     assert_eq!(trio.ends(leader, "t")[1..], [4, 5, 5], "{state}");
 }
 
-/// A client that is told of no controller does not administer anything.
+/// An admin client needs a controller in the metadata.
 #[test]
 fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     let mut trio = Trio::new(&[]);
@@ -907,32 +909,31 @@ fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     };
     let node = others(controller(&trio))[0];
     assert_eq!(asked(&mut trio, node), (BrokerId(node), BrokerId(node)));
-    trio.lose(node, ApiKey::BrokerHeartbeat);
-    trio.pass(Duration::from_secs(30));
+    trio.drop_requests(node, ApiKey::BrokerHeartbeat);
+    trio.advance(Duration::from_secs(30));
     let (one, other) = asked(&mut trio, node);
     for told in [one, other] {
         assert!(others(node).contains(&told.0), "{told}");
     }
 }
 
-/// Seed 8907: it came into the ISR with records that were never committed, at the offsets of those
-/// that its leader had deleted.
+/// Seed 8907: it joined the ISR with uncommitted records, at offsets that its leader had deleted.
 #[test]
-fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
+fn a_follower_whose_tail_cannot_be_compared_restarts_its_log() {
     let mut trio = with_records(&[], 4);
     let (former, others) = (trio.leader("t"), trio.followers("t"));
-    others.iter().for_each(|node| trio.starve(*node, true));
-    trio.pass(Duration::from_secs(1));
+    others.iter().for_each(|node| trio.drop_fetches(*node, true));
+    trio.advance(Duration::from_secs(1));
     assert_eq!(trio.produce("t", 2, 1), E::NONE);
     trio.kill(former);
-    others.iter().for_each(|node| trio.starve(*node, false));
-    trio.pass(Duration::from_secs(20));
+    others.iter().for_each(|node| trio.drop_fetches(*node, false));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
     let leader = trio.leader("t");
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
     assert_eq!(trio.ends(leader, "t"), [6, 6, 6, 6]);
     trio.start(former);
-    trio.pass(Duration::from_secs(5));
+    trio.advance(Duration::from_secs(5));
     assert_eq!((trio.ends(former, "t"), trio.bases(former, "t")), ([6, 6, 6, 6], vec![]));
 }
 
@@ -941,10 +942,10 @@ fn a_follower_whose_tail_cannot_be_compared_any_more_begins_anew() {
 fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
     passes!("a follower that is far behind is sent several segments at once");
     let mut trio = Trio::new(&[]);
-    trio.keep_nothing_in_memory();
+    trio.disable_tail_caches();
     trio.create("t", 3, &[("internal.segment.bytes", "100")]);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
-    trio.starve(follower, true);
+    trio.drop_fetches(follower, true);
     assert_eq!(trio.produce("t", 400, 1), E::NONE);
     let mut segments = |offset, max_bytes| {
         let mut fetch =
@@ -957,22 +958,22 @@ fn a_follower_that_is_far_behind_is_sent_several_segments_at_once() {
     assert_eq!(segments(1, 1000), 32);
     assert_eq!(segments(1, 5), 5, "a batch counts as one byte here");
     assert_eq!(segments(398, 1000), 1, "it is there soon");
-    trio.starve(follower, false);
-    trio.pass(Duration::from_secs(5));
+    trio.drop_fetches(follower, false);
+    trio.advance(Duration::from_secs(5));
     assert_eq!(trio.bases(follower, "t"), (0..400).collect::<Vec<_>>());
 }
 
 /// KIP-74.
 #[test]
-fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() {
+fn only_the_first_partition_read_from_disk_may_exceed_its_limit() {
     passes!("a batch on the disk is too large to be sent with others");
     let mut trio = Trio::new(&[]);
-    trio.keep_nothing_in_memory();
+    trio.disable_tail_caches();
     for topic in ["t", "u"] {
         trio.create(topic, 3, &[]);
         assert_eq!(trio.produce(topic, 3, -1), E::NONE);
     }
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     // This store finds all three batches as if they were one, and each counts as one byte.
     let mut sent = |limit| {
         let mut fetch = reading(0, "", 0);
@@ -997,7 +998,7 @@ fn only_the_first_partition_that_has_records_on_the_disk_may_exceed_its_limit() 
     }
 }
 
-/// What the answer to a fetch says of the metadata log, or of all others.
+/// The partitions of a fetch response: the metadata log, or all others.
 fn fetched(response: &mut Response, of_metadata: bool) -> impl Iterator<Item = &mut PartitionData> {
     let topics =
         if let Response::Fetch(fetch) = response { &mut fetch.responses[..] } else { &mut [] };
@@ -1008,7 +1009,7 @@ fn fetched(response: &mut Response, of_metadata: bool) -> impl Iterator<Item = &
 }
 
 #[test]
-fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
+fn a_batch_corrupted_in_transit_is_rejected_and_fetched_again() {
     passes!("a fetched batch is corrupt");
     let mut trio = with_records(&[], 4);
     let follower = trio.followers("t")[0];
@@ -1019,20 +1020,20 @@ fn a_batch_that_is_damaged_on_its_way_is_not_taken_in_and_is_fetched_again() {
         }),
     );
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     assert_eq!(trio.ends(follower, "t"), [0, 4, 4, 4]);
     assert!(
-        says(&trio, follower, &format!("{}; retrying", E::CORRUPT_MESSAGE)),
+        logged(&trio, follower, &format!("{}; retrying", E::CORRUPT_MESSAGE)),
         "{:?}",
         trio.notes
     );
     trio.tamper(follower, None);
-    trio.pass(Duration::from_secs(3));
-    assert_filled(&trio, follower, 5);
+    trio.advance(Duration::from_secs(3));
+    assert_re_replicated(&trio, follower, 5);
 }
 
 #[test]
-fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again() {
+fn metadata_corrupted_in_transit_is_rejected_and_fetched_again() {
     passes!("a fetched batch of the metadata log is corrupt");
     let mut trio = with_records(&[], 1);
     let controller = controller(&trio);
@@ -1049,7 +1050,7 @@ fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again
             .error_code,
         E::NONE
     );
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     assert_eq!(trio.broker(node).committed_metadata().0, before);
     let told = trio
         .notes
@@ -1058,7 +1059,7 @@ fn metadata_that_are_damaged_on_their_way_are_not_taken_in_and_are_fetched_again
         .count();
     assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
     trio.tamper(node, None);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     assert!(
         trio.broker(node).committed_metadata() == trio.broker(controller).committed_metadata(),
         "it has not caught up"
@@ -1073,18 +1074,18 @@ fn out_of_range(data: &mut PartitionData) {
     };
 }
 
-/// As Kafka answers where it does not know the follower's epoch.
+/// Kafka's response if it does not know the follower's epoch.
 #[test]
-fn a_follower_that_is_only_told_that_it_is_out_of_range_cuts_its_log_where_the_leaders_ends() {
+fn an_out_of_range_follower_truncates_to_the_leaders_log_end_offset() {
     passes!("a follower's log ends above its leader's");
     let mut trio = with_records(&[], 4);
     let (former, others) = (trio.leader("t"), trio.followers("t"));
-    others.iter().for_each(|node| trio.starve(*node, true));
-    trio.pass(Duration::from_secs(1));
+    others.iter().for_each(|node| trio.drop_fetches(*node, true));
+    trio.advance(Duration::from_secs(1));
     assert_eq!(trio.produce("t", 2, 1), E::NONE);
     trio.kill(former);
-    others.iter().for_each(|node| trio.starve(*node, false));
-    trio.pass(Duration::from_secs(20));
+    others.iter().for_each(|node| trio.drop_fetches(*node, false));
+    trio.advance(Duration::from_secs(20));
     trio.tamper(
         former,
         Some(|response| {
@@ -1094,35 +1095,35 @@ fn a_follower_that_is_only_told_that_it_is_out_of_range_cuts_its_log_where_the_l
         }),
     );
     trio.start(former);
-    trio.pass(Duration::from_secs(5));
-    assert_filled(&trio, former, 4);
+    trio.advance(Duration::from_secs(5));
+    assert_re_replicated(&trio, former, 4);
 }
 
-/// The leader's log may have grown between its refusal and the question for its ends.
+/// The leader's log may have grown between the error and the ListOffsets request.
 #[test]
-fn a_follower_that_was_out_of_range_keeps_its_log_where_the_leader_holds_its_end_by_now() {
+fn an_out_of_range_follower_keeps_its_log_if_the_leader_has_reached_its_end() {
     passes!("a leader's log has reached its follower's end");
     let mut trio = with_records(&[], 4);
     let follower = trio.followers("t")[0];
     trio.tamper(follower, Some(|response| fetched(response, false).for_each(out_of_range)));
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     assert_eq!(trio.bases(follower, "t"), [0, 1, 2, 3]);
     trio.tamper(follower, None);
-    trio.pass(Duration::from_secs(3));
-    assert_filled(&trio, follower, 5);
+    trio.advance(Duration::from_secs(3));
+    assert_re_replicated(&trio, follower, 5);
 }
 
-/// An emptied log keeps its newest epoch, of which its leader may never have had a record. There is
-/// nothing to cut: it would be told the same for ever.
+/// An emptied log keeps its latest epoch, of which its leader may never have had a record. With
+/// nothing to truncate, it would diverge forever.
 #[test]
 fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know() {
     passes!("an empty log forgets its last leader epoch");
     let mut trio = with_records(&[], 4);
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
-    // A replica that is taken away ends the epoch.
+    // Removing a replica bumps the leader epoch.
     trio.ask(leader, 0, reassigned(&[leader, follower]));
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     answer!(DeleteRecords, trio.ask(leader, 2, deletion(-1, 10_000)));
     let epochs = |trio: &Trio| {
@@ -1141,7 +1142,7 @@ fn an_empty_log_that_is_in_sync_forgets_an_epoch_that_its_leader_does_not_know()
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
     assert_eq!((epochs(&trio).as_str(), trio.ends(follower, "t")), ("0\n0\n", [5, 5, 5, 5]));
     trio.tamper(follower, None);
-    trio.pass(Duration::from_secs(3));
+    trio.advance(Duration::from_secs(3));
     assert_eq!(trio.ends(follower, "t"), [5, 6, 6, 6]);
 }
 
@@ -1151,13 +1152,13 @@ fn an_idle_quorum_keeps_its_leader_though_its_fetch_timeout_is_short() {
     let led = |trio: &Trio| [1, 2, 3].map(|node| trio.broker(node).view().quorum_led());
     let before = led(&trio);
     assert_eq!(before.iter().flatten().count(), 1);
-    trio.pass(Duration::from_secs(30));
+    trio.advance(Duration::from_secs(30));
     assert_eq!(led(&trio), before);
 }
 
 /// KIP-74: one batch is sent, whatever the limits are.
 #[test]
-fn followers_get_on_though_they_may_fetch_no_bytes() {
+fn followers_make_progress_with_a_fetch_limit_of_zero() {
     let limits = [
         "replica.fetch.max.bytes",
         "replica.fetch.response.max.bytes",
@@ -1170,7 +1171,7 @@ fn followers_get_on_though_they_may_fetch_no_bytes() {
 }
 
 #[test]
-fn what_is_to_be_done_all_the_time_leaves_time_for_other_things() {
+fn periodic_tasks_with_a_zero_interval_do_not_starve_other_work() {
     let periods = ["unclean.leader.election.interval.ms", "broker.heartbeat.interval.ms"];
     for period in periods {
         let trio = with_records(&[(period, "0")], 1);
@@ -1183,7 +1184,7 @@ fn what_is_to_be_done_all_the_time_leaves_time_for_other_things() {
 }
 
 #[test]
-fn a_follower_without_a_session_serves_its_partitions_by_turns() {
+fn a_follower_without_a_session_rotates_its_partitions() {
     let mut trio = Trio::new(&[
         ("max.incremental.fetch.session.cache.slots", "0"),
         ("replica.fetch.response.max.bytes", "1"),
@@ -1200,13 +1201,13 @@ fn a_follower_without_a_session_serves_its_partitions_by_turns() {
     let follower = trio.followers(alike[0])[0];
     trio.hold(follower, |op| matches!(op, StoreOp::Sync { .. }));
     alike.iter().for_each(|topic| assert_eq!(trio.produce(topic, 10, 1), E::NONE));
-    (1..2 * alike.len()).for_each(|_| trio.let_some_go(follower));
+    (1..2 * alike.len()).for_each(|_| trio.release_held(follower));
     let ends: Vec<i64> = alike.iter().map(|topic| trio.ends(follower, topic)[3]).collect();
     assert_eq!(ends, vec![2; alike.len()]);
 }
 
 #[test]
-fn a_fetch_does_not_wait_for_its_minimum_when_it_can_hold_no_more() {
+fn a_full_fetch_response_does_not_wait_for_min_bytes() {
     let mut trio = with_records(&[], 8);
     let leader = trio.leader("t");
     let mut is_answered = |client, offset, max_bytes| {

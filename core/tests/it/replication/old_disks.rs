@@ -28,10 +28,10 @@ fn a_broker_on_an_old_copy_is_not_elected_over_an_intact_one() {
         // No high watermark checkpoint covers these.
         assert_eq!(trio.produce("t", 4, -1), E::NONE);
         kill_all(&mut trio);
-        trio.put_back(victim, copy);
+        trio.restore_disks(victim, copy);
         for node in [victim, second, 6 - victim - second] {
             trio.start(node);
-            trio.pass(SETTLED);
+            trio.advance(SETTLED);
         }
         assert_records(&trio, "t", 8);
         assert_eq!(trio.produce("t", 1, -1), E::NONE);
@@ -45,28 +45,28 @@ fn a_clean_restart_does_not_make_an_old_copy_electable() {
     let (first, victim) = (followers[0], followers[1]);
     let copy = trio.copy_disks(victim);
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
-    trio.starve(first, true);
+    trio.drop_fetches(first, true);
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
-    trio.pass(3 * SETTLED);
+    trio.advance(3 * SETTLED);
     assert!(!trio.isr("t").contains(&first));
     kill_all(&mut trio);
-    trio.put_back(victim, copy);
+    trio.restore_disks(victim, copy);
     // Without a quorum, it stops before it has registered.
     trio.start(victim);
     trio.stop(victim);
-    trio.pass(6 * SETTLED);
+    trio.advance(6 * SETTLED);
     trio.mark_clean(victim);
     [victim, first].into_iter().for_each(|node| trio.start(node));
-    trio.pass(2 * SETTLED);
+    trio.advance(2 * SETTLED);
     assert!(
         trio.broker(victim)
             .view()
             .partitions()
             .all(|it| &*it.topic != "t" || it.leader().is_none())
     );
-    trio.starve(first, false);
+    trio.drop_fetches(first, false);
     trio.start(leader);
-    trio.pass(2 * SETTLED);
+    trio.advance(2 * SETTLED);
     assert_records(&trio, "t", 9);
 }
 
@@ -77,27 +77,27 @@ fn a_log_on_an_old_copy_is_listed_as_lacking_tombstones_until_it_is_in_sync() {
         let victim = trio.followers("t")[0];
         if is_clean {
             trio.stop(victim);
-            trio.pass(SETTLED);
+            trio.advance(SETTLED);
             trio.mark_clean(victim);
         }
         let copy = trio.copy_disks(victim);
         if is_clean {
             trio.start(victim);
-            trio.pass(SETTLED);
+            trio.advance(SETTLED);
         }
         assert_eq!(trio.produce("t", 4, -1), E::NONE);
         trio.kill(victim);
-        trio.put_back(victim, copy);
+        trio.restore_disks(victim, copy);
         let is_listed = |trio: &Trio| {
             trio.on_first_disk(victim, CATCH_UP_FILE)
                 .is_some_and(|file| file.contains("t-0 unknown"))
         };
-        trio.starve(victim, true);
+        trio.drop_fetches(victim, true);
         trio.start(victim);
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
         assert!(is_listed(&trio), "after a clean shutdown: {is_clean}");
-        trio.starve(victim, false);
-        trio.pass(SETTLED);
+        trio.drop_fetches(victim, false);
+        trio.advance(SETTLED);
         assert!(!is_listed(&trio));
     }
 }
@@ -108,7 +108,7 @@ fn two_of_three_nodes_serve_after_all_have_crashed() {
     let mut trio = with_records(&[], 4);
     kill_all(&mut trio);
     [1, 2].into_iter().for_each(|node| trio.start(node));
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.ends(trio.leader("t"), "t"), [0, 5, 5, 5]);
 }
@@ -126,17 +126,17 @@ fn with_leader_on_old_copy() -> (Trio, i32) {
     let leader = trio.leader("t");
     let copy = trio.copy_disks(leader);
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
-    trio.pass(Duration::from_secs(2));
-    trio.followers("t").into_iter().for_each(|node| trio.starve(node, true));
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
+    trio.followers("t").into_iter().for_each(|node| trio.drop_fetches(node, true));
+    trio.advance(Duration::from_secs(2));
     // An idle follower stays in sync.
     assert_eq!(trio.produce("t", 1, 1), E::NONE);
-    trio.pass(3 * SETTLED);
+    trio.advance(3 * SETTLED);
     assert_eq!(trio.isr("t"), [leader]);
     trio.kill(leader);
-    trio.put_back(leader, copy);
+    trio.restore_disks(leader, copy);
     trio.start(leader);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_eq!((trio.leader("t"), trio.ends(leader, "t")), (leader, [0, 4, 4, 4]));
     (trio, leader)
 }
@@ -145,8 +145,8 @@ fn with_leader_on_old_copy() -> (Trio, i32) {
 fn a_follower_with_committed_records_replaces_a_leader_that_lacks_them() {
     passes!("a follower keeps committed records that its leader lacks");
     let (mut trio, leader) = with_leader_on_old_copy();
-    NODES.into_iter().for_each(|node| trio.starve(node, false));
-    trio.pass(SETTLED);
+    NODES.into_iter().for_each(|node| trio.drop_fetches(node, false));
+    trio.advance(SETTLED);
     assert_ne!(trio.leader("t"), leader);
     assert_records(&trio, "t", 8);
     assert_eq!(trio.isr("t"), NODES);
@@ -157,13 +157,13 @@ fn a_follower_with_committed_records_replaces_a_leader_that_lacks_them() {
 fn two_committed_histories_are_both_kept_until_an_operator_chooses() {
     let (mut trio, leader) = with_leader_on_old_copy();
     assert_eq!(trio.produce("t", 2, -1), E::NONE);
-    NODES.into_iter().for_each(|node| trio.starve(node, false));
-    trio.pass(SETTLED);
+    NODES.into_iter().for_each(|node| trio.drop_fetches(node, false));
+    trio.advance(SETTLED);
     assert_eq!((trio.leader("t"), trio.isr("t")), (leader, vec![leader]));
     for follower in trio.followers("t") {
         assert_eq!(trio.ends(follower, "t"), [0, 8, 8, 8]);
         assert_eq!(trio.broker(follower).view().alerts(), [Alert::LogConflict]);
-        assert!(says(&trio, follower, "keeps the committed offsets 4 to 8"));
+        assert!(logged(&trio, follower, "keeps the committed offsets 4 to 8"));
     }
     let topic_partitions =
         Some(vec![TopicPartitions { topic: "t".to_owned(), partitions: vec![PartitionIndex(0)] }]);
@@ -176,7 +176,7 @@ fn two_committed_histories_are_both_kept_until_an_operator_chooses() {
         )
     );
     assert_eq!(response.replica_election_results[0].partition_result[0].error_code, E::NONE);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_records(&trio, "t", 6);
     NODES.into_iter().for_each(|node| assert_eq!(trio.broker(node).view().alerts(), []));
 }
@@ -188,7 +188,7 @@ fn a_fork_in_a_compacted_log_is_noticed_after_further_epochs() {
         assert_eq!(trio.produce("t", 6, -1), E::NONE);
         trio.kill(leader);
         trio.start(leader);
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
     }
     let report_gaps = |response: &mut Response| {
         let Response::Fetch(fetch) = response else { return };
@@ -200,9 +200,9 @@ fn a_fork_in_a_compacted_log_is_noticed_after_further_epochs() {
     };
     for node in NODES {
         trio.tamper(node, Some(report_gaps));
-        trio.starve(node, false);
+        trio.drop_fetches(node, false);
     }
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     for follower in trio.followers("t") {
         assert_eq!(trio.ends(follower, "t"), [0, 8, 8, 8]);
         assert_eq!(trio.broker(follower).view().alerts(), [Alert::LogConflict]);
@@ -220,17 +220,17 @@ fn empty_voters_wait_for_the_one_that_has_data() {
             .filter(|node| !is_running || *node != survivor)
             .for_each(|node| trio.kill(node));
         for node in &emptied {
-            trio.put_back(*node, DiskCopy::default());
+            trio.restore_disks(*node, DiskCopy::default());
             trio.start(*node);
         }
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
         assert_eq!(controller(&trio, &emptied), None);
         if is_running {
             trio.thaw(survivor);
         } else {
             trio.start(survivor);
         }
-        trio.pass(2 * SETTLED);
+        trio.advance(2 * SETTLED);
         assert_records(&trio, "t", 8);
         assert_eq!(trio.produce("t", 1, -1), E::NONE);
     }
@@ -244,7 +244,7 @@ fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
     let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
     let copy = trio.copy_disks(second);
     trio.kill(first);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     let topics = vec![CreatableTopic {
         name: "u".to_owned(),
         num_partitions: 1,
@@ -256,11 +256,11 @@ fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
         trio.ask(third, 7, CreateTopicsRequest { topics, timeout_ms: 1000, ..Default::default() })
     );
     assert_eq!(response.topics[0].error_code, E::NONE);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_eq!(trio.produce("u", 3, -1), E::NONE);
     [second, third].into_iter().for_each(|node| trio.freeze(node));
     [second, third].into_iter().for_each(|node| trio.kill(node));
-    trio.put_back(second, copy);
+    trio.restore_disks(second, copy);
     [first, second].into_iter().for_each(|node| trio.start(node));
     (trio, [first, second, third])
 }
@@ -268,10 +268,10 @@ fn with_metadata_on_one_voter() -> (Trio, [i32; 3]) {
 #[test]
 fn a_restarted_majority_waits_for_the_voter_with_the_longest_log() {
     let (mut trio, [first, second, third]) = with_metadata_on_one_voter();
-    trio.pass(Duration::from_secs(8));
+    trio.advance(Duration::from_secs(8));
     assert_eq!(controller(&trio, &[first, second]), None);
     trio.start(third);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_eq!([second, third].map(|node| trio.bases(node, "u")), [[0, 1, 2]; 2]);
 }
 
@@ -280,13 +280,15 @@ fn a_voter_that_comes_too_late_keeps_its_committed_metadata() {
     passes!("a node keeps committed metadata that its leader lacks");
     let (mut trio, [first, second, third]) = with_metadata_on_one_voter();
     let before = trio.bases(third, "__cluster_metadata");
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert!(controller(&trio, &[first, second]).is_some());
     trio.allow_halts();
     trio.start(third);
-    trio.pass(SETTLED);
-    let halted =
-        NODES.into_iter().filter(|node| says(&trio, *node, "lacks the committed metadata")).count();
+    trio.advance(SETTLED);
+    let halted = NODES
+        .into_iter()
+        .filter(|node| logged(&trio, *node, "lacks the committed metadata"))
+        .count();
     assert_ne!(halted, 0, "{:?}", trio.notes);
     assert!(trio.bases(third, "__cluster_metadata").starts_with(&before));
     assert_eq!(trio.bases(third, "u"), [0, 1, 2]);

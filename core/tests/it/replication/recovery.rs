@@ -25,9 +25,9 @@ fn any_one_corrupt_replica_is_refilled_whatever_the_order_of_restarts() {
     {
         let mut trio = with_records(&[("min.insync.replicas", "1")], 8);
         kill_all(&mut trio);
-        trio.rot(corrupt, "t", 3, true);
+        trio.corrupt_batch(corrupt, "t", 3, true);
         (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
         for node in NODES {
             assert_eq!(
                 trio.bases(node, "t"),
@@ -54,10 +54,10 @@ fn one_intact_replica_of_each_partition_is_enough() {
             NODES
                 .iter()
                 .filter(|node| **node != intact)
-                .for_each(|node| trio.rot(*node, topic, 1, true));
+                .for_each(|node| trio.corrupt_batch(*node, topic, 1, true));
         }
         (0..3).for_each(|at| trio.start(NODES[(first + at) % 3]));
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
         for topic in topics {
             assert_eq!(trio.produce(topic, 1, -1), E::NONE, "{topic}, min {min}, first {first}");
             NODES.iter().for_each(|node| assert_eq!(trio.bases(*node, topic), [0, 1, 2, 3, 4]));
@@ -72,12 +72,12 @@ fn no_replica_is_deleted_when_all_are_corrupt() {
         let mut trio = with_records(&[], 8);
         kill_all(&mut trio);
         NODES.iter().filter(|_| is_clean).for_each(|node| trio.mark_clean(*node));
-        NODES.iter().for_each(|node| trio.rot(*node, "t", 3, true));
+        NODES.iter().for_each(|node| trio.corrupt_batch(*node, "t", 3, true));
         NODES.iter().for_each(|node| trio.start(*node));
-        trio.pass(SETTLED);
+        trio.advance(SETTLED);
         for node in NODES {
             assert_eq!(trio.bases(node, "t"), (0..8).collect::<Vec<_>>(), "node {node}");
-            assert!(says(&trio, node, "klamm repair"));
+            assert!(logged(&trio, node, "klamm repair"));
         }
     }
 }
@@ -96,18 +96,18 @@ fn a_sole_isr_member_commits_only_after_it_has_confirmed_the_isr() {
             .then_some((name, members))
     });
     let (name, [leader, follower]) = leader.expect("some topic avoids the controller");
-    trio.lose(leader, ApiKey::AlterPartition);
+    trio.drop_requests(leader, ApiKey::AlterPartition);
     trio.kill(follower);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     let pending = trio.begin_produce(leader, &name, 1, -1);
-    trio.pass(Duration::from_millis(200));
+    trio.advance(Duration::from_millis(200));
     assert!(
         trio.answer(pending).is_none(),
         "the follower is still eligible: {}",
         trio.state(leader, &name)
     );
-    trio.lose_nothing();
-    trio.pass(SETTLED);
+    trio.stop_dropping();
+    trio.advance(SETTLED);
     assert_eq!(trio.produce(&name, 1, -1), E::NONE);
     assert_eq!(trio.broker(leader).holders(&format!("{name}-0")), [BrokerId(leader)]);
 }
@@ -118,10 +118,10 @@ fn a_corrupt_metadata_log_is_fetched_again() {
     for corrupt in NODES {
         let mut trio = with_records(&[], 8);
         kill_all(&mut trio);
-        trio.rot(corrupt, METADATA, 1, true);
+        trio.corrupt_batch(corrupt, METADATA, 1, true);
         NODES.iter().for_each(|node| trio.start(*node));
-        trio.pass(SETTLED);
-        assert!(says(&trio, corrupt, "re-replicated the metadata log"), "{:?}", trio.notes);
+        trio.advance(SETTLED);
+        assert!(logged(&trio, corrupt, "re-replicated the metadata log"), "{:?}", trio.notes);
         assert_eq!(trio.bases(corrupt, METADATA), trio.bases(corrupt % 3 + 1, METADATA));
         assert_eq!(trio.produce("t", 1, -1), E::NONE);
         assert_eq!(trio.ends(corrupt, "t")[3], 9);
@@ -134,7 +134,7 @@ fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed
     let complete = controller(&trio, &NODES).expect("one leads");
     let (stale, corrupt) = (complete % 3 + 1, (complete + 1) % 3 + 1);
     trio.kill(stale);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     let topics = vec![CreatableTopic {
         name: "late".to_owned(),
         num_partitions: 1,
@@ -151,16 +151,16 @@ fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed
     );
     assert_eq!(created.topics[0].error_code, E::NONE);
     kill_all(&mut trio);
-    trio.rot(corrupt, METADATA, 1, true);
+    trio.corrupt_batch(corrupt, METADATA, 1, true);
     // The floor outlives a restart.
     trio.start(corrupt);
     trio.kill(corrupt);
     [stale, corrupt].iter().for_each(|node| trio.start(*node));
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert_eq!(controller(&trio, &[stale, corrupt]), None);
     trio.kill(stale);
     trio.start(complete);
-    trio.pass(SETTLED);
+    trio.advance(SETTLED);
     assert!(
         trio.broker(corrupt).view().image().topic("late").is_some(),
         "the recovering voter elects a complete one"
@@ -181,9 +181,9 @@ fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() 
             .high()
     };
     let before = end(&trio);
-    trio.rot(node, METADATA, 0, false);
-    trio.pass(SETTLED);
-    assert!(says(&trio, node, "the metadata log is corrupt at offset 0"), "{:?}", trio.notes);
+    trio.corrupt_batch(node, METADATA, 0, false);
+    trio.advance(SETTLED);
+    assert!(logged(&trio, node, "the metadata log is corrupt at offset 0"), "{:?}", trio.notes);
     let view = trio.broker(node).view();
     let log = view
         .partitions()
@@ -203,10 +203,10 @@ fn delete_records_waits_for_the_checkpoint_of_every_replica() {
             |op| matches!(op, StoreOp::Save { name, .. } if name == "log-start-offset-checkpoint"),
         );
         let pending = trio.send(trio.leader("t"), 2, deletion(5, 10_000), Vec::new());
-        trio.pass(Duration::from_secs(2));
+        trio.advance(Duration::from_secs(2));
         assert!(trio.answer(pending).is_none(), "node {slow} has not saved the start");
-        trio.let_go(slow);
-        trio.pass(Duration::from_millis(50));
+        trio.stop_holding(slow);
+        trio.advance(Duration::from_millis(50));
         let answered = answer!(DeleteRecords, trio.answer(pending).expect("saved everywhere"));
         assert_eq!(answered.topics[0].partitions[0].low_watermark, Offset(5));
     }

@@ -22,7 +22,7 @@ fn overtaken(start: i64, write: impl FnOnce(&mut Trio)) -> (Trio, i32) {
     let mut trio = with_records(&[("log.dir.probation.ms", "0")], 4);
     let late = trio.followers("t")[0];
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     write(&mut trio);
     let deleted = answer!(DeleteRecords, trio.ask(trio.leader("t"), 2, deletion(start, 10_000)));
     assert_eq!(deleted.topics[0].partitions[0].error_code, E::NONE);
@@ -47,7 +47,7 @@ fn the_deleted_part_of_a_straddling_batch_is_hidden_before_the_next_fetch_respon
         }),
     );
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert!(trio.isr("t").contains(&late));
     assert_eq!((trio.bases(late, "t"), trio.ends(late, "t")), (vec![4], [6, 8, 8, 8]));
 }
@@ -59,7 +59,7 @@ fn write(trio: &mut Trio, producer: i64) -> i64 {
     let identity =
         Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) };
     let sent = trio.begin_produce_as(trio.leader("t"), "t", 4, -1, identity);
-    trio.pass(Duration::from_secs(1));
+    trio.advance(Duration::from_secs(1));
     let response = answer!(Produce, trio.answer(sent).expect("in time"))
         .responses
         .remove(0)
@@ -77,12 +77,12 @@ fn with_producers(start: i64) -> (Trio, i32) {
 /// Makes the follower leader, and returns the offsets at which it acknowledges the retries of both
 /// producers.
 fn retry_at(trio: &mut Trio, late: i32) -> [i64; 2] {
-    trio.pass(WAIT);
+    trio.advance(WAIT);
     let leader = trio.leader("t");
     let other = trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
     trio.ask(other, 0, reassigned(&[late, other, leader]));
     trio.stop(leader);
-    trio.pass(WAIT);
+    trio.advance(WAIT);
     assert_eq!(trio.leader("t"), late);
     [write(trio, 1), write(trio, 2)]
 }
@@ -107,9 +107,9 @@ fn a_restarted_replica_recognizes_the_retry_of_a_deleted_batch() {
     for start in [8, 10, 12] {
         let (mut trio, late) = with_producers(start);
         trio.start(late);
-        trio.pass(WAIT);
+        trio.advance(WAIT);
         trio.kill(late);
-        trio.lose(late, ApiKey::FetchSnapshot);
+        trio.drop_requests(late, ApiKey::FetchSnapshot);
         trio.start(late);
         assert_eq!(retry_at(&mut trio, late), [4, 8], "log start offset {start}");
     }
@@ -121,10 +121,10 @@ fn a_follower_that_crashes_before_its_producers_are_durable_copies_them_again() 
         let (mut trio, late) = with_producers(start);
         trio.hold(late, move |op| is_snapshot(op, snapshot));
         trio.start(late);
-        trio.pass(WAIT);
+        trio.advance(WAIT);
         assert!(!trio.isr("t").contains(&late) && trio.bases(late, "t").is_empty());
         trio.kill(late);
-        trio.let_go(late);
+        trio.stop_holding(late);
         trio.start(late);
         assert_eq!(retry_at(&mut trio, late), [4, 8], "log start offset {start}");
     }
@@ -133,13 +133,13 @@ fn a_follower_that_crashes_before_its_producers_are_durable_copies_them_again() 
 #[test]
 fn a_follower_that_shuts_down_without_its_producers_copies_them_later() {
     let (mut trio, late) = with_producers(12);
-    trio.lose(late, ApiKey::FetchSnapshot);
+    trio.drop_requests(late, ApiKey::FetchSnapshot);
     trio.start(late);
-    trio.pass(WAIT);
+    trio.advance(WAIT);
     assert_eq!((trio.ends(late, "t"), trio.isr("t").contains(&late)), ([12; 4], false));
     trio.stop(late);
-    trio.pass(WAIT);
-    trio.lose_nothing();
+    trio.advance(WAIT);
+    trio.stop_dropping();
     trio.start(late);
     assert_eq!(retry_at(&mut trio, late), [4, 8]);
 }
@@ -150,12 +150,12 @@ fn a_follower_stays_out_of_the_isr_until_its_disk_has_room_for_the_producers() {
         let (mut trio, late) = with_producers(10);
         trio.hold(late, move |op| is_snapshot(op, snapshot));
         trio.start(late);
-        trio.pass(WAIT);
+        trio.advance(WAIT);
         trio.fill_disk(late);
-        trio.let_go(late);
-        trio.pass(WAIT);
+        trio.stop_holding(late);
+        trio.advance(WAIT);
         assert!(!trio.isr("t").contains(&late));
-        trio.make_room(late);
+        trio.free_space(late);
         assert_eq!(retry_at(&mut trio, late), [4, 8]);
     }
 }
@@ -169,7 +169,7 @@ fn a_corrupt_producer_snapshot_is_fetched_again() {
         Some(|response| snapshots(response).for_each(|it| flip(&mut it.unaligned_records))),
     );
     trio.start(late);
-    trio.pass(WAIT);
+    trio.advance(WAIT);
     assert!(!trio.isr("t").contains(&late));
     trio.tamper(late, None);
     assert_eq!(retry_at(&mut trio, late), [4, 8]);

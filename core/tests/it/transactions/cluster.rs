@@ -55,7 +55,7 @@ impl Cluster {
         ["a", "b"].iter().for_each(|topic| cluster.trio.create(topic, 3, &[]));
         cluster.find(0);
         cluster.coordinator();
-        cluster.trio.pass(Duration::from_secs(1));
+        cluster.trio.advance(Duration::from_secs(1));
         cluster
     }
 
@@ -64,7 +64,7 @@ impl Cluster {
         let request =
             FindCoordinatorRequest { key: "key".to_owned(), key_type, ..Default::default() };
         let mut attempts = (0..50).map(|_| {
-            self.trio.pass(Duration::from_millis(10));
+            self.trio.advance(Duration::from_millis(10));
             answer!(FindCoordinator, self.trio.ask(self.bootstrap, 3, request.clone()))
         });
         attempts
@@ -159,7 +159,7 @@ impl Cluster {
             request,
             vec![batch],
         );
-        self.trio.pass(Duration::from_millis(100));
+        self.trio.advance(Duration::from_millis(100));
         checked(
             answer!(Produce, self.trio.answer(correlation).unwrap()).responses[0]
                 .partition_responses[0]
@@ -211,7 +211,7 @@ impl Cluster {
         else {
             panic!("another API")
         };
-        self.trio.pass(Duration::from_millis(100));
+        self.trio.advance(Duration::from_millis(100));
         checked(body.error_code).map(|()| {
             if is_v2 {
                 Producer { id: body.producer_id, epoch: body.producer_epoch, ..producer }
@@ -250,7 +250,7 @@ impl Cluster {
         };
         let request = Request::from(WriteTxnMarkersRequest { markers: vec![marker] });
         let correlation = self.trio.send_by(client, self.trio.leader("a"), 2, request, Vec::new());
-        self.trio.pass(Duration::from_millis(100));
+        self.trio.advance(Duration::from_millis(100));
         let Response::WriteTxnMarkers(body) = self.trio.answer(correlation)? else {
             panic!("another API")
         };
@@ -368,7 +368,7 @@ impl Cluster {
     pub(super) fn fail_over(&mut self, node: i32) {
         self.trio.kill(node);
         self.bootstrap = node % 3 + 1;
-        self.trio.pass(Duration::from_secs(15));
+        self.trio.advance(Duration::from_secs(15));
     }
 }
 

@@ -17,7 +17,7 @@ fn marker(cluster: &mut Cluster, like: Producer, id: i64) -> E {
 
 fn fill_disks(cluster: &mut Cluster, nodes: &[i32], free_bytes: u64) {
     nodes.iter().for_each(|node| cluster.trio.set_free_bytes(*node, free_bytes));
-    cluster.trio.pass(Duration::from_secs(2));
+    cluster.trio.advance(Duration::from_secs(2));
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn limits_reject_new_ids_and_new_transactions_until_they_are_raised() {
         assert!(cluster.trio.notes.iter().any(|(_, note)| note.contains(key)), "{key}");
         cluster.trio.ask(1, 1, set_for_all_brokers(key, "10000"));
     }
-    cluster.trio.pass(Duration::from_secs(1));
+    cluster.trio.advance(Duration::from_secs(1));
     let fourth = cluster.init("4", true);
     cluster.write(fourth, "a", 0, "accepted");
 }

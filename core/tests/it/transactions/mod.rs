@@ -36,7 +36,7 @@ fn readers_see_committed_records_up_to_the_oldest_open_transaction() {
         cluster.end(third, true).unwrap();
         assert_eq!((cluster.read("a"), cluster.read("b")), (vec![], vec!["fast".to_owned()]));
         cluster.end(first, true).unwrap();
-        cluster.trio.pass(Duration::from_secs(1));
+        cluster.trio.advance(Duration::from_secs(1));
         for node in 1..=3 {
             assert_eq!(cluster.read_from(node, "a"), ["slow", "fast"]);
         }
@@ -135,13 +135,13 @@ fn a_transaction_survives_the_loss_of_any_broker_and_still_times_out() {
         cluster.fail_over(lost);
         assert_eq!(cluster.fetch_offset(true), Err(E::UNSTABLE_OFFSET_COMMIT));
         cluster.end(finished, true).unwrap();
-        cluster.trio.pass(TIMEOUT - Duration::from_secs(18));
+        cluster.trio.advance(TIMEOUT - Duration::from_secs(18));
         assert_eq!(
             (cluster.fetch_offset(true), cluster.state("abandoned").unwrap()),
             (Ok(5), "Ongoing".to_owned())
         );
         assert_eq!(cluster.read("a"), NOTHING);
-        cluster.trio.pass(Duration::from_secs(4));
+        cluster.trio.advance(Duration::from_secs(4));
         assert_eq!(cluster.read("a"), ["finished"]);
         assert!(
             cluster
@@ -161,7 +161,7 @@ fn a_decided_transaction_is_completed_by_the_next_coordinator() {
     let topic =
         ["a", "b"].into_iter().find(|topic| cluster.trio.leader(topic) != coordinator).unwrap();
     cluster.write(producer, topic, 0, "decided");
-    cluster.trio.lose(coordinator, klamm_protocol::ApiKey::WriteTxnMarkers);
+    cluster.trio.drop_requests(coordinator, klamm_protocol::ApiKey::WriteTxnMarkers);
     let next = cluster.end(producer, true).unwrap();
     assert_eq!(
         (cluster.state("id").unwrap(), cluster.read(topic)),
@@ -216,7 +216,7 @@ fn a_transaction_completes_although_one_of_its_topics_is_deleted() {
         answer!(DeleteTopics, cluster.trio.ask(1, 5, request)).responses[0].error_code,
         E::NONE
     );
-    cluster.trio.pass(Duration::from_secs(1));
+    cluster.trio.advance(Duration::from_secs(1));
     cluster.end(producer, true).unwrap();
     assert_eq!(
         (cluster.state("id").unwrap(), cluster.read("a")),

@@ -80,7 +80,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_client_that_waits_as_told_gets_its_rate_and_one_burst() {
+    fn a_client_that_obeys_throttle_times_gets_its_rate_and_one_burst() {
         let (mut buckets, meter, mut now, mut sent) =
             (Buckets::default(), Meter::new("a", 1000.0, SECOND), Instant(0), 0);
         while now < Instant(0).after(30 * SECOND) {

@@ -1,4 +1,4 @@
-//! What nodes tell their operator of the cluster: when it changes, and once.
+//! What nodes log about the cluster: each change, once.
 
 use crate::trio::Trio;
 use klamm_protocol::ApiKey;
@@ -10,17 +10,17 @@ fn with_records() -> Trio {
     let mut trio = Trio::new(&[]);
     trio.create("t", 3, &[]);
     assert_eq!(trio.produce("t", 4, -1), E::NONE);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     trio
 }
 
-/// How often a node has said this.
-fn says(trio: &Trio, node: i32, what: &str) -> usize {
+/// How often a node has logged this.
+fn logged(trio: &Trio, node: i32, what: &str) -> usize {
     trio.notes.iter().filter(|(who, text)| *who == node && text.contains(what)).count()
 }
 
 #[test]
-fn a_leader_says_who_leaves_and_who_joins_the_isr() {
+fn a_leader_logs_isr_shrinks_and_expansions() {
     let mut trio = with_records();
     let (leader, late) = (trio.leader("t"), trio.followers("t")[0]);
     let rest = [1, 2, 3]
@@ -30,33 +30,33 @@ fn a_leader_says_who_leaves_and_who_joins_the_isr() {
         .collect::<Vec<_>>()
         .join(",");
     trio.kill(late);
-    trio.pass(Duration::from_secs(40));
+    trio.advance(Duration::from_secs(40));
     let shrinks =
         format!("t-0: ISR shrank from 1,2,3 to {rest} (log end offset 4; broker {late} is at 4)");
-    assert_eq!(says(&trio, leader, &shrinks), 1, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, leader, &shrinks), 1, "{:?}", trio.notes);
     trio.start(late);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     assert_eq!(
-        says(&trio, leader, &format!("t-0: ISR expanded from {rest} to 1,2,3")),
+        logged(&trio, leader, &format!("t-0: ISR expanded from {rest} to 1,2,3")),
         1,
         "{:?}",
         trio.notes
     );
-    assert_eq!(says(&trio, leader, "t-0: ISR"), 2, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, leader, "t-0: ISR"), 2, "{:?}", trio.notes);
 }
 
 #[test]
-fn a_follower_says_once_that_its_leader_gives_nothing_and_when_it_does_again() {
+fn a_follower_logs_a_fetch_failure_once_and_then_its_recovery() {
     let mut trio = with_records();
     let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
-    trio.lose(follower, ApiKey::Fetch);
-    trio.pass(Duration::from_secs(5));
+    trio.drop_requests(follower, ApiKey::Fetch);
+    trio.advance(Duration::from_secs(5));
     let cut_off = format!("cannot fetch from leader broker {leader}: connection closed");
-    assert_eq!(says(&trio, follower, &cut_off), 1, "{:?}", trio.notes);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(5));
+    assert_eq!(logged(&trio, follower, &cut_off), 1, "{:?}", trio.notes);
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(5));
     assert_eq!(
-        says(&trio, follower, &format!("resumed fetching from leader broker {leader}")),
+        logged(&trio, follower, &format!("resumed fetching from leader broker {leader}")),
         1,
         "{:?}",
         trio.notes
@@ -64,40 +64,40 @@ fn a_follower_says_once_that_its_leader_gives_nothing_and_when_it_does_again() {
 }
 
 #[test]
-fn a_replica_that_is_cut_says_how_much_and_why() {
+fn a_truncation_is_logged_with_its_size_and_reason() {
     let mut trio = with_records();
     let (old, followers) = (trio.leader("t"), trio.followers("t"));
-    followers.iter().for_each(|node| trio.lose(*node, ApiKey::Fetch));
-    // Those that wait at the leader are answered.
-    trio.pass(Duration::from_millis(700));
+    followers.iter().for_each(|node| trio.drop_requests(*node, ApiKey::Fetch));
+    // The fetches that wait at the leader complete.
+    trio.advance(Duration::from_millis(700));
     trio.begin_produce(old, "t", 1, 1);
     trio.kill(old);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(20));
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(20));
     trio.start(old);
-    trio.pass(Duration::from_secs(20));
+    trio.advance(Duration::from_secs(20));
     let new = trio.leader("t");
     let cut = format!(
         "t-0: truncating the log from offset 5 to 4: it diverges from the leader, node {new}"
     );
-    assert_eq!(says(&trio, old, &cut), 1, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, old, &cut), 1, "{:?}", trio.notes);
 }
 
 #[test]
-fn a_broker_says_that_it_is_fenced_and_that_it_is_no_longer() {
+fn a_broker_logs_when_it_is_fenced_and_unfenced() {
     let mut trio = with_records();
     let node = trio.followers("t")[0];
-    assert_eq!(says(&trio, node, "this broker is unfenced"), 1, "{:?}", trio.notes);
-    trio.lose(node, ApiKey::BrokerHeartbeat);
-    trio.pass(Duration::from_secs(30));
-    assert_eq!(says(&trio, node, "the controller has fenced this broker"), 1, "{:?}", trio.notes);
-    trio.lose_nothing();
-    trio.pass(Duration::from_secs(30));
-    assert_eq!(says(&trio, node, "this broker is unfenced"), 2, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, node, "this broker is unfenced"), 1, "{:?}", trio.notes);
+    trio.drop_requests(node, ApiKey::BrokerHeartbeat);
+    trio.advance(Duration::from_secs(30));
+    assert_eq!(logged(&trio, node, "the controller has fenced this broker"), 1, "{:?}", trio.notes);
+    trio.stop_dropping();
+    trio.advance(Duration::from_secs(30));
+    assert_eq!(logged(&trio, node, "this broker is unfenced"), 2, "{:?}", trio.notes);
 }
 
 #[test]
-fn a_node_says_whom_it_follows_and_that_there_is_nobody() {
+fn a_node_logs_the_active_controller_and_its_absence() {
     let mut trio = with_records();
     let told = trio
         .notes
@@ -107,14 +107,16 @@ fn a_node_says_whom_it_follows_and_that_there_is_nobody() {
         .0;
     let others = [1, 2, 3].into_iter().filter(|node| *node != told).collect::<Vec<_>>();
     let follows = format!("the active controller is node {told} (epoch");
-    others.iter().for_each(|node| assert_eq!(says(&trio, *node, &follows), 1, "{:?}", trio.notes));
+    others
+        .iter()
+        .for_each(|node| assert_eq!(logged(&trio, *node, &follows), 1, "{:?}", trio.notes));
     trio.kill(told);
     trio.kill(others[0]);
-    trio.pass(Duration::from_secs(60));
-    assert_eq!(says(&trio, others[1], "no active controller for 10 s"), 1, "{:?}", trio.notes);
+    trio.advance(Duration::from_secs(60));
+    assert_eq!(logged(&trio, others[1], "no active controller for 10 s"), 1, "{:?}", trio.notes);
     let before = trio.notes.len();
     trio.start(others[0]);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     let elected = trio.notes[before..]
         .iter()
         .filter(|(_, text)| text.contains("this node is now the active controller"))
@@ -127,21 +129,21 @@ fn a_node_says_whom_it_follows_and_that_there_is_nobody() {
 }
 
 #[test]
-fn a_broker_that_is_not_released_in_time_says_what_it_leaves_behind() {
+fn a_controlled_shutdown_that_times_out_logs_its_remaining_leaderships() {
     let mut trio = with_records();
     let leader = trio.leader("t");
-    trio.lose(leader, ApiKey::BrokerHeartbeat);
+    trio.drop_requests(leader, ApiKey::BrokerHeartbeat);
     trio.stop(leader);
-    trio.pass(Duration::from_secs(9));
+    trio.advance(Duration::from_secs(9));
     let late = "controlled shutdown timed out after 10 s";
-    assert_eq!(says(&trio, leader, late), 0, "{:?}", trio.notes);
-    trio.pass(Duration::from_secs(2));
-    assert_eq!(says(&trio, leader, late), 1, "{:?}", trio.notes);
-    assert_eq!(says(&trio, leader, "stopped"), 1, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, leader, late), 0, "{:?}", trio.notes);
+    trio.advance(Duration::from_secs(2));
+    assert_eq!(logged(&trio, leader, late), 1, "{:?}", trio.notes);
+    assert_eq!(logged(&trio, leader, "stopped"), 1, "{:?}", trio.notes);
 }
 
 #[test]
-fn a_topic_that_cannot_be_created_is_told_of_once_for_each_reason() {
+fn a_failed_topic_creation_is_logged_once_for_each_reason() {
     let mut trio = Trio::new(&[("default.replication.factor", "5")]);
     let topic = MetadataRequestTopic { name: Some("wanted".to_owned()), ..Default::default() };
     let wish = MetadataRequest {
@@ -149,20 +151,20 @@ fn a_topic_that_cannot_be_created_is_told_of_once_for_each_reason() {
         allow_auto_topic_creation: true,
         ..Default::default()
     };
-    // Among them the active controller, which asks itself.
+    // They include the active controller, which calls itself.
     for node in [1, 2, 3] {
         for _ in 0..3 {
             trio.ask(node, 12, wish.clone());
-            trio.pass(Duration::from_secs(1));
+            trio.advance(Duration::from_secs(1));
         }
         let told = "auto topic creation failed for wanted with error INVALID_REPLICATION_FACTOR: \
                     Unable to replicate the partition 5 time(s)";
-        assert_eq!(says(&trio, node, told), 1, "node {node}: {:?}", trio.notes);
+        assert_eq!(logged(&trio, node, told), 1, "node {node}: {:?}", trio.notes);
     }
 }
 
 #[test]
-fn who_succeeds_a_silent_controller_fences_nobody_else() {
+fn the_successor_of_an_unresponsive_controller_fences_no_other_broker() {
     let mut trio = Trio::new(&[
         ("broker.heartbeat.interval.ms", "250"),
         ("broker.session.timeout.ms", "1000"),
@@ -170,11 +172,11 @@ fn who_succeeds_a_silent_controller_fences_nobody_else() {
     let (silent, others): (Vec<i32>, Vec<i32>) =
         (1..=3).partition(|node| trio.broker(*node).view().quorum_led().is_some());
     trio.freeze(silent[0]);
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     let fenced = |broker: i32| {
         others
             .iter()
-            .map(|node| says(&trio, *node, &format!("fenced broker {broker}:")))
+            .map(|node| logged(&trio, *node, &format!("fenced broker {broker}:")))
             .sum::<usize>()
     };
     assert_eq!([silent[0], others[0], others[1]].map(fenced), [1, 0, 0], "{:?}", trio.notes);

@@ -7,17 +7,17 @@ fn a_full_leader_hands_over_and_returns_after_its_probation() {
     let mut trio = with_records(&[], 4);
     let full = trio.leader("t");
     trio.set_free_bytes(full, 1 << 20);
-    trio.pass(Duration::from_secs(2));
+    trio.advance(Duration::from_secs(2));
     assert!(!trio.isr("t").contains(&full));
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     trio.set_free_bytes(full, 1 << 40);
-    trio.pass(Duration::from_secs(25));
+    trio.advance(Duration::from_secs(25));
     assert_eq!(
         (trio.isr("t").len(), trio.ends(full, "t")),
         (2, [0, 5, 5, 5]),
         "it follows during its probation"
     );
-    trio.pass(Duration::from_secs(10));
+    trio.advance(Duration::from_secs(10));
     assert_eq!(trio.isr("t").len(), 3);
 }
 
@@ -28,7 +28,7 @@ fn a_hung_disk_of_any_node_delays_a_write_by_less_than_four_seconds() {
         let leader = trio.leader("t");
         trio.hold(hung, |_| true);
         let asked = trio.begin_produce(leader, "t", 1, -1);
-        trio.pass(Duration::from_millis(3_900));
+        trio.advance(Duration::from_millis(3_900));
         let answered = trio
             .answer(asked)
             .unwrap_or_else(|| panic!("node {hung} hangs, {leader} leads: {:#?}", trio.notes));
