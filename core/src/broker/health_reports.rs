@@ -78,8 +78,9 @@ pub(super) fn decode(request: &VoteRequest) -> Option<HealthReport> {
             },
         ))
     };
-    let (broker, incarnation, wants_leaders) =
-        (first.replica_id, first.replica_directory_id, first.partition_index.0 == 1);
+    let broker = first.replica_id;
+    let incarnation = first.replica_directory_id;
+    let wants_leaders = first.partition_index.0 == 1;
     let ids = dirs
         .iter()
         .filter(|entry| entry.partition_index.0 == UNREACHABLE)

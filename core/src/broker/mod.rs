@@ -176,8 +176,8 @@ impl Broker {
             }
             Input::ConfigsValidated { conn, outcome } => {
                 let validated = self.api.admission.security_configs.on_validated(conn, outcome);
-                if let Some((token, request)) =
-                    validated.filter(|_| self.cx.phase() != Phase::Stopping)
+                if let Some((token, request)) = validated
+                    && self.cx.phase() != Phase::Stopping
                 {
                     self.handle_request(token, request);
                 }

@@ -128,13 +128,13 @@ fn metadata_follows_the_rules_of_each_version() {
     assert_eq!(metadata(&mut bench, 1, none).topics.len(), 0);
     assert_eq!(metadata(&mut bench, 1, all()).topics.len(), 1);
     let response = metadata(&mut bench, 12, named(&["t", "missing", "not valid", "t"]));
-    let told: Vec<_> = response
+    let reported: Vec<_> = response
         .topics
         .iter()
         .map(|t| (t.name.as_deref().unwrap_or_default(), t.error_code))
         .collect();
     assert_eq!(
-        told,
+        reported,
         [
             ("t", E::NONE),
             ("missing", E::UNKNOWN_TOPIC_OR_PARTITION),
@@ -160,13 +160,13 @@ fn metadata_follows_the_rules_of_each_version() {
     let unknown = Uuid([9; 16]);
     let request =
         MetadataRequest { topics: Some(vec![by_id(id), by_id(unknown)]), ..Default::default() };
-    let told: Vec<_> = metadata(&mut bench, 12, request.clone())
+    let reported: Vec<_> = metadata(&mut bench, 12, request.clone())
         .topics
         .into_iter()
         .map(|t| (t.name, t.topic_id, t.error_code))
         .collect();
-    assert!(told.contains(&(Some("t".to_owned()), id, E::NONE)), "{told:?}");
-    assert!(told.contains(&(None, unknown, E::UNKNOWN_TOPIC_ID)), "{told:?}");
+    assert!(reported.contains(&(Some("t".to_owned()), id, E::NONE)), "{reported:?}");
+    assert!(reported.contains(&(None, unknown, E::UNKNOWN_TOPIC_ID)), "{reported:?}");
     assert!(
         metadata(&mut bench, 11, request).topics.iter().all(|t| t.error_code == E::INVALID_REQUEST)
     );
@@ -480,12 +480,12 @@ fn describe_configs_reports_the_source_of_each_value() {
         .find(|c| c.name == "retention.ms")
         .expect("listed")
         .synonyms;
-    let told: Vec<_> = synonyms
+    let reported: Vec<_> = synonyms
         .iter()
         .map(|s| (s.name.as_str(), s.value.as_deref().unwrap_or_default(), s.source))
         .collect();
     assert_eq!(
-        told,
+        reported,
         [
             ("retention.ms", "9", 1),
             ("log.retention.ms", "8", 2),
@@ -500,17 +500,17 @@ fn describe_configs_reports_the_source_of_each_value() {
         [("log.retention.ms", 3), ("min.insync.replicas", 3)]
     );
     let broker = describe(&mut bench, 4, "1");
-    let told = |name: &str| {
+    let reported = |name: &str| {
         broker
             .configs
             .iter()
             .find(|c| c.name == name)
             .map(|c| (c.value.as_deref().unwrap_or_default(), c.config_source, c.read_only))
     };
-    assert_eq!(told("log.retention.ms"), Some(("8", 2, false)));
-    assert_eq!(told("num.partitions"), Some(("1", 5, true)));
-    assert_eq!(told("num.io.threads"), Some(("8", 4, false)));
-    assert_eq!(told("node.id"), Some(("1", 5, true)));
+    assert_eq!(reported("log.retention.ms"), Some(("8", 2, false)));
+    assert_eq!(reported("num.partitions"), Some(("1", 5, true)));
+    assert_eq!(reported("num.io.threads"), Some(("8", 4, false)));
+    assert_eq!(reported("node.id"), Some(("1", 5, true)));
     // A config without effect can still be set, and is described.
     assert_eq!(alter(&mut bench, 4, "1", "num.io.threads", "16"), E::NONE);
     let threads = describe(&mut bench, 4, "1")

@@ -271,8 +271,8 @@ fn every_metadata_log_fetch_response_names_the_leader() {
     let request =
         metadata_fetch(FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() });
     let response = answer!(Fetch, pair.bench.ask_by(NODE, 17, request));
-    let told = &response.responses[0].partitions[0];
-    assert_eq!((told.error_code, told.current_leader.leader_id), (E::NONE, BrokerId(1)));
+    let reported = &response.responses[0].partitions[0];
+    assert_eq!((reported.error_code, reported.current_leader.leader_id), (E::NONE, BrokerId(1)));
     assert_eq!(response.node_endpoints.first().map(|node| node.node_id), Some(BrokerId(1)));
 }
 
@@ -599,13 +599,13 @@ fn an_unclean_leader_is_elected_as_soon_as_its_topic_allows_it() {
     let topic = pair.create(&[2, 1], &[("min.insync.replicas", "1")]);
     assert_eq!(pair.other_sets_isr(topic, &[2]), E::NONE);
     pair.bench.advance(SESSION);
-    assert_eq!(pair.partition().leader_id, BrokerId(-1), "who is left was not in sync");
+    assert_eq!(pair.partition().leader_id, BrokerId(-1), "the remaining replica was not in sync");
     pair.set(TOPIC, "t", "unclean.leader.election.enable", "true");
     pair.bench.advance(Duration::ZERO);
     assert_eq!(pair.partition().leader_id, BrokerId(1));
-    let told = "t-0: became leader by an unclean election; any committed records at or above \
+    let reported = "t-0: became leader by an unclean election; any committed records at or above \
                 offset 0 are lost";
-    assert!(pair.bench.notes.iter().any(|note| note == told), "{:?}", pair.bench.notes);
+    assert!(pair.bench.notes.iter().any(|note| note == reported), "{:?}", pair.bench.notes);
 }
 
 #[test]
@@ -655,7 +655,7 @@ fn a_throttled_follower_gets_no_more_than_its_share_until_it_is_in_sync() {
     assert_eq!(pair.fetch(topic, 4, CLIENT), Ok(0), "it has everything, and joins");
     assert_eq!(pair.partition().isr_nodes.len(), 2);
     pair.bench.send(CLIENT, 9, klamm_protocol::wire::api::produce::ProduceRequest::default());
-    assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first), "who is in sync is not held up");
+    assert_eq!(pair.fetch(topic, 0, CLIENT), Ok(first), "an in-sync follower is not throttled");
 }
 
 /// Requests a move of the replica of `t` to the directory with this number.
@@ -674,7 +674,7 @@ fn move_to(dir: u16) -> AlterReplicaLogDirsRequest {
 fn replica_dirs(bench: &Bench) -> (u16, u16) {
     match bench.dirs_with("t-0")[..] {
         [dir] => (dir, 1 - dir),
-        ref more => panic!("t-0 lies in {more:?}"),
+        ref more => panic!("t-0 is in {more:?}"),
     }
 }
 
@@ -698,7 +698,7 @@ fn a_replica_moves_to_another_directory_with_all_its_records() {
             )),
         "{of_t}"
     );
-    assert_eq!(moved(&mut pair.bench, to), E::NONE, "it lies there already");
+    assert_eq!(moved(&mut pair.bench, to), E::NONE, "it is already there");
     assert_eq!(moved(&mut pair.bench, from), E::NONE);
     assert_eq!(replica_dirs(&pair.bench), (from, to));
 }
@@ -737,7 +737,7 @@ fn an_incomplete_future_log_is_described_as_such() {
     pair.bench.send(CLIENT, 2, move_to(to));
     (0..6).for_each(|_| assert!(pair.bench.step()));
     let id = pair.bench.send(CLIENT, 4, DescribeLogDirsRequest { topics: None });
-    let dirs = answer!(DescribeLogDirs, pair.bench.answer(id).expect("told at once")).results;
+    let dirs = answer!(DescribeLogDirs, pair.bench.answer(id).expect("reported at once")).results;
     let shown = |dir: u16| {
         let partition = &dirs[usize::from(dir)]
             .topics
@@ -892,7 +892,7 @@ fn a_replica_reassigned_back_while_its_directory_is_offline_has_one_log() {
             assert_eq!(
                 pair.bench.dirs_with("t-0"),
                 [1, 0],
-                "the one that nobody could delete, and a new one"
+                "the one that could not be deleted, and a new one"
             );
         }
         pair.bench.fail_second_dir(false);
@@ -1056,7 +1056,7 @@ fn invalid_moves_are_rejected() {
     pair.create(&[2], &[]);
     assert_eq!(moved(&mut pair.bench, 0), E::REPLICA_NOT_AVAILABLE, "it is not here");
     pair.bench.ask(1, reassigned(&[2, 1]));
-    assert_eq!(replica_dirs(&pair.bench).0, 0, "when it comes it lies where it was wanted");
+    assert_eq!(replica_dirs(&pair.bench).0, 0, "it is created in the requested directory");
 }
 
 #[test]
@@ -1142,7 +1142,7 @@ fn a_replica_is_offline_until_the_target_returns_if_both_directories_fail_during
     assert_eq!(
         image.brokers()[&BrokerId(1)].directories,
         [Uuid([7; 16])],
-        "both failures are told in the end"
+        "both failures are eventually reported"
     );
     assert_eq!(pair.partition().leader_id, BrokerId(-1));
     pair.bench.fail_dirs(&[]);
@@ -1211,18 +1211,18 @@ fn a_leader_without_the_clients_listener_is_omitted_from_metadata() {
     {
         let topics =
             Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
-        let told = answer!(
+        let reported = answer!(
             Metadata,
             pair.bench.ask(version, MetadataRequest { topics, ..Default::default() })
         );
-        let partition = &told.topics[0].partitions[0];
+        let partition = &reported.topics[0].partitions[0];
         assert_eq!(
             (partition.error_code, partition.leader_id),
             (code, BrokerId(-1)),
             "version {version}"
         );
         assert_eq!(partition.offline_replicas, [OTHER], "version {version}");
-        assert!(told.brokers.iter().all(|broker| broker.node_id != OTHER), "version {version}");
+        assert!(reported.brokers.iter().all(|broker| broker.node_id != OTHER), "version {version}");
     }
     let topics = vec![TopicRequest { name: "t".to_owned() }];
     let request =

@@ -90,7 +90,7 @@ fn join(bench: &mut Bench, member: &str) -> JoinGroupResponse {
     bench.settle();
     bench.advance(Duration::ZERO);
     bench.settle();
-    answer!(JoinGroup, bench.answer(correlation).expect("nobody else is to come"))
+    answer!(JoinGroup, bench.answer(correlation).expect("no other member is expected"))
 }
 
 fn sync_request(member: &str, generation_id: i32) -> SyncGroupRequest {
@@ -188,13 +188,13 @@ fn the_first_find_coordinator_request_creates_the_offsets_topic() {
         50
     );
     let body = find(&mut bench, 4, 0, &["g", "h", "g"]);
-    let told: Vec<_> = body
+    let reported: Vec<_> = body
         .coordinators
         .iter()
         .map(|c| (&*c.key, c.error_code, c.node_id, &*c.host, c.port, c.error_message.as_deref()))
         .collect();
     let here = |key| (key, E::NONE, BrokerId(1), "localhost", 9092, Some(""));
-    assert_eq!(told, [here("g"), here("h"), here("g")], "in the order of the question");
+    assert_eq!(reported, [here("g"), here("h"), here("g")], "in the order of the request");
     let old = find(&mut bench, 3, 0, &["g"]);
     assert_eq!(
         (old.error_code, old.node_id, old.port, old.error_message.as_deref()),
@@ -212,7 +212,7 @@ fn an_invalid_key_has_no_coordinator() {
         (E::INVALID_REQUEST, BrokerId(-1))
     );
     assert_eq!(find(&mut bench, 3, 7, &["x"]).error_code, E::INVALID_REQUEST);
-    assert_eq!(bench.folders(), folders, "and nothing is made for it");
+    assert_eq!(bench.folders(), folders, "and nothing is created for it");
 }
 
 #[test]

@@ -99,18 +99,18 @@ fn a_broker_logs_when_it_is_fenced_and_unfenced() {
 #[test]
 fn a_node_logs_the_active_controller_and_its_absence() {
     let mut trio = with_records();
-    let told = trio
+    let reported = trio
         .notes
         .iter()
         .find(|(_, text)| text.starts_with("this node is now the active controller"))
         .expect("there is one")
         .0;
-    let others = [1, 2, 3].into_iter().filter(|node| *node != told).collect::<Vec<_>>();
-    let follows = format!("the active controller is node {told} (epoch");
+    let others = [1, 2, 3].into_iter().filter(|node| *node != reported).collect::<Vec<_>>();
+    let follows = format!("the active controller is node {reported} (epoch");
     others
         .iter()
         .for_each(|node| assert_eq!(logged(&trio, *node, &follows), 1, "{:?}", trio.notes));
-    trio.kill(told);
+    trio.kill(reported);
     trio.kill(others[0]);
     trio.advance(Duration::from_secs(60));
     assert_eq!(logged(&trio, others[1], "no active controller for 10 s"), 1, "{:?}", trio.notes);
@@ -146,7 +146,7 @@ fn a_controlled_shutdown_that_times_out_logs_its_remaining_leaderships() {
 fn a_failed_topic_creation_is_logged_once_for_each_reason() {
     let mut trio = Trio::new(&[("default.replication.factor", "5")]);
     let topic = MetadataRequestTopic { name: Some("wanted".to_owned()), ..Default::default() };
-    let wish = MetadataRequest {
+    let request = MetadataRequest {
         topics: Some(vec![topic]),
         allow_auto_topic_creation: true,
         ..Default::default()
@@ -154,12 +154,12 @@ fn a_failed_topic_creation_is_logged_once_for_each_reason() {
     // They include the active controller, which calls itself.
     for node in [1, 2, 3] {
         for _ in 0..3 {
-            trio.ask(node, 12, wish.clone());
+            trio.ask(node, 12, request.clone());
             trio.advance(Duration::from_secs(1));
         }
-        let told = "auto topic creation failed for wanted with error INVALID_REPLICATION_FACTOR: \
+        let reported = "auto topic creation failed for wanted with error INVALID_REPLICATION_FACTOR: \
                     Unable to replicate the partition 5 time(s)";
-        assert_eq!(logged(&trio, node, told), 1, "node {node}: {:?}", trio.notes);
+        assert_eq!(logged(&trio, node, reported), 1, "node {node}: {:?}", trio.notes);
     }
 }
 

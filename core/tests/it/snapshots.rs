@@ -57,7 +57,7 @@ fn a_node_starts_from_its_snapshot_and_the_log_after_it() {
         create(&mut bench, name);
     }
     let kept = snapshots(&bench);
-    assert_eq!(kept.len(), 1, "the older ones are deleted, and what they stood for: {kept:?}");
+    assert_eq!(kept.len(), 1, "the older ones and their part of the log are deleted: {kept:?}");
     assert_eq!(bench.start_of("__cluster_metadata-0"), kept[0].end);
     let before = bench.broker.committed_metadata().1.clone();
     bench.crash();
@@ -178,7 +178,7 @@ fn a_snapshot_that_is_being_fetched_is_retained() {
     (0..61).for_each(|_| bench.jump(Duration::from_secs(1)));
     create(&mut bench, "d");
     create(&mut bench, "e");
-    assert!(!snapshots(&bench).contains(&id), "nobody reads it any more");
+    assert!(!snapshots(&bench).contains(&id), "it is no longer being read");
 }
 
 #[test]
@@ -244,13 +244,13 @@ fn a_replica_behind_the_log_start_installs_the_leaders_snapshot() {
     for name in ["a", "b", "c", "d"] {
         trio.create(name, 2, &[]);
     }
-    assert_eq!(trio.metadata_start(1), kept, "who is a moment behind needs no snapshot");
+    assert_eq!(trio.metadata_start(1), kept, "a replica that lags slightly needs no snapshot");
     trio.advance(Duration::from_secs(3));
     trio.create("later", 2, &[]);
     let begun = trio.metadata_start(3);
     trio.start(3);
     trio.advance(Duration::from_secs(10));
-    assert!(trio.metadata_start(3) > begun, "its log begins anew");
+    assert!(trio.metadata_start(3) > begun, "its log is restarted");
     assert!(
         trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
         "it has other metadata than its leader"
@@ -295,7 +295,7 @@ fn log_of_retried_snapshot_fetch(change: fn(&mut Response)) -> String {
     assert!(trio.broker(3).committed_metadata().1.topic("a").is_none());
     trio.tamper(3, None);
     trio.advance(Duration::from_secs(10));
-    assert!(trio.metadata_start(3) > begun, "its log begins anew");
+    assert!(trio.metadata_start(3) > begun, "its log is restarted");
     assert!(
         trio.broker(3).committed_metadata().1 == trio.broker(1).committed_metadata().1,
         "it has other metadata than its leader"
@@ -345,6 +345,6 @@ fn a_snapshot_saved_during_shutdown_is_installed_at_the_next_startup() {
     // It has no leader to fetch from again.
     [1, 2].into_iter().for_each(|node| trio.kill(node));
     trio.start(3);
-    assert!(trio.metadata_start(3) > begun, "its log begins anew");
+    assert!(trio.metadata_start(3) > begun, "its log is restarted");
     assert!(trio.broker(3).committed_metadata().1.topic("a").is_some());
 }

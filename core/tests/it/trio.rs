@@ -186,7 +186,7 @@ fn directory(node: i32, dir: DirId) -> Uuid {
 
 /// Flips the last bit of the records.
 pub(crate) fn flip(records: &mut Records) {
-    let mut bytes = records.bytes().expect("what is on its way is in memory").to_vec();
+    let mut bytes = records.bytes().expect("records in transit are in memory").to_vec();
     if let Some(last) = bytes.last_mut() {
         *last ^= 1;
         *records = Bytes::from(bytes).into();
@@ -1259,7 +1259,7 @@ impl Member {
     /// A full disk refuses some operations, and closes their log.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "of all operations, those that take room, or open what is closed"
+        reason = "only operations that need space or reopen a log"
     )]
     fn refuse(&mut self, op: &StoreOp, is_full: bool) -> Result<(), StoreFault> {
         match op {

@@ -289,21 +289,27 @@ impl Changes {
             changes.bytes += value.as_ref().map_or(0, |value| config_bytes(resource, name, value));
         };
         if let Request::CreateTopics(body) = request {
-            body.topics.iter().for_each(|topic| {
-                topic.configs.iter().for_each(|c| add(&topic.name, &c.name, &c.value))
-            });
+            for topic in &body.topics {
+                for c in &topic.configs {
+                    add(&topic.name, &c.name, &c.value);
+                }
+            }
         } else if let Request::AlterConfigs(body) = request {
-            body.resources.iter().for_each(|r| {
-                r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &c.value))
-            });
+            for r in &body.resources {
+                for c in &r.configs {
+                    add(&r.resource_name, &c.name, &c.value);
+                }
+            }
             changes.count = changes.count.max(body.resources.len());
         } else if let Request::IncrementalAlterConfigs(body) = request {
             // Kafka's tools send a deletion with an empty value.
             let value =
                 |c: &'_ AlterableConfig| c.value.clone().filter(|_| c.config_operation != DELETE);
-            body.resources.iter().for_each(|r| {
-                r.configs.iter().for_each(|c| add(&r.resource_name, &c.name, &value(c)))
-            });
+            for r in &body.resources {
+                for c in &r.configs {
+                    add(&r.resource_name, &c.name, &value(c));
+                }
+            }
             changes.count = changes.count.max(body.resources.len());
         } else if let Request::AlterPartitionReassignments(body) = request {
             changes.count = body.topics.iter().map(|topic| topic.partitions.len()).sum();

@@ -94,8 +94,8 @@ impl Session {
         (mechanism, user, reason): (&str, Option<String>, &str),
     ) {
         probe!("a login fails");
-        let (ip, listener) =
-            (self.identity.ip(), cx.config().listener_name(self.listener).to_owned());
+        let ip = self.identity.ip();
+        let listener = cx.config().listener_name(self.listener).to_owned();
         cx.security_counts_mut().failed_logins += 1;
         cx.audit(|| SecurityEvent::LoginFailed {
             ip,

@@ -235,10 +235,8 @@ impl Connections {
             {
                 continue;
             }
-            let (request, seq) = (
-                connection.queue.pop_front()?,
-                connection.answered + connection.slots.len() as u64,
-            );
+            let request = connection.queue.pop_front()?;
+            let seq = connection.answered + connection.slots.len() as u64;
             let RequestHeader { correlation, version, api, .. } = request.header;
             connection.slots.push_back(Slot {
                 correlation,
@@ -348,9 +346,9 @@ impl Connections {
     /// A stalled directory delays a shutdown, and clients must not wait for its end.
     pub(crate) fn on_health_checked(&self, cx: &mut Context) {
         if cx.phase() == Phase::Stopping && cx.disks().stalled_dir().is_some() {
-            self.unserved(cx)
-                .into_iter()
-                .for_each(|conn| cx.close(conn, "this broker is shutting down"));
+            for conn in self.unserved(cx) {
+                cx.close(conn, "this broker is shutting down");
+            }
         }
     }
 

@@ -123,12 +123,12 @@ impl DeleteRecordsHandler {
     /// Responds to the requests that are complete since `wake`.
     pub(crate) fn resume(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         if std::mem::take(&mut self.is_woken) {
-            self.delayed
-                .remove_if(|pending| {
-                    !pending.awaits_last_start(image, replicas) && pending.update(image, replicas)
-                })
-                .into_iter()
-                .for_each(|(token, pending)| cx.reply(token, pending.response));
+            let completed = self.delayed.remove_if(|pending| {
+                !pending.awaits_last_start(image, replicas) && pending.update(image, replicas)
+            });
+            for (token, pending) in completed {
+                cx.reply(token, pending.response);
+            }
         }
     }
 

@@ -37,8 +37,9 @@ pub(crate) fn describe(
     log_level: &LogLevel,
     body: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let (configs, mut seen, mut groups) =
-        (Configs { config, image, log_level }, SortedSet::new(), 0);
+    let configs = Configs { config, image, log_level };
+    let mut seen = SortedSet::new();
+    let mut groups = 0;
     let unknown = body
         .resources
         .iter()
@@ -292,11 +293,11 @@ impl Configs<'_> {
         if is_hidden(&config.name, config.config_source) {
             (config.value, config.is_sensitive) = (None, true);
         }
-        config
-            .synonyms
-            .iter_mut()
-            .filter(|synonym| is_hidden(&synonym.name, synonym.source))
-            .for_each(|synonym| synonym.value = None);
+        for synonym in &mut config.synonyms {
+            if is_hidden(&synonym.name, synonym.source) {
+                synonym.value = None;
+            }
+        }
         config
     }
 
@@ -317,8 +318,8 @@ impl Configs<'_> {
 fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
     // The TLS and SASL settings of a listener are used, but are not in the table under their full
     // names.
-    if let Some(key) =
-        broker::key(known::without_listener(name)).filter(|_| known::is_tls_or_sasl(name))
+    if let Some(key) = broker::key(known::without_listener(name))
+        && known::is_tls_or_sasl(name)
     {
         let own = Synonym { name: name.to_owned(), value: Some(value.to_owned()), source };
         return DescribeConfigsResourceResult {

@@ -148,12 +148,9 @@ impl Forwarder {
 
     /// Handles `ControllerEvent::Activated`.
     pub(crate) fn on_activated(&mut self, cx: &mut Context) {
-        self.outgoing
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|token| self.retry(cx, token, true));
+        for token in self.outgoing.keys().copied().collect::<Vec<_>>() {
+            self.retry(cx, token, true);
+        }
     }
 
     pub(crate) fn poll_taken_back(&mut self) -> Option<(Token, QueuedRequest)> {

@@ -87,6 +87,19 @@ fn readable_end(leader: &Leader, body: &ListOffsetsRequest) -> Offset {
     if body.isolation_level == 1 { leader.stable() } else { leader.high() }
 }
 
+/// How far the log is compacted. Only a replica may ask, and it may ask any other replica.
+fn cleaned_offset(
+    image: &Image,
+    replicas: &ReplicaManager,
+    body: &ListOffsetsRequest,
+    (topic, index): (&str, PartitionIndex),
+) -> Option<Offset> {
+    if body.replica_id.0 < 0 {
+        return None;
+    }
+    Some(replicas.log(replicas.resolve(image, topic, index)?)?.cleaned())
+}
+
 fn list_offset(
     image: &Image,
     replicas: &ReplicaManager,
@@ -144,8 +157,7 @@ impl ListOffsetsHandler {
         body: &ListOffsetsRequest,
     ) {
         let mut pending = PendingList::default();
-        let mut answered = SortedSet::new();
-        let duplicates = duplicate_partitions(body);
+        let (duplicates, mut answered) = (duplicate_partitions(body), SortedSet::new());
         for topic in &body.topics {
             let before = pending.partitions.len();
             for request in &topic.partitions {
@@ -157,28 +169,18 @@ impl ListOffsetsHandler {
                 } else {
                     continue;
                 };
-                let list = |id, leader| {
-                    list_offset(
-                        image,
-                        replicas,
-                        (id, leader),
-                        origin.version,
-                        body,
-                        request.timestamp,
-                    )
-                };
+                let (version, time) = (origin.version, request.timestamp);
+                let list =
+                    |id, leader| list_offset(image, replicas, (id, leader), version, body, time);
                 let mut response = ListOffsetsPartitionResponse {
                     partition_index: request.partition_index,
                     ..Default::default()
                 };
-                let wants_cleaned = body.replica_id.0 >= 0
-                    && request.timestamp == CLEANED_TIMESTAMP
-                    && !duplicates.contains(&key);
-                if wants_cleaned
-                    && let Some(id) = replicas.resolve(image, key.0, key.1)
-                    && let Some(log) = replicas.log(id)
+                if time == CLEANED_TIMESTAMP
+                    && !duplicates.contains(&key)
+                    && let Some(cleaned) = cleaned_offset(image, replicas, body, key)
                 {
-                    response.offset = log.cleaned();
+                    response.offset = cleaned;
                     pending.partitions.push(response);
                     continue;
                 }
@@ -188,10 +190,8 @@ impl ListOffsetsHandler {
                             (epoch, Timestamp::NONE, offset)
                     }
                     Ok((id, leader, Listed::Search(time, otherwise))) => {
-                        let is_max =
-                            guard!(MaxTimestampDeleted, request.timestamp.0 == MAX_TIMESTAMP);
-                        let may_bisect = is_max && otherwise.is_none();
-
+                        let may_bisect = request.timestamp.0 == MAX_TIMESTAMP
+                            && guard!(MaxTimestampDeleted, otherwise.is_none());
                         let search = Search {
                             token: origin.token,
                             at: pending.partitions.len(),
@@ -321,8 +321,8 @@ fn list_for_client(
     };
     let if_not_found = if leader.knows_its_end() { ErrorCode::NONE } else { not_yet };
     let (log, is_tiered) = (&leader.log, replicas.tiered_topic(id).is_some());
-    let (start, manifest) =
-        (replicas.log_start(id, log).ok_or(not_yet), replicas.manifest(id).ok_or(not_yet));
+    let start = replicas.log_start(id, log).ok_or(not_yet);
+    let manifest = replicas.manifest(id).ok_or(not_yet);
     match time.0 {
         LATEST if !leader.knows_its_end() => {
             probe!("a new leader does not know its high watermark yet");
@@ -383,10 +383,8 @@ pub(crate) fn offset_for_leader_epoch(
         let mut result =
             OffsetForLeaderTopicResult { topic: topic.topic.clone(), ..Default::default() };
         for request in &topic.partitions {
-            let (epoch, mut end) = (
-                request.leader_epoch,
-                EpochEndOffset { partition: request.partition, ..Default::default() },
-            );
+            let epoch = request.leader_epoch;
+            let mut end = EpochEndOffset { partition: request.partition, ..Default::default() };
             match leader(
                 image,
                 replicas,

@@ -120,8 +120,8 @@ fn describe_dir(
         .into_iter()
         .map(|(name, partitions)| DescribeLogDirsTopic { name: name.to_owned(), partitions })
         .collect();
-    let (total_bytes, usable_bytes) =
-        (storage.total_bytes(dir).map_or(-1, long), storage.free_bytes(dir).map_or(-1, long));
+    let total_bytes = storage.total_bytes(dir).map_or(-1, long);
+    let usable_bytes = storage.free_bytes(dir).map_or(-1, long);
     DescribeLogDirsResult { log_dir, topics, total_bytes, usable_bytes, ..Default::default() }
 }
 

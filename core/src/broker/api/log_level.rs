@@ -70,8 +70,8 @@ impl LogLevel {
                 |refusal| (refusal.code, refusal.message),
                 |_| (ErrorCode::NONE, None),
             );
-            let (resource_type, resource_name) =
-                (resource.resource_type, resource.resource_name.clone());
+            let resource_type = resource.resource_type;
+            let resource_name = resource.resource_name.clone();
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
         };
         let responses = body.resources.iter().map(respond).collect();

@@ -160,10 +160,8 @@ impl Api {
                 .restricted(cx)
                 .map(|identity| Access::new(cx, metadata, identity, "Produce"));
             if let Request::TxnOffsetCommit(body) = &request.body {
-                let (writer, partition) = (
-                    transactions::offsets::writer(request.header.version, body),
-                    groups.loaded_partition(image, &body.group_id),
-                );
+                let writer = transactions::offsets::writer(request.header.version, body);
+                let partition = groups.loaded_partition(image, &body.group_id);
                 return !may_commit_offsets(access.as_ref(), image, body)
                     || self.verifier.admits(
                         cx,
@@ -191,7 +189,9 @@ impl Api {
                     },
                 )
         });
-        throttled.into_iter().for_each(|(conn, until)| self.connections.throttle(cx, conn, until));
+        for (conn, until) in throttled {
+            self.connections.throttle(cx, conn, until);
+        }
         next
     }
 

@@ -65,8 +65,9 @@ impl Context {
     ) -> CallId {
         // The driver lowers it for a peer that does not support it.
         let version = *body.api().versions().end();
-        let (call, deadline, is_remote) =
-            (CallId(self.network.next_call), self.now().after(timeout), to.id != self.me());
+        let call = CallId(self.network.next_call);
+        let deadline = self.now().after(timeout);
+        let is_remote = to.id != self.me();
         self.network.next_call += 1;
         self.network.timeouts.set_at(deadline, call);
         self.network.in_flight.insert(call, InFlight { deadline, timeout, is_remote, controller });

@@ -182,8 +182,8 @@ impl Disks {
             for queue in [&mut disk.appends, &mut disk.flushes] {
                 queue.waiting_since = queue.waiting_since.after(pause).min(now);
             }
-            let (of_appends, current) =
-                (disk.appends.wait(now), disk.appends.wait(now).max(disk.flushes.wait(now)));
+            let of_appends = disk.appends.wait(now);
+            let current = disk.appends.wait(now).max(disk.flushes.wait(now));
             disk.record(now, current);
             let history = disk.history(now);
             let is_slow = |age: &usize| {
@@ -293,9 +293,9 @@ mod tests {
     #[test]
     fn a_pause_of_the_process_is_no_stall() {
         let mut disks = Disks::new(1);
-        [Ticket(0), Ticket(1)]
-            .into_iter()
-            .for_each(|ticket| disks.on_submitted(at_ms(0), ticket, DIR, Write::Flush));
+        for ticket in [Ticket(0), Ticket(1)] {
+            disks.on_submitted(at_ms(0), ticket, DIR, Write::Flush);
+        }
         disks.on_submitted(at_ms(0), Ticket(2), DIR, Write::Append { bytes: 1 });
         disks.on_completed(at_ms(60_000), Ticket(0));
         disks.check(at_ms(60_000), Duration::from_secs(2), Duration::from_millis(200));

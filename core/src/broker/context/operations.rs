@@ -119,7 +119,9 @@ impl<T> Operations<T> {
             matches!(op, StoreOp::Sync { .. } | StoreOp::Save { .. }).then_some(Write::Flush)
         };
         let ticket = cx.store(op);
-        write.into_iter().for_each(|write| cx.measure(ticket, dir, write));
+        if let Some(write) = write {
+            cx.measure(ticket, dir, write);
+        }
         self.0.insert(ticket, purpose);
     }
 

@@ -22,8 +22,8 @@ impl QuorumController {
         token: Token,
         report: HealthReport,
     ) {
-        let (broker, worst) =
-            (report.broker, report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied());
+        let broker = report.broker;
+        let worst = report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied();
         cx.reply(
             token,
             if report.wants_leaders {
@@ -49,7 +49,10 @@ impl QuorumController {
         let Plan { records, response: Demoted { replicas: removed, leaders } } =
             self.demotions.report(cx.now(), &cx.planner(metadata.planned()), report);
         let is_deferred = can_hand_over && self.defers_demotion(cx, metadata, replicas, &records);
-        if let Some((id, dir)) = worst.filter(|_| !records.is_empty() && !is_deferred) {
+        if let Some((id, dir)) = worst
+            && !records.is_empty()
+            && !is_deferred
+        {
             probe!("the replicas in an impaired log directory are demoted");
             let condition = dir.condition.name();
             cx.warn(format!(

@@ -141,9 +141,11 @@ impl QuorumController {
         ));
         metadata.deactivate();
         self.log_ends = LogEnds::default();
-        [Timer::ExpireSessions, Timer::ElectPreferredLeaders, Timer::ElectUncleanLeaders]
-            .into_iter()
-            .for_each(|timer| self.timers.cancel_all(timer));
+        for timer in
+            [Timer::ExpireSessions, Timer::ElectPreferredLeaders, Timer::ElectUncleanLeaders]
+        {
+            self.timers.cancel_all(timer);
+        }
         self.abandon_planned_changes();
         self.abandon(|_, api| is_internal_controller_api(api));
         if let Some((last, _)) = self.awaiting_commit.last_key_value() {

@@ -142,12 +142,12 @@ impl QuorumController {
             }
             probe!("a silent broker is fenced");
             let timeout = cx.config().session_timeout_ms;
-            fenced.into_iter().for_each(|broker| {
+            for broker in fenced {
                 cx.warn(format!(
                     "fenced broker {broker}: no heartbeat for {timeout} ms \
                      (broker.session.timeout.ms)"
-                ))
-            });
+                ));
+            }
             metadata.propose(cx, replicas, records);
         }
         self.timers.cancel_all(Timer::ExpireSessions);
@@ -159,7 +159,9 @@ impl QuorumController {
     /// While the metadata log is stalled, heartbeats queue behind requests that wait for a commit.
     /// That is no reason to fence a broker.
     pub(crate) fn on_health_checked(&mut self, cx: &Context) {
-        if let Some(sessions) = self.sessions.as_mut().filter(|_| cx.is_metadata_stalled()) {
+        if let Some(sessions) = self.sessions.as_mut()
+            && cx.is_metadata_stalled()
+        {
             sessions.liveness.renew_all(cx.now());
         }
     }
@@ -171,7 +173,9 @@ impl QuorumController {
             .extract_if(.., |_, used| *used == conn)
             .map(|(broker, _)| broker)
             .collect();
-        brokers.into_iter().for_each(|broker| self.probe_broker(cx, image, broker));
+        for broker in brokers {
+            self.probe_broker(cx, image, broker);
+        }
     }
 
     /// Connects to a broker's inter-broker listener. A dedicated controller may not know its name,

@@ -54,8 +54,9 @@ impl GroupRuntime {
         header: RequestHeader,
         body: Request,
     ) {
-        let (caller, groups, now) =
-            (caller(token, peer, &header), &mut self.coordinator, cx.clock());
+        let caller = caller(token, peer, &header);
+        let groups = &mut self.coordinator;
+        let now = cx.clock();
         let topics = &DescribableTopics { image, authorizer: cx.authorizer(), restricted };
         match body {
             Request::JoinGroup(body) => groups.join(now, caller, body, topics),

@@ -98,9 +98,9 @@ impl MarkerSender {
         self.endings.insert(ending, Ending { shard, id, marker, remaining });
         for (topic, indexes) in partitions {
             let topic: Arc<str> = topic.into();
-            indexes.into_iter().for_each(|index| {
-                self.route(cx, image, Task { ending, topic: topic.clone(), index })
-            });
+            for index in indexes {
+                self.route(cx, image, Task { ending, topic: topic.clone(), index });
+            }
         }
     }
 
@@ -155,7 +155,9 @@ impl MarkerSender {
             let Some(peer) =
                 broker_peer(cx, image, broker, Lane::Forward).filter(|_| !tasks.is_empty())
             else {
-                tasks.into_iter().for_each(|task| self.retry(cx, task));
+                for task in tasks {
+                    self.retry(cx, task);
+                }
                 continue;
             };
             if tasks.len() > REQUEST_MAX {
@@ -234,7 +236,9 @@ impl MarkerSender {
         if self.timers.pop_expired(cx).is_some() {
             let mut tasks = std::mem::take(&mut self.retries);
             tasks.retain(|task| self.endings.contains_key(&task.ending));
-            tasks.into_iter().for_each(|task| self.route(cx, image, task));
+            for task in tasks {
+                self.route(cx, image, task);
+            }
         }
     }
 }

@@ -244,9 +244,13 @@ impl Persister {
         // Requests to this broker itself have no connection on which they would wait for each
         // other.
         queue.is_busy = peer.is_some() && broker != cx.me();
-        expired.into_iter().for_each(|task| self.retry(cx, task));
+        for task in expired {
+            self.retry(cx, task);
+        }
         let Some(peer) = peer else {
-            tasks.into_iter().for_each(|task| self.retry(cx, task));
+            for task in tasks {
+                self.retry(cx, task);
+            }
             return true;
         };
         let mut ops: Vec<_> = tasks
@@ -313,9 +317,9 @@ impl Persister {
 
     pub(crate) fn on_timer(&mut self, cx: &Context, image: &Image) {
         if self.timers.pop_expired(cx).is_some() {
-            std::mem::take(&mut self.retries)
-                .into_iter()
-                .for_each(|task| self.route(cx, image, task));
+            for task in std::mem::take(&mut self.retries) {
+                self.route(cx, image, task);
+            }
         }
     }
 }

@@ -248,8 +248,8 @@ impl ReplicaFetchers {
 
     pub(crate) fn on_flushed(&mut self, id: PartitionId, leader: BrokerId) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        let (was_flushing, was_catching_up) =
-            (fetcher.flushing.remove(&id), fetcher.catching_up.remove(&id));
+        let was_flushing = fetcher.flushing.remove(&id);
+        let was_catching_up = fetcher.catching_up.remove(&id);
         if was_flushing && !was_catching_up && fetcher.flushing.is_subset(&fetcher.catching_up) {
             for id in std::mem::take(&mut fetcher.flushing) {
                 probe!(
@@ -270,9 +270,9 @@ impl ReplicaFetchers {
             return;
         }
         for (leader, fetcher) in self.fetchers.iter_mut() {
-            std::mem::take(&mut fetcher.flushing)
-                .into_iter()
-                .for_each(|id| fetcher.await_flush(cx, replicas, id));
+            for id in std::mem::take(&mut fetcher.flushing) {
+                fetcher.await_flush(cx, replicas, id);
+            }
             self.ready.insert(*leader);
         }
     }
@@ -359,8 +359,9 @@ impl ReplicaFetchers {
             } else {
                 "idle"
             };
-            let (all, flushing, delayed) =
-                (fetcher.partitions.len(), fetcher.flushing.len(), fetcher.delayed.len());
+            let all = fetcher.partitions.len();
+            let flushing = fetcher.flushing.len();
+            let delayed = fetcher.delayed.len();
             let out_of_range = fetcher.out_of_range.len();
             format!(
                 "fetcher for broker {leader}: {state}; {all} partitions, {flushing} flushing, \

@@ -72,7 +72,10 @@ impl ReplicaFetchers {
             .filter_map(|id| Some((id, replicas.follower(id)?.epoch)))
             .collect();
         let Some(peer) = broker_peer(cx, image, leader, Lane::Replica) else {
-            return partitions.into_iter().for_each(|(id, _)| self.delay_partition(cx, leader, id));
+            for (id, _) in partitions {
+                self.delay_partition(cx, leader, id);
+            }
+            return;
         };
         state.queried = partitions.iter().map(|(id, epoch)| (*id, (*epoch, None))).collect();
         state.requests_in_flight = 2;

@@ -116,9 +116,9 @@ impl Fetcher {
             }
         }
         let mut forgotten: SortedMap<Uuid, Vec<_>> = SortedMap::new();
-        std::mem::take(&mut self.forgotten)
-            .into_iter()
-            .for_each(|id| forgotten.entry(id.topic).or_default().push(id.index));
+        for id in std::mem::take(&mut self.forgotten) {
+            forgotten.entry(id.topic).or_default().push(id.index);
+        }
         // A follower that retention has overtaken must catch up before the next segments are
         // deleted. If it sat out the long poll of the other partitions after every restart of its
         // log, it might never.
@@ -131,8 +131,8 @@ impl Fetcher {
         let is_slow = |id: &PartitionId| {
             replicas.get(*id).is_some_and(|partition| !cx.disks().verdict(partition.dir).is_stalled)
         };
-        let (config, awaits_disk) =
-            (cx.config(), postponed.log_start || self.detached.iter().any(is_slow));
+        let config = cx.config();
+        let awaits_disk = postponed.log_start || self.detached.iter().any(is_slow);
         let longest_wait = if expects_partition || awaits_disk { SHORT_WAIT_MS } else { i32::MAX };
         FetchRequest {
             replica_state: ReplicaState { replica_id: cx.me(), replica_epoch: broker_epoch },

@@ -176,7 +176,8 @@ impl ReplicaFetchers {
         else {
             return;
         };
-        let (end, high) = (follower.log.end(), data.high_watermark);
+        let PartitionData { log_start_offset: start, high_watermark: high, .. } = *data;
+        let end = follower.log.end();
         let requested = fetcher.partitions.get(&id).copied().flatten();
         if follower.leader != Some(leader)
             || requested.is_none_or(|at| (at.offset, at.leader_epoch) != (end, follower.epoch))
@@ -210,7 +211,7 @@ impl ReplicaFetchers {
         if !is_in_order(follower, batches) {
             return self.on_partition_error(cx, replicas, leader, id, ErrorCode::CORRUPT_MESSAGE);
         }
-        let shared_start = data.log_start_offset.clamp(follower.log.start(), end);
+        let shared_start = start.clamp(follower.log.start(), end);
         let batches = self.usable_batches(cx, replicas, leader, id, batches);
         match compacted::next_step(cx, image, replicas, id, data, batches) {
             Step::Append => {}
@@ -218,21 +219,34 @@ impl ReplicaFetchers {
             Step::Restart => match self.check_source(image, leader, id, shared_start) {
                 SourceCheck::Reading { .. } => return,
                 SourceCheck::Intact => {
-                    return compacted::restart(cx, replicas, id, data.log_start_offset);
+                    return compacted::restart(cx, replicas, id, start);
                 }
                 SourceCheck::Corrupt => {}
             },
         }
+        self.append(cx, image, replicas, (leader, id), (start, high), batches);
+    }
+
+    /// Appends checked batches, and adopts the leader's high watermark and log start offset.
+    fn append(
+        &mut self,
+        cx: &mut Context,
+        image: &Image,
+        replicas: &mut ReplicaManager,
+        (leader, id): (BrokerId, PartitionId),
+        (start, high): (Offset, Offset),
+        batches: &[Batch],
+    ) {
         if let Some(first) = batches
             .first()
             .filter(|first| replicas.log(id).is_some_and(|log| log.begins_within(first)))
         {
-            return replicas.restart_with(cx, id, first, data.log_start_offset);
+            return replicas.restart_with(cx, id, first, start);
         }
         append_batches(cx, replicas, id, batches);
         replicas.count_fetched(cx, image, id, size_of_all(batches));
         replicas.follow_high_watermark(id, high);
-        replicas.follow_log_start(cx, id, data.log_start_offset);
+        replicas.follow_log_start(cx, id, start);
         if let Some(fetcher) = self.fetchers.get_mut(&leader) {
             fetcher.on_appended(cx, replicas, id, high);
         }
@@ -249,10 +263,9 @@ impl ReplicaFetchers {
     ) -> &'a [Batch] {
         if replicas.get(id).is_some_and(|partition| !has_room_for(replicas, partition, batches)) {
             probe!("a follower drops fetched records to keep its disk reserve");
-            self.fetchers
-                .get_mut(&leader)
-                .into_iter()
-                .for_each(|fetcher| fetcher.awaiting_space.extend([id]));
+            if let Some(fetcher) = self.fetchers.get_mut(&leader) {
+                fetcher.awaiting_space.insert(id);
+            }
             self.delay_partition(cx, leader, id);
             return &[];
         }

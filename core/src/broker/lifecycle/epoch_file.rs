@@ -124,10 +124,9 @@ impl Lifecycle {
     }
 
     pub(crate) fn on_disk_space_recovered(&mut self, cx: &mut Context) {
-        if let Some(epoch) = cx
-            .status()
-            .broker_epoch()
-            .filter(|_| !self.epoch_file.is_saved && !self.epoch_file.is_new)
+        if let Some(epoch) = cx.status().broker_epoch()
+            && !self.epoch_file.is_saved
+            && !self.epoch_file.is_new
         {
             probe!("a broker saves its epoch when its disk has room again");
             self.epoch_file.save(cx, epoch);

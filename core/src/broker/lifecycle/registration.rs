@@ -131,10 +131,8 @@ impl Lifecycle {
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
     ) {
-        let (why, timeout) = (
-            self.explain(cx, self.registration.last_failure.unwrap_or(Failure::NoController)),
-            cx.config().registration_timeout_ms,
-        );
+        let why = self.explain(cx, self.registration.last_failure.unwrap_or(Failure::NoController));
+        let timeout = cx.config().registration_timeout_ms;
         let why = format!(
             "this broker could not register within \
              initial.broker.registration.timeout.ms={timeout}: {why}"

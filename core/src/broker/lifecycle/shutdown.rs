@@ -192,8 +192,8 @@ impl Lifecycle {
         }
         if cx.is_store_idle() {
             cx.halt(why.clone());
-        } else if let Some(dir) =
-            cx.disks().stalled_dir().filter(|_| cx.now().since(*since) >= STALLED_DIR_MAX)
+        } else if let Some(dir) = cx.disks().stalled_dir()
+            && cx.now().since(*since) >= STALLED_DIR_MAX
         {
             cx.halt(Halt::DirsOffline {
                 why: format!(

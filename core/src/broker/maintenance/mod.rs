@@ -56,9 +56,9 @@ impl LogMaintenance {
 
     /// Starts all tasks, when the broker begins to serve.
     pub(crate) fn start(&mut self, cx: &Context, image: &Image) {
-        [Timer::Retention, Timer::Clean, Timer::ExpireProducers]
-            .into_iter()
-            .for_each(|timer| self.schedule(cx, image, timer));
+        for timer in [Timer::Retention, Timer::Clean, Timer::ExpireProducers] {
+            self.schedule(cx, image, timer);
+        }
         self.start_scrubber(cx);
     }
 
@@ -149,9 +149,9 @@ impl LogMaintenance {
     }
 
     pub(crate) fn check_timers(&self) {
-        [Timer::Retention, Timer::Clean, Timer::ExpireProducers]
-            .into_iter()
-            .for_each(|timer| self.timers.check_periodic(timer));
+        for timer in [Timer::Retention, Timer::Clean, Timer::ExpireProducers] {
+            self.timers.check_periodic(timer);
+        }
     }
 }
 

@@ -178,8 +178,8 @@ impl Scrubber {
         while let Some(position) = &mut self.position {
             let id = position.id;
             if let Some(log) = replicas.log(id) {
-                let (from, end) =
-                    (position.next.max(log.start()), *position.end.get_or_insert(log.durable()));
+                let from = position.next.max(log.start());
+                let end = *position.end.get_or_insert(log.durable());
                 position.next = from;
                 if from < end.min(log.durable()) {
                     if self.budget > 0 && cx.phase() != Phase::Stopping {

@@ -232,7 +232,9 @@ impl MetadataManager {
     ) {
         self.on_fetch_failed(cx, replicas);
         // A refused connection shows that the process is gone.
-        if let Some((_, target)) = self.fetch.last_request.filter(|_| why == Unreachable::Refused) {
+        if let Some((_, target)) = self.fetch.last_request
+            && why == Unreachable::Refused
+        {
             self.with_quorum(cx, replicas, |quorum, now, _| quorum.gone(now.at, target));
         }
     }

@@ -201,7 +201,9 @@ impl MetadataManager {
         self.history.on_loaded(self.tail(replicas).end);
         let mut changes = std::mem::take(&mut self.startup.log_voters);
         let newest = changes.pop();
-        changes.into_iter().for_each(|(at, voters)| quorum.voters_found(at, voters));
+        for (at, voters) in changes {
+            quorum.voters_found(at, voters);
+        }
         if let Some((at, voters)) = newest {
             quorum.voters_changed(cx.now(), at, voters);
         }

@@ -424,7 +424,9 @@ impl MetadataManager {
             "calls would go to the wrong controller"
         );
         // A node can be stopped before it has replayed its log.
-        if let Some(log) = replicas.log(METADATA).filter(|_| self.quorum.is_some()) {
+        if let Some(log) = replicas.log(METADATA)
+            && self.quorum.is_some()
+        {
             self.snapshots.check(log, self.applied());
         }
     }

@@ -211,7 +211,9 @@ impl MetadataManager {
         epoch: LeaderEpoch,
         leader: Option<BrokerId>,
     ) {
-        leader.into_iter().for_each(|leader| cx.expire_calls_to_previous_controllers(leader));
+        if let Some(leader) = leader {
+            cx.expire_calls_to_previous_controllers(leader);
+        }
         self.events.push_back(MetadataEvent::Following { has_leader: leader.is_some() });
         if replicas.log(METADATA).is_none() {
             return;

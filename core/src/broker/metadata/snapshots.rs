@@ -144,8 +144,9 @@ impl Snapshots {
     }
 
     pub(super) fn check(&self, log: &Log, applied: Offset) {
-        let (start, end, newest) =
-            (log.start(), log.end(), self.newest().map_or(Offset::ZERO, |id| id.end));
+        let start = log.start();
+        let end = log.end();
+        let newest = self.newest().map_or(Offset::ZERO, |id| id.end);
         assert!(
             start <= newest,
             "the metadata log starts at {start}, but the newest snapshot ends at {newest}"

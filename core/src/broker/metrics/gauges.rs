@@ -142,9 +142,9 @@ impl View<'_> {
         let listeners = cx.config().endpoints.iter().chain(&cx.config().controllers);
         let mut connections: BTreeMap<String, usize> =
             listeners.map(|listener| (listener.name.clone(), 0)).collect();
-        api.connections.listeners().for_each(|id| {
-            *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1
-        });
+        for id in api.connections.listeners() {
+            *connections.entry(cx.config().listener_name(id).to_owned()).or_default() += 1;
+        }
         Gauges {
             node: self.id(),
             unready: self.unready(),

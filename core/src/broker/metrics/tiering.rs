@@ -30,8 +30,8 @@ impl View<'_> {
     #[must_use]
     pub fn tiering_gauges(&self) -> TieringGauges {
         let (tiering, replicas) = (&self.broker().tiering, &self.broker().replicas);
-        let (uploaded_bytes, downloaded_bytes) =
-            (tiering.uploaded_bytes(), replicas.downloaded_bytes());
+        let uploaded_bytes = tiering.uploaded_bytes();
+        let downloaded_bytes = replicas.downloaded_bytes();
         let mut all = TieringGauges {
             uploaded_bytes,
             downloaded_bytes,

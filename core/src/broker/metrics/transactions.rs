@@ -26,8 +26,8 @@ impl View<'_> {
     /// Computes the metrics of transactions.
     #[must_use]
     pub fn transaction_gauges(&self) -> TransactionGauges {
-        let (coordinator, wall) =
-            (self.broker().transactions.coordinator(), self.broker().cx.wall());
+        let coordinator = self.broker().transactions.coordinator();
+        let wall = self.broker().cx.wall();
         let started: Vec<Timestamp> =
             coordinator.open_transactions().map(|txn| txn.started).collect();
         let age = |started: &Timestamp| {

@@ -214,8 +214,8 @@ impl RecordCheck {
     /// `work` ran out. Finished steps are kept: call again with a larger budget.
     pub fn run(&mut self, work: &mut Work) -> Result<(), OverBudget> {
         while let Some(item) = self.open.front_mut() {
-            let (left, before) =
-                (self.limit.saturating_sub(self.decompressed), work.decompressed());
+            let left = self.limit.saturating_sub(self.decompressed);
+            let before = work.decompressed();
             let read = item.candidate.read(left.min(PLAIN_BYTES_MAX), work)?;
             self.decompressed += work.decompressed() - before;
             let outcome = match read {

@@ -77,8 +77,8 @@ impl ReplicaManager {
             cx.wall(),
             &mut ops,
         );
-        let (header, is_new_producer) =
-            (*stamped.header(), leader.log.producers().len() > producers);
+        let header = *stamped.header();
+        let is_new_producer = leader.log.producers().len() > producers;
         self.tails.push(leader.log.id(), stamped);
         let traffic = self.counters.topic(id.topic);
         traffic.bytes_in += u64::from(header.bytes);
@@ -169,9 +169,12 @@ impl ReplicaManager {
         let Some(partition) = self.table.get_mut(id) else { return };
         let (dir, log, life) = (partition.dir, partition.log, partition.life);
         self.storage.count_appends(cx, dir, &ops.writes);
-        let (high, has_appends) =
-            (partition.high(), matches!(ops.writes.last(), Some(StoreOp::Append { .. })));
-        if let Some(log) = partition.open_log_mut().filter(|_| has_appends && id != METADATA) {
+        let high = partition.high();
+        let has_appends = matches!(ops.writes.last(), Some(StoreOp::Append { .. }));
+        if let Some(log) = partition.open_log_mut()
+            && has_appends
+            && id != METADATA
+        {
             for name in log.snapshot_if_due(self.recovery_interval_bytes, high, &mut ops) {
                 cx.store(StoreOp::Remove { dir, name });
             }

@@ -94,8 +94,9 @@ impl ReplicaManager {
         image: &Image,
         id: PartitionId,
     ) -> Option<Uuid> {
-        let (partition, state, me) =
-            (self.get(id).filter(|_| id != METADATA)?, image.partition(id)?, cx.me());
+        let partition = self.get(id).filter(|_| id != METADATA)?;
+        let state = image.partition(id)?;
+        let me = cx.me();
         let (assigned, actual) = (state.directory(me)?, cx.dir(partition.dir).id);
         let is_dispensable = state.is_held_by_others(me)
             || (partition.config.unclean_election && state.leader == Some(me));
@@ -359,10 +360,9 @@ impl ReplicaManager {
             std::mem::take(&mut self.assignments.in_flight)
                 .into_iter()
                 .partition(|(id, _)| accepted.contains(id));
-        accepted
-            .into_iter()
-            .filter(|(_, dir)| *dir == directory::LOST)
-            .for_each(|(id, _)| self.on_written_off(cx, image, id));
+        for (id, _) in accepted.into_iter().filter(|(_, dir)| *dir == directory::LOST) {
+            self.on_written_off(cx, image, id);
+        }
         if rejected.is_empty() {
             probe!("a broker has reported the directory of a replica");
             return self.send_assignments(cx, image);

@@ -90,7 +90,9 @@ impl ReplicaManager {
         self.storage.save_unclaimed(cx);
         self.save_logs(cx, |_| true);
         let dirs: SortedSet<DirId> = self.table.values().map(|partition| partition.dir).collect();
-        dirs.into_iter().for_each(|dir| self.write_checkpoint(cx, dir, CheckpointFile::LogStarts));
+        for dir in dirs {
+            self.write_checkpoint(cx, dir, CheckpointFile::LogStarts);
+        }
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.save_pending_moves(cx);
         self.storage.retry_risks();

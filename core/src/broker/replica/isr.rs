@@ -144,7 +144,9 @@ impl ReplicaManager {
             probe!("a follower lags and must leave the ISR");
             self.propose_isr(id, isr);
         }
-        unconfirmed.into_iter().for_each(|id| self.confirm_isr(image, id));
+        for id in unconfirmed {
+            self.confirm_isr(image, id);
+        }
     }
 
     /// Confirms an ISR from which the controller has removed members. The controller then clears

@@ -236,9 +236,9 @@ impl ReplicaManager {
             LogState::Truncating { leader: fetches_from(partition) },
             ErrorCode::NOT_LEADER_OR_FOLLOWER,
         ) {
-            log.segments()
-                .write_times()
-                .for_each(|(base, time)| self.storage.add_write_time(log.id(), base, time));
+            for (base, time) in log.segments().write_times() {
+                self.storage.add_write_time(log.id(), base, time);
+            }
         }
         if let Some(partition) = self.table.get_mut(id).filter(|partition| to < partition.high) {
             probe!("a follower truncates below its high watermark");
@@ -564,9 +564,9 @@ impl ReplicaManager {
             .filter(|p| p.dir == dir && !self.has_no_log(cx, p))
             .map(|p| p.id)
             .collect();
-        affected.iter().for_each(|id| {
-            self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory)
-        });
+        for id in &affected {
+            self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory);
+        }
         if dir == cx.quorum_config().dir
             || cx.config().data_dirs().all(|(dir, _)| !self.storage.is_online(dir))
         {
@@ -574,7 +574,9 @@ impl ReplicaManager {
         }
         // A replica that moved here and then ran out of space has not been reported yet, and the
         // failure of its former directory would wait for that.
-        affected.into_iter().for_each(|id| self.check_assignment(cx, image, id));
+        for id in affected {
+            self.check_assignment(cx, image, id);
+        }
     }
 }
 

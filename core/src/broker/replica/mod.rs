@@ -435,11 +435,10 @@ impl ReplicaManager {
             if self.awaits_local_search(ticket) {
                 return self.on_local_search(cx, ticket, outcome);
             }
-            return self
-                .storage
-                .on_stored(cx, ticket, outcome)
-                .into_iter()
-                .for_each(|event| self.on_storage_event(cx, image, event));
+            for event in self.storage.on_stored(cx, ticket, outcome) {
+                self.on_storage_event(cx, image, event);
+            }
+            return;
         };
         match operation {
             Operation::Shape { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
@@ -469,14 +468,15 @@ impl ReplicaManager {
             }
             Operation::SaveIndex { .. } if outcome.is_ok() => {}
             Operation::SaveIndex { id, base, .. } => {
-                self.table.log_mut(id).into_iter().for_each(|log| log.index_refused(base))
+                if let Some(log) = self.table.log_mut(id) {
+                    log.index_refused(base);
+                }
             }
             Operation::SaveEpochs { id, dir, life } => {
                 if self.is_current(id, life) {
-                    self.table
-                        .log_mut(id)
-                        .into_iter()
-                        .for_each(|log| log.epochs_saved(outcome.is_ok()));
+                    if let Some(log) = self.table.log_mut(id) {
+                        log.epochs_saved(outcome.is_ok());
+                    }
                 }
                 self.on_epoch_save_ended(cx, dir);
             }
@@ -498,12 +498,14 @@ impl ReplicaManager {
                 self.on_checkpoint_written(cx, image, dir, file, is_saved);
             }
             StorageEvent::StaleLogsSaved(steps) => {
-                steps.into_iter().for_each(|step| self.on_stale_logs_saved(cx, image, step))
+                for step in steps {
+                    self.on_stale_logs_saved(cx, image, step);
+                }
             }
             StorageEvent::StaleLogsNotSaved { moves, fault } => {
-                moves
-                    .into_iter()
-                    .for_each(|(id, number)| self.fail_move(cx, image, id, number, &fault));
+                for (id, number) in moves {
+                    self.fail_move(cx, image, id, number, &fault);
+                }
                 self.pause_moves(cx);
             }
             StorageEvent::StaleLogDeleted { log, is_deleted } => {

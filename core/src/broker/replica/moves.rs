@@ -402,8 +402,8 @@ impl ReplicaManager {
         };
         // If the current log is being truncated, the move restarts afterwards.
         let Some(current) = partition.open_log() else { return };
-        let (durability, mut ops) =
-            (partition.owner.durability(cx.config().durability), Ops::default());
+        let durability = partition.owner.durability(cx.config().durability);
+        let mut ops = Ops::default();
         attempt
             .future
             .insert(Log::new(attempt.handle, partition.folder(), durability, found))
@@ -500,13 +500,9 @@ impl ReplicaManager {
     pub(super) fn resume_moves(&mut self, cx: &mut Context, image: &Image) {
         self.moves.is_paused = false;
         self.storage.retry_stale_logs(cx);
-        self.moves
-            .active
-            .keys()
-            .copied()
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|id| self.advance_move(cx, image, id));
+        for id in self.moves.active.keys().copied().collect::<Vec<_>>() {
+            self.advance_move(cx, image, id);
+        }
     }
 
     fn copy_batches(

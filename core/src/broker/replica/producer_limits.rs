@@ -72,11 +72,9 @@ impl ProducerLimits {
 
     /// The limit that a batch would exceed.
     fn exceeded(&self, log: &Log, header: &BatchHeader) -> Option<Limit> {
-        let (here, per_broker, aborts_max) = (
-            log.producers().len(),
-            self.limits.get(Limit::BrokerProducers),
-            self.limits.get(Limit::AbortedTransactions),
-        );
+        let here = log.producers().len();
+        let per_broker = self.limits.get(Limit::BrokerProducers);
+        let aborts_max = self.limits.get(Limit::AbortedTransactions);
         let headroom = if here < FEW_PRODUCERS.min(per_broker / 8) { per_broker / 8 } else { 0 };
         if opens_transaction(log, header)
             && aborts(log) >= ABORTS_RESERVED.min(aborts_max)

@@ -134,12 +134,9 @@ impl ReplicaManager {
                         .map(|config| (*topic, config));
                 }
                 Change::ElrCleared { partitions } => {
-                    for (topic, index) in partitions {
+                    for (topic, index) in guard!(ElrClearedUntold, partitions.as_slice()) {
                         let id = PartitionId { topic: *topic, index: *index };
-                        guard!(
-                            ElrClearedUntold,
-                            self.reconcile(cx, image, id, None, &mut creating)
-                        );
+                        self.reconcile(cx, image, id, None, &mut creating);
                     }
                 }
                 Change::TopicDeleted { topic, name } => self.delete_topic(cx, image, *topic, name),
@@ -558,7 +555,9 @@ impl ReplicaManager {
         };
         cx.info(format!("{}: deleting all segments: {reason}", partition.folder()));
         let logs = self.provisioning.duplicates.remove(&id).unwrap_or_else(|| vec![partition.log]);
-        logs.into_iter().for_each(|log| self.storage.delete_log(cx, partition.folder(), log));
+        for log in logs {
+            self.storage.delete_log(cx, partition.folder(), log);
+        }
         self.events.push_back(ReplicaEvent::CreationFinished(id));
     }
 }

@@ -34,10 +34,9 @@ impl Replacements {
     }
 
     pub(super) fn on_leader_high_watermark(&mut self, id: PartitionId, high: Offset) {
-        self.0
-            .get_mut(&id)
-            .into_iter()
-            .for_each(|progress| progress.goal = progress.goal.min(high));
+        if let Some(progress) = self.0.get_mut(&id) {
+            progress.goal = progress.goal.min(high);
+        }
     }
 
     pub(super) fn remove(&mut self, id: PartitionId) {

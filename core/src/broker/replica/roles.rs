@@ -150,7 +150,9 @@ impl ReplicaManager {
         let (high, end) = (partition.high, log.end());
         partition.led = None;
         partition.role = Role::Follower(Box::new(Follower::new(epoch, leader, log, high)));
-        if let Some(leader) = leader.filter(|_| id != METADATA) {
+        if let Some(leader) = leader
+            && id != METADATA
+        {
             self.events.push_back(ReplicaEvent::StartedFollowing { id, leader });
             mutant!(TruncToHw, (high < end).then(|| self.truncate(cx, id, high)));
         }

@@ -75,7 +75,9 @@ impl OffsetsFile {
     /// Returns whether another write was requested meanwhile.
     fn end_write(&mut self, is_saved: bool) -> bool {
         self.is_unknown = !is_saved;
-        if let Some(offsets) = self.writing.take().filter(|_| is_saved) {
+        if let Some(offsets) = self.writing.take()
+            && is_saved
+        {
             self.durable = offsets;
         }
         self.is_outdated

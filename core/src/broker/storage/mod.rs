@@ -126,7 +126,9 @@ impl LogManager {
         };
         storage.classify_recovered_logs(cx, recovered.dirs);
         storage.restore_risks(files);
-        recovered.offline.into_iter().for_each(|(dir, why)| storage.mark_missing(cx, dir, why));
+        for (dir, why) in recovered.offline {
+            storage.mark_missing(cx, dir, why);
+        }
         storage
     }
 

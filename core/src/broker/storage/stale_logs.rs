@@ -238,7 +238,9 @@ impl LogManager {
     pub(crate) fn delete_spared_logs(&mut self, cx: &mut Context, folder: &str) {
         let spared: Vec<(StaleLog, LogId)> =
             self.stale.spared.extract_if(.., |(log, _)| log.folder == folder).collect();
-        spared.into_iter().for_each(|(log, handle)| self.delete_stale_log(cx, log, handle));
+        for (log, handle) in spared {
+            self.delete_stale_log(cx, log, handle);
+        }
     }
 
     /// `StorageEvent::StaleLogDeleted` follows. The folder name stays held until an

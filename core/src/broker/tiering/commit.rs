@@ -133,6 +133,20 @@ fn take_over(
     manifest.adopt(lineage, epoch);
 }
 
+/// The manifest is from the leader of epoch `newer`. Returns the error for the writer.
+fn on_deposed(
+    replicas: &mut ReplicaManager,
+    id: PartitionId,
+    epoch: LeaderEpoch,
+    newer: LeaderEpoch,
+) -> String {
+    replicas.on_newer_manifest(id, newer);
+    format!(
+        "rejecting writes, because the bucket has leader epoch {newer} and this broker leads in \
+         epoch {epoch}"
+    )
+}
+
 fn warn_of_untiered(cx: &mut Context, log: &Log, end: Offset, start: Offset) {
     cx.warn(format!(
         "{}: the log now starts at {start}, because offsets {end} to {start} were deleted before \
@@ -170,7 +184,9 @@ fn drop_replaced(
         manifest.truncate(from);
     }
     let gap = manifest.gaps(manifest.end()).find(|gap| log.start() < gap.end);
-    if let Some(gap) = gap.filter(|_| relate(log, manifest) == Relation::Continues) {
+    if let Some(gap) = gap
+        && relate(log, manifest) == Relation::Continues
+    {
         manifest.truncate(gap.start.max(log.start()));
     }
     if let Relation::Diverges(at) = relate(log, manifest) {
@@ -343,7 +359,9 @@ impl Tiering {
             self.waiting.push(id);
         }
         if writer.loaded_from != Some(Ownership::Own) {
-            if let Some(manifest) = found.filter(|_| replicas.manifest(id).is_none()) {
+            if let Some(manifest) = found
+                && replicas.manifest(id).is_none()
+            {
                 replicas.set_manifest(cx, id, dir, manifest, false);
             }
             return Ok(None);
@@ -361,12 +379,7 @@ impl Tiering {
         }
         if manifest.leader_epoch() > epoch {
             probe!("a deposed leader finds the manifest of its successor");
-            let newer = manifest.leader_epoch();
-            replicas.on_newer_manifest(id, newer);
-            return Err(format!(
-                "rejecting writes, because the bucket has leader epoch {newer} and this broker \
-                 leads in epoch {epoch}"
-            ));
+            return Err(on_deposed(replicas, id, epoch, manifest.leader_epoch()));
         }
         if let Some(why) = manifest.rebuilt() {
             cx.warn(format!("{}: rebuilt the manifest from its segments: {why}", log.name()));
@@ -448,8 +461,8 @@ impl Tiering {
                 writer.dir.manifest(update.sequence())
             ));
         }
-        let (dir, is_claim) =
-            (writer.dir, std::mem::replace(&mut writer.state, State::Active) == State::Claiming);
+        let dir = writer.dir;
+        let is_claim = std::mem::replace(&mut writer.state, State::Active) == State::Claiming;
         writer.refused_commits = 0;
         self.uploaded_bytes += writer
             .uploads

@@ -167,12 +167,9 @@ impl Tiering {
         // After a takeover, the bucket may lack anything that was written before.
         if self.owner.lineage() != lineage {
             self.publisher = Publisher::default();
-            self.writers
-                .keys()
-                .copied()
-                .collect::<Vec<_>>()
-                .into_iter()
-                .for_each(|id| self.restart(cx, id));
+            for id in self.writers.keys().copied().collect::<Vec<_>>() {
+                self.restart(cx, id);
+            }
         }
         for change in changes {
             if let Change::PartitionChanged { topic, index } = *change {
@@ -197,7 +194,9 @@ impl Tiering {
         }
         let may_write = self.owner.may_write(cx);
         while may_write && let Some(id) = self.waiting.pop() {
-            self.writers.get_mut(&id).into_iter().for_each(Writer::stop_waiting);
+            if let Some(writer) = self.writers.get_mut(&id) {
+                writer.stop_waiting();
+            }
             self.changed.insert(id);
         }
         let has_changes = !self.changed.is_empty();
@@ -426,7 +425,9 @@ impl Tiering {
         } else if let Some(id) = self.deletions.take(ticket) {
             if let Err(fault) = outcome {
                 cx.report_bucket_error(&format!("cannot delete objects: {fault}"));
-                self.writers.get_mut(&id).into_iter().for_each(Writer::expect_orphans);
+                if let Some(writer) = self.writers.get_mut(&id) {
+                    writer.expect_orphans();
+                }
             }
         } else {
             let outcome = if self.owner.is_doubted() {

@@ -98,8 +98,8 @@ impl BucketOwner {
     }
 
     pub(super) fn on_metadata_changed(&mut self, cx: &Context, image: &Image) {
-        let (owner, record) =
-            (image.last_remote_id().map(RemoteTopicId::owner), image.generations());
+        let owner = image.last_remote_id().map(RemoteTopicId::owner);
+        let record = image.generations();
         if (owner, &record) == (self.owner, &self.record) {
             return;
         }

@@ -182,8 +182,8 @@ impl Publisher {
             self.catalog_not_before = cx
                 .now()
                 .after(config.backoff.max(PAUSE_PER_TOPIC.saturating_mul(image.counts().0 as u32)));
-            if let Some(epoch) =
-                metadata.applied_epoch(replicas).filter(|_| bucket.is_in_charge(cx, image))
+            if let Some(epoch) = metadata.applied_epoch(replicas)
+                && bucket.is_in_charge(cx, image)
             {
                 self.is_catalog_current = true;
                 self.put(

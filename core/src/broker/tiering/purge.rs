@@ -25,7 +25,9 @@ pub(super) struct Purger {
 
 impl Purger {
     pub(super) fn start_round(&mut self, cx: &mut Context, image: &Image) {
-        if let Some(last) = image.last_remote_id().filter(|_| self.requests.len() == 0) {
+        if let Some(last) = image.last_remote_id()
+            && self.requests.len() == 0
+        {
             self.requests
                 .insert(cx.remote(RemoteOp::List { dir: layout::topics_dir(last.owner()) }), None);
         }

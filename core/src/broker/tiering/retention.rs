@@ -81,10 +81,8 @@ fn retained_without_manifest(
 
 /// The topic's config with its local limits, if this broker leads the partition.
 fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfig> {
-    let (topic, partition) = (
-        replicas.tiered_topic(id)?,
-        replicas.get(id).filter(|partition| partition.leader().is_some())?,
-    );
+    let topic = replicas.tiered_topic(id)?;
+    let partition = replicas.get(id).filter(|partition| partition.leader().is_some())?;
     Some(TopicConfig {
         retention_ms: topic.local_retention_ms,
         retention_bytes: topic.local_retention_bytes,

@@ -52,10 +52,8 @@ impl Tiering {
     }
 
     pub(super) fn has_room_for_transfer(&self) -> bool {
-        let (count, loading) = (
-            self.loads.len() + self.puts.len() + self.checks.len(),
-            (self.loads.len() as u64 + 1) * self.segment_bytes(),
-        );
+        let count = self.loads.len() + self.puts.len() + self.checks.len();
+        let loading = (self.loads.len() as u64 + 1) * self.segment_bytes();
         let checking = self.checks.iter().map(|(_, (_, segment))| u64::from(segment.bytes));
         count == 0
             || (count < REQUESTS_MAX
@@ -126,11 +124,10 @@ impl Tiering {
         if !replicas.is_current(id, life)
             || replicas.log(id).is_none_or(|log| log.start() > builder.end())
         {
-            return self
-                .writers
-                .get_mut(&id)
-                .into_iter()
-                .for_each(|writer| writer.is_loading = false);
+            if let Some(writer) = self.writers.get_mut(&id) {
+                writer.is_loading = false;
+            }
+            return;
         }
         let verified = outcome.and_then(|stored| {
             let batches = if let Stored::Loaded(batches) = stored { batches } else { Vec::new() };
@@ -207,11 +204,11 @@ impl Tiering {
         }
         let Some(writer) = self.current(put.attempt) else { return };
         match outcome {
-            Ok(_) => writer
-                .uploads
-                .iter_mut()
-                .filter(|(segment, _)| segment.name == put.name)
-                .for_each(|upload| upload.1 = true),
+            Ok(_) => {
+                for (segment, is_complete) in &mut writer.uploads {
+                    *is_complete |= segment.name == put.name;
+                }
+            }
 
             Err(fault) => {
                 let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));

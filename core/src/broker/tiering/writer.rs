@@ -168,8 +168,8 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Timestamp> {
-        if let Some((leader, manifest)) =
-            replicas.leader(id).zip(replicas.manifest(id)).filter(|_| self.is_claimed())
+        if let Some((leader, manifest)) = replicas.leader(id).zip(replicas.manifest(id))
+            && self.is_claimed()
         {
             let now = (cx.wall(), leader.log.end());
             let reached = [Some(now), self.awaited]
@@ -224,10 +224,8 @@ impl Writer {
         replicas: &'a ReplicaManager,
         id: PartitionId,
     ) -> Option<(&'a Leader, Range<Offset>)> {
-        let (leader, manifest) = (
-            replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?,
-            replicas.manifest(id)?,
-        );
+        let leader = replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?;
+        let manifest = replicas.manifest(id)?;
         let from = self
             .uploads
             .back()

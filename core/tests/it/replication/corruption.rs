@@ -275,12 +275,12 @@ fn the_last_copy_stays_in_use() {
     let leader = trio.leader("t");
     trio.corrupt_batch(leader, "t", 3, false);
     trio.advance(Duration::from_secs(20));
-    let told: Vec<_> = trio
+    let reported: Vec<_> = trio
         .notes
         .iter()
         .filter(|(_, text)| text.contains("No other live replica has all of it"))
         .collect();
-    assert_eq!(told.len(), 1, "it is said once, not at each look: {:?}", trio.notes);
+    assert_eq!(reported.len(), 1, "it is logged once, not at each check: {:?}", trio.notes);
     assert_eq!(trio.leader("t"), leader);
     assert_eq!(trio.produce("t", 1, -1), E::NONE);
     assert_eq!(trio.bases(leader, "t").len(), 9);

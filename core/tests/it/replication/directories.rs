@@ -62,12 +62,12 @@ fn assert_recovers(trio: &mut Trio, node: i32, ends: [i64; 4]) {
         "{}",
         trio.state(node, "t")
     );
-    let told = trio
+    let reported = trio
         .notes
         .iter()
         .filter(|(who, text)| *who == node && text.contains("t-0 is offline"))
         .count();
-    assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
+    assert_eq!(reported, 1, "it is logged once, not at each attempt: {:?}", trio.notes);
     let asked = trio.begin_produce(node, "t", 1, -1);
     trio.advance(Duration::from_millis(20));
     let answered = answer!(Produce, trio.answer(asked).expect("at once"));
@@ -117,15 +117,15 @@ fn the_broker_epoch_is_saved_once_a_full_disk_has_space() {
 /// replica would wait for it.
 #[test]
 fn a_replica_in_a_missing_directory_does_not_lead_whatever_its_reported_directory() {
-    for (is_told, has_moved) in [(true, false), (false, false), (false, true)] {
+    for (is_reported, has_moved) in [(true, false), (false, false), (false, true)] {
         let mut trio = Trio::new(&[]);
         let controller = controller(&trio);
         let [leader, follower] = others(controller)[..] else { panic!("two others") };
-        if !is_told && !has_moved {
+        if !is_reported && !has_moved {
             trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
         }
         create_on(&mut trio, &[leader, follower]);
-        assert_eq!(trio.produce("t", 8, if is_told || has_moved { -1 } else { 1 }), E::NONE);
+        assert_eq!(trio.produce("t", 8, if is_reported || has_moved { -1 } else { 1 }), E::NONE);
         if has_moved {
             move_to(&mut trio, follower, "/data-0");
             trio.drop_requests(follower, ApiKey::AssignReplicasToDirs);
@@ -141,7 +141,10 @@ fn a_replica_in_a_missing_directory_does_not_lead_whatever_its_reported_director
         trio.start(leader);
         trio.advance(Duration::from_secs(20));
         let states = [leader, follower].map(|node| trio.state(node, "t"));
-        assert!(states[0].starts_with("leader"), "told {is_told}, moved {has_moved}: {states:?}");
+        assert!(
+            states[0].starts_with("leader"),
+            "reported {is_reported}, moved {has_moved}: {states:?}"
+        );
         assert_eq!(trio.produce("t", 1, 1), E::NONE);
         trio.kill(follower);
         trio.start(follower);
@@ -513,12 +516,12 @@ fn a_disk_that_fails_takes_only_its_own_replicas_offline() {
     let topics =
         Some(vec![MetadataRequestTopic { name: Some("t".to_owned()), ..Default::default() }]);
     for node in [1, 2, 3] {
-        let told = answer!(
+        let reported = answer!(
             Metadata,
             trio.ask(node, 12, MetadataRequest { topics: topics.clone(), ..Default::default() })
         );
         assert_eq!(
-            told.topics[0].partitions[0].offline_replicas,
+            reported.topics[0].partitions[0].offline_replicas,
             [BrokerId(leader)],
             "every broker knows: {node}"
         );
@@ -526,7 +529,7 @@ fn a_disk_that_fails_takes_only_its_own_replicas_offline() {
     assert_eq!(
         [trio.ends(1, "u"), trio.ends(2, "u"), trio.ends(3, "u")],
         of_u,
-        "what lies on the other disk is served on"
+        "replicas on the other disk are still served"
     );
     assert_eq!((trio.produce("t", 2, -1), trio.produce("u", 2, -1)), (E::NONE, E::NONE));
     trio.advance(Duration::from_secs(2));

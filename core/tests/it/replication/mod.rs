@@ -360,12 +360,12 @@ fn a_not_leader_response_names_the_leader_and_its_endpoint() {
         (answer.error_code, answer.current_leader.leader_id),
         (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader))
     );
-    let told: Vec<_> = produced
+    let reported: Vec<_> = produced
         .node_endpoints
         .iter()
         .map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone()))
         .collect();
-    assert_eq!(told, std::slice::from_ref(&expected));
+    assert_eq!(reported, std::slice::from_ref(&expected));
     // A client that sends leader epochs may read from a follower.
     let fetched = answer!(Fetch, trio.ask(follower, 10, reading(0, "", 0)));
     let data = &fetched.responses[0].partitions[0];
@@ -373,12 +373,12 @@ fn a_not_leader_response_names_the_leader_and_its_endpoint() {
         (data.error_code, data.current_leader.leader_id),
         (E::NOT_LEADER_OR_FOLLOWER, BrokerId(leader))
     );
-    let told: Vec<_> = fetched
+    let reported: Vec<_> = fetched
         .node_endpoints
         .iter()
         .map(|node| (node.node_id, node.host.clone(), node.port, node.rack.clone()))
         .collect();
-    assert_eq!(told, [expected]);
+    assert_eq!(reported, [expected]);
 }
 
 #[test]
@@ -482,7 +482,7 @@ fn a_client_is_redirected_only_with_rack_awareness_and_to_a_follower_with_its_of
     trio.advance(Duration::from_secs(40));
     assert!(
         has_records(&read(&mut trio, leader, 12, 0, &format!("r{follower}"))),
-        "who is not in sync is nobody's choice"
+        "an out-of-sync replica is not chosen"
     );
     assert_eq!(
         read(&mut trio, leader, 12, 99, &format!("r{follower}")).error_code,
@@ -503,7 +503,7 @@ fn a_follower_serves_clients_only_committed_records() {
     assert_eq!(
         read(&mut trio, follower, 10, 3, "").error_code,
         E::NOT_LEADER_OR_FOLLOWER,
-        "who cannot be told of replicas reads from leaders"
+        "a client that cannot be redirected reads from the leader"
     );
     // A waiting fetch completes when more is committed.
     let waits = trio.send(follower, 12, reading(8, "", 5_000), Vec::new());
@@ -527,7 +527,7 @@ fn a_follower_serves_only_clients_with_its_leader_epoch() {
     assert_eq!(
         named(&mut trio, followers[0], 1).error_code,
         E::UNKNOWN_LEADER_EPOCH,
-        "it has not heard of that one yet"
+        "it does not know that one yet"
     );
     trio.kill(former);
     trio.advance(Duration::from_secs(40));
@@ -536,18 +536,18 @@ fn a_follower_serves_only_clients_with_its_leader_epoch() {
     assert_eq!(
         (fenced.error_code, has_records(&fenced)),
         (E::FENCED_LEADER_EPOCH, false),
-        "the client must hear of the new leader first"
+        "the client must learn of the new leader first"
     );
 }
 
 /// The active controller, according to the latest log lines.
 fn controller(trio: &Trio) -> i32 {
-    let told = trio
+    let reported = trio
         .notes
         .iter()
         .rev()
         .find(|(_, text)| text.contains("this node is now the active controller"));
-    told.expect("there is one").0
+    reported.expect("there is one").0
 }
 
 #[test]
@@ -753,8 +753,8 @@ fn metadata_waits_for_the_successor_of_a_failed_leader() {
     let next = trio.leader("t");
     assert_ne!(next, dead);
     for (node, token) in asked {
-        let told = trio.answer(token).map(reported_leader);
-        assert_eq!(told, Some((E::NONE, BrokerId(next))), "node {node}; {:?}", trio.notes);
+        let reported = trio.answer(token).map(reported_leader);
+        assert_eq!(reported, Some((E::NONE, BrokerId(next))), "node {node}; {:?}", trio.notes);
     }
 }
 
@@ -893,9 +893,10 @@ fn a_leader_uses_the_isr_and_min_isr_of_the_same_metadata_offset() {
 fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     let mut trio = Trio::new(&[]);
     let asked = |trio: &mut Trio, node: i32| {
-        let told = answer!(Metadata, trio.ask(node, 12, MetadataRequest::default())).controller_id;
+        let reported =
+            answer!(Metadata, trio.ask(node, 12, MetadataRequest::default())).controller_id;
         (
-            told,
+            reported,
             answer!(
                 DescribeCluster,
                 trio.ask(
@@ -912,8 +913,8 @@ fn a_broker_that_is_fenced_names_a_live_one_as_the_controller() {
     trio.drop_requests(node, ApiKey::BrokerHeartbeat);
     trio.advance(Duration::from_secs(30));
     let (one, other) = asked(&mut trio, node);
-    for told in [one, other] {
-        assert!(others(node).contains(&told.0), "{told}");
+    for reported in [one, other] {
+        assert!(others(node).contains(&reported.0), "{reported}");
     }
 }
 
@@ -1052,12 +1053,12 @@ fn metadata_corrupted_in_transit_is_rejected_and_fetched_again() {
     );
     trio.advance(Duration::from_secs(3));
     assert_eq!(trio.broker(node).committed_metadata().0, before);
-    let told = trio
+    let reported = trio
         .notes
         .iter()
         .filter(|(_, text)| text.contains(&format!("node {controller} sends corrupt records")))
         .count();
-    assert_eq!(told, 1, "it is said once, not at each attempt: {:?}", trio.notes);
+    assert_eq!(reported, 1, "it is logged once, not at each attempt: {:?}", trio.notes);
     trio.tamper(node, None);
     trio.advance(Duration::from_secs(3));
     assert!(
@@ -1218,5 +1219,5 @@ fn a_full_fetch_response_does_not_wait_for_min_bytes() {
     };
     assert!(is_answered(1, 0, 1_000), "two batches fit, and more are there");
     assert!(!is_answered(2, 6, 1_000), "two batches are all");
-    assert!(is_answered(3, 6, 100), "the whole answer may hold less than that");
+    assert!(is_answered(3, 6, 100), "the response limit may be lower");
 }

@@ -9,6 +9,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::wire::api::consumer_group_describe::DescribedGroup;
 use klamm_protocol::wire::api::create_topics::CreatableTopicResult;
+use klamm_protocol::wire::api::describe_topic_partitions::DescribeTopicPartitionsResponseTopic;
 use klamm_protocol::wire::api::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseTopic,
 };
@@ -70,13 +71,15 @@ impl Redaction {
             Response::ListGroups(body) => body
                 .groups
                 .retain(|group| access.allows(Op::DESCRIBE, ResourceType::GROUP, &group.group_id)),
-            Response::DescribeGroups(body) => body.groups.iter_mut().for_each(|group| {
-                group.authorized_operations = access.operations(
-                    group.authorized_operations,
-                    ResourceType::GROUP,
-                    &group.group_id,
-                );
-            }),
+            Response::DescribeGroups(body) => {
+                for group in &mut body.groups {
+                    group.authorized_operations = access.operations(
+                        group.authorized_operations,
+                        ResourceType::GROUP,
+                        &group.group_id,
+                    );
+                }
+            }
             Response::ConsumerGroupDescribe(body) => {
                 body.groups.iter_mut().for_each(|group| consumer_group(access, group))
             }
@@ -89,13 +92,13 @@ impl Redaction {
             // A regular expression may have been resolved for another principal. A member is given
             // only the topics that it may see.
             Response::ConsumerGroupHeartbeat(body) => {
-                body.assignment.iter_mut().for_each(|assignment| {
+                if let Some(assignment) = &mut body.assignment {
                     assignment.topic_partitions.retain(|topic| {
                         access
                             .topic_name(topic.topic_id)
                             .is_none_or(|name| access.may_see_topic(name))
                     });
-                })
+                }
             }
             Response::OffsetFetch(body) => self.offsets(access, body),
             Response::CreateTopics(body) => {
@@ -105,15 +108,11 @@ impl Redaction {
                 body.cluster_authorized_operations =
                     cluster_operations(access, body.cluster_authorized_operations)
             }
-            Response::DescribeTopicPartitions(body) => body.topics.iter_mut().for_each(|topic| {
-                let name = topic.name.as_deref().unwrap_or_default();
-                if topic.error_code == TOPIC {
-                    // For the audit log.
-                    access.topic(Op::DESCRIBE, name);
+            Response::DescribeTopicPartitions(body) => {
+                for topic in &mut body.topics {
+                    described_topic(access, topic);
                 }
-                topic.topic_authorized_operations =
-                    access.operations(topic.topic_authorized_operations, ResourceType::TOPIC, name);
-            }),
+            }
             Response::ListTransactions(body) => {
                 body.transaction_states.retain(|txn| {
                     access.allows(
@@ -124,9 +123,9 @@ impl Redaction {
                 });
             }
             Response::DescribeTransactions(body) => {
-                body.transaction_states
-                    .iter_mut()
-                    .for_each(|txn| txn.topics.retain(|topic| access.may_see_topic(&topic.topic)));
+                for txn in &mut body.transaction_states {
+                    txn.topics.retain(|topic| access.may_see_topic(&topic.topic));
+                }
             }
             _ => {}
         }
@@ -199,6 +198,16 @@ fn consumer_group(access: &mut Access<'_>, group: &mut DescribedGroup) {
     };
 }
 
+fn described_topic(access: &mut Access<'_>, topic: &mut DescribeTopicPartitionsResponseTopic) {
+    let name = topic.name.as_deref().unwrap_or_default();
+    if topic.error_code == TOPIC {
+        // For the audit log.
+        access.topic(Op::DESCRIBE, name);
+    }
+    topic.topic_authorized_operations =
+        access.operations(topic.topic_authorized_operations, ResourceType::TOPIC, name);
+}
+
 fn share_group(access: &mut Access<'_>, group: &mut DescribedShareGroup) {
     let assigned = group.members.iter().flat_map(|member| &member.assignment.topic_partitions);
     if assigned
@@ -211,8 +220,8 @@ fn share_group(access: &mut Access<'_>, group: &mut DescribedShareGroup) {
             access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
         return;
     }
-    let (group_id, error_message) =
-        (std::mem::take(&mut group.group_id), Some(HIDDEN_TOPICS.to_owned()));
+    let group_id = std::mem::take(&mut group.group_id);
+    let error_message = Some(HIDDEN_TOPICS.to_owned());
     *group =
         DescribedShareGroup { group_id, error_code: TOPIC, error_message, ..Default::default() };
 }
@@ -233,8 +242,8 @@ fn streams_group(access: &mut Access<'_>, group: &mut DescribedStreamsGroup) {
             access.operations(group.authorized_operations, ResourceType::GROUP, &group.group_id);
         return;
     }
-    let (group_id, error_message) =
-        (std::mem::take(&mut group.group_id), Some(HIDDEN_TOPICS.to_owned()));
+    let group_id = std::mem::take(&mut group.group_id);
+    let error_message = Some(HIDDEN_TOPICS.to_owned());
     *group =
         DescribedStreamsGroup { group_id, error_code: TOPIC, error_message, ..Default::default() };
 }

@@ -235,8 +235,8 @@ impl ClientMetrics {
         id: Uuid,
     ) -> (&mut Instance, Requested) {
         let (name, version) = software(&self.software, client.conn);
-        let (address, port) =
-            (client.peer.ip().to_canonical().to_string(), client.peer.port().to_string());
+        let address = client.peer.ip().to_canonical().to_string();
+        let port = client.peer.port().to_string();
         let requested = self.subscriptions.requested(
             cx,
             image,

@@ -67,7 +67,9 @@ impl Rejected {
 
     /// Adds the errors to the response for the rest of the request.
     pub(super) fn add_to(self, response: &mut Response) {
-        self.responses.into_iter().for_each(|errors| requests::append(response, errors));
+        for errors in self.responses {
+            requests::append(response, errors);
+        }
     }
 }
 

@@ -316,7 +316,9 @@ impl FetchHandler {
         let PendingRead {
             fetch, mut partitions, oversized, has_omitted, empty, known_empty, ..
         } = self.reads.pending.remove(&token).expect("found above");
-        if let Some((at, region)) = oversized.filter(|_| !partitions.iter().any(has_records)) {
+        if let Some((at, region)) = oversized
+            && !partitions.iter().any(has_records)
+        {
             partitions[at].records = Some(Records(vec![Chunk::Region(region)]));
         }
         // Otherwise an empty partition would take the same share of every response, and the others
@@ -410,9 +412,9 @@ impl PendingRead {
                     ..locate
                 };
                 data.records.get_or_insert_default().0.push(Chunk::Region(located.region));
-                data.aborted_transactions
-                    .iter_mut()
-                    .for_each(|aborted| aborted.retain(|txn| txn.first_offset < located.next));
+                if let Some(aborted) = &mut data.aborted_transactions {
+                    aborted.retain(|txn| txn.first_offset < located.next);
+                }
                 return self.next_segment(logs.replicas, next, located.next).map(|op| (op, next));
             }
             Ok(Stored::Loaded(batches))

@@ -83,10 +83,9 @@ impl ProduceGate {
         if self.checking.remove(&conn)
             && let Some(request) = connections.resume(conn)
         {
-            check
-                .into_outcomes()
-                .into_iter()
-                .for_each(|(at, outcome)| request.batches[at] = outcome);
+            for (at, outcome) in check.into_outcomes() {
+                request.batches[at] = outcome;
+            }
         }
     }
 

@@ -72,8 +72,10 @@ impl ProduceHandler {
         origin: Origin,
         (body, batches): (&ProduceRequest, Vec<Submitted>),
     ) {
-        let (token, mut pending, mut batches, mut appended) =
-            (origin.token, PendingProduce::default(), batches.into_iter(), Vec::new());
+        let token = origin.token;
+        let mut pending = PendingProduce::default();
+        let mut batches = batches.into_iter();
+        let mut appended = Vec::new();
         self.gate.on_handled(cx, token.conn);
         for topic in &body.topic_data {
             pending.topics.push((topic.name.clone(), topic.topic_id, topic.partition_data.len()));
@@ -266,7 +268,9 @@ impl Target {
         let (partition, start) = match checked {
             Ok(found) => found,
             Err(refused) => {
-                if let Some(id) = self.id.filter(|_| TEMPORARY.contains(&refused.code)) {
+                if let Some(id) = self.id
+                    && TEMPORARY.contains(&refused.code)
+                {
                     replicas.expect_retries(id);
                 }
                 return Err(refused);
@@ -277,7 +281,9 @@ impl Target {
         let batch =
             submitted?.complete(Rules { config: &partition.config, wall: cx.wall() }, start)?;
         check_size(&batch, &partition.config)?;
-        if let Some(log) = partition.open_log().filter(|_| batch.header().is_transactional()) {
+        if let Some(log) = partition.open_log()
+            && batch.header().is_transactional()
+        {
             transactional::check(verifier, conn, self.version, id, log, batch.header())?;
         }
         // All clients retry this error, and know that the batch was not written. librdkafka fails a
@@ -338,10 +344,8 @@ impl Target {
             probe!("too few replicas are in sync for acks=all");
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
-        let (header, start) = (
-            candidate.batch.header(),
-            replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN),
-        );
+        let header = candidate.batch.header();
+        let start = replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN);
         // KIP-110. A finished batch may have been recompressed by the broker.
         if self.version < 7
             && header.compression() == Some(Compression::Zstd)
@@ -480,9 +484,9 @@ pub(super) fn remove_duplicate_partitions(body: &mut ProduceRequest, batches: &m
     }
     probe!("a produce request names a partition twice");
     let mut keep = is_last.iter().rev();
-    body.topic_data
-        .iter_mut()
-        .for_each(|topic| topic.partition_data.retain(|_| keep.next() == Some(&true)));
+    for topic in &mut body.topic_data {
+        topic.partition_data.retain(|_| keep.next() == Some(&true));
+    }
     body.topic_data.retain(|topic| !topic.partition_data.is_empty());
     let mut keep = is_last.iter().rev();
     batches.retain(|_| keep.next() == Some(&true));

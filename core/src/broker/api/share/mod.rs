@@ -104,10 +104,8 @@ impl ShareHandler {
         request: ShareRequest,
     ) {
         let settings = self.config.of(with.image().set_for(&request.group));
-        let (reply, restricted) = (
-            Reply { api: request.api, error: ErrorCode::NONE, lock_ms: settings.lock_ms },
-            restricted.cloned(),
-        );
+        let reply = Reply { api: request.api, error: ErrorCode::NONE, lock_ms: settings.lock_ms };
+        let restricted = restricted.cloned();
         let mut pending = Pending {
             demand: None,
             restricted,
@@ -178,9 +176,13 @@ impl ShareHandler {
         }
         let key = |id| ShareKey { id, group: request.group.clone() };
         let (added, removed) = self.sessions.update(holder, request);
-        added.into_iter().for_each(|id| self.partitions.join(key(id), holder, settings));
+        for id in added {
+            self.partitions.join(key(id), holder, settings);
+        }
         // The member can still acknowledge the records that it holds.
-        removed.into_iter().for_each(|id| self.partitions.leave(with, &key(id), holder, false));
+        for id in removed {
+            self.partitions.leave(with, &key(id), holder, false);
+        }
     }
 
     fn close_session(&mut self, with: &mut Components<'_>, holder: Holder) {
@@ -322,10 +324,9 @@ impl ShareHandler {
     pub(crate) fn on_closed(&mut self, with: &mut Components<'_>, conn: ConnId) {
         self.pending.extract_if(tokens_of(conn), |_, _| true).for_each(drop);
         self.waits.remove_connection(conn);
-        self.sessions
-            .of_connection(conn)
-            .into_iter()
-            .for_each(|holder| self.close_session(with, holder));
+        for holder in self.sessions.of_connection(conn) {
+            self.close_session(with, holder);
+        }
     }
 
     /// The connection of each request and session that it holds.

@@ -129,9 +129,9 @@ impl ShareOffsetsHandler {
     }
 
     pub(crate) fn on_closed(&mut self, persister: &mut Persister, conn: ConnId) {
-        self.pending
-            .extract_if(tokens_of(conn), |_, _| true)
-            .for_each(|(token, _)| persister.cancel(&Requester::Describe(token)));
+        for (token, _) in self.pending.extract_if(tokens_of(conn), |_, _| true) {
+            persister.cancel(&Requester::Describe(token));
+        }
     }
 
     /// The connection of each request that it holds.

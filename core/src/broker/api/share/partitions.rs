@@ -271,9 +271,9 @@ impl SharePartitions {
         if with.replicas.leader(key.id).is_some() {
             outcome = outcome.and_then(|stored| with.replicas.verify_loaded(key.id, stored));
         }
-        outcome.as_ref().err().into_iter().for_each(|fault| {
-            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault)
-        });
+        if let Err(fault) = &outcome {
+            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault);
+        }
         let Some(Entry { phase: Phase::Active(active), settings, .. }) =
             self.entries.get_mut(&key).filter(|entry| entry.load() == Some(load))
         else {
@@ -371,9 +371,9 @@ impl SharePartitions {
         let Some((key, load, Purpose::FindStart(epoch, end))) = self.reads.take(ticket) else {
             return;
         };
-        outcome.as_ref().err().into_iter().for_each(|fault| {
-            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault)
-        });
+        if let Err(fault) = &outcome {
+            with.replicas.on_read_fault(with.cx, with.metadata.image(), key.id, fault);
+        }
         let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.load() == Some(load))
         else {
             return;
@@ -470,10 +470,9 @@ impl SharePartitions {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let (mut expiry, mut records, mut is_writing) = (None, 0, false);
         if let Phase::Active(active) = &mut entry.phase {
-            active
-                .next_write()
-                .into_iter()
-                .for_each(|state| submit(with, key, StateOp::Write(state)));
+            if let Some(state) = active.next_write() {
+                submit(with, key, StateOp::Write(state));
+            }
             (expiry, records, is_writing) = (
                 active.window.first_expiry(),
                 active.window.record_count(),

@@ -66,8 +66,9 @@ impl Read {
     }
 
     pub(super) fn operation(&self, leader: &Leader, demand: &Demand) -> StoreOp {
-        let (log, from, loads) =
-            (leader.log.id(), self.from, self.is_compacted || !self.aborted.is_empty());
+        let log = leader.log.id();
+        let from = self.from;
+        let loads = self.is_compacted || !self.aborted.is_empty();
         let limit = demand.bytes.min(if loads { LOADED_BYTES_MAX } else { u64::MAX });
         let (until, max_bytes) = if self.is_single {
             (self.until, 1)

@@ -143,8 +143,9 @@ impl Reply {
         partitions: SortedMap<PartitionId, PartitionData>,
     ) -> Response {
         let message = |code: ErrorCode| (!code.is_none()).then(|| code.message().to_owned());
-        let (error_code, error_message, acquisition_lock_timeout_ms) =
-            (self.error, message(self.error), if self.error.is_none() { self.lock_ms } else { 0 });
+        let error_code = self.error;
+        let error_message = message(self.error);
+        let acquisition_lock_timeout_ms = if self.error.is_none() { self.lock_ms } else { 0 };
         let mut responses: Vec<ShareFetchableTopicResponse> = Vec::new();
         for (id, mut data) in partitions {
             (data.error_message, data.acknowledge_error_message) =

@@ -162,7 +162,9 @@ impl Sessions {
     }
 
     pub(super) fn set_waiting(&mut self, holder: Holder, token: Token) {
-        self.all.get_mut(&holder).into_iter().for_each(|session| session.waiting = Some(token));
+        if let Some(session) = self.all.get_mut(&holder) {
+            session.waiting = Some(token);
+        }
     }
 
     /// Queues a partition behind the others. Returns the fetch to wake.

@@ -94,9 +94,9 @@ mod tests {
     #[test]
     fn the_number_of_buckets_and_the_throttle_time_are_bounded() {
         let mut buckets = Buckets::default();
-        (0..BUCKETS_MAX + 100).for_each(|client| {
-            buckets.charge(Instant(0), &Meter::new(client, 1e-300, SECOND), 1e300)
-        });
+        for client in 0..BUCKETS_MAX + 100 {
+            buckets.charge(Instant(0), &Meter::new(client, 1e-300, SECOND), 1e300);
+        }
         assert_eq!(buckets.spent_until.len(), BUCKETS_MAX + 1);
         assert_eq!(buckets.delay(Instant(0), &Meter::new("new", 1.0, SECOND)), DELAY_MAX);
         buckets.charge(Instant(0).after(2 * DELAY_MAX), &Meter::new("new", 1.0, SECOND), 1.0);

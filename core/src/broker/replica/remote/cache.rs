@@ -320,12 +320,12 @@ impl BlockCache {
     ) {
         if let Some((key, _)) = self.find(id, true, offset) {
             // A slow client must not keep others waiting.
-            return self
-                .entries
-                .get_mut(&key)
-                .filter(|_| self.queue.is_empty())
-                .into_iter()
-                .for_each(|entry| entry.keep(cx.now()));
+            if self.queue.is_empty()
+                && let Some(entry) = self.entries.get_mut(&key)
+            {
+                entry.keep(cx.now());
+            }
+            return;
         }
         let (key, entry) = match self
             .index(id, segment)
@@ -526,8 +526,9 @@ impl BlockCache {
             }
         }
         self.start_queued(cx);
-        if let Some(depth) =
-            depth.filter(|_| self.queue.is_empty() && !self.paused.contains_key(&partition.0))
+        if let Some(depth) = depth
+            && self.queue.is_empty()
+            && !self.paused.contains_key(&partition.0)
         {
             let share = self.divide_read_ahead(cx.now(), partition.0, ahead.start);
             self.read_ahead(cx, partition, manifest, ahead, depth.min(share));
@@ -592,10 +593,9 @@ impl BlockCache {
         depth: u64,
     ) {
         let kept = self.entries.values().filter(|entry| entry.is_held(cx.now()));
-        let (mut room, mut left) = (
-            self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum()),
-            depth,
-        );
+        let mut room =
+            self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum());
+        let mut left = depth;
         let run_bytes = depth.min(RUN) * self.block_bytes;
         // Blocks after a missing index are not requested: they would count as those of another
         // client.

@@ -121,10 +121,9 @@ impl ReplicaManager {
         for change in changes {
             if let Change::Configured { resource } = change {
                 has_new_defaults |= resource.kind == ResourceKind::Broker;
-                Some(resource)
-                    .filter(|it| it.kind == ResourceKind::Topic)
-                    .into_iter()
-                    .for_each(|it| configure(&mut remote.topics, &it.name));
+                if resource.kind == ResourceKind::Topic {
+                    configure(&mut remote.topics, &resource.name);
+                }
             } else if let Change::TopicDeleted { topic, .. } = change {
                 remote.topics.remove(topic);
             }
@@ -243,7 +242,9 @@ impl ReplicaManager {
         id: PartitionId,
         epoch: LeaderEpoch,
     ) {
-        self.remote.logs.get_mut(&id).into_iter().for_each(|log| log.verified_in = Some(epoch));
+        if let Some(log) = self.remote.logs.get_mut(&id) {
+            log.verified_in = Some(epoch);
+        }
         self.update_role(cx, image, id);
     }
 
@@ -358,11 +359,9 @@ impl ReplicaManager {
 
     pub(super) fn on_remote_timer(&mut self, cx: &mut Context) {
         if self.remote.recheck_at.take_if(|at| *at <= cx.now()).is_some() {
-            self.remote
-                .cache
-                .recheck(cx)
-                .into_iter()
-                .for_each(|id| self.wake_remote_readers(cx, id));
+            for id in self.remote.cache.recheck(cx) {
+                self.wake_remote_readers(cx, id);
+            }
             self.resume_searches(cx, None);
             self.remote.schedule_recheck(cx);
         }

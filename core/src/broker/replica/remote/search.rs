@@ -102,7 +102,9 @@ impl ReplicaManager {
             .waiting
             .extract_if(.., |search| id.is_none_or(|id| id == search.id))
             .collect();
-        resumed.into_iter().for_each(|search| self.continue_search(cx, search));
+        for search in resumed {
+            self.continue_search(cx, search);
+        }
     }
 
     fn continue_search(&mut self, cx: &mut Context, mut search: Search) {
@@ -156,12 +158,10 @@ impl ReplicaManager {
         let Some(&segment) = found else { return Next::Skip(log.start()) };
         let (from, dir) = (from.max(segment.base), remote.dir);
         if let Some(block) = self.remote.cache.block(id, from) {
-            let (found, end) = (
-                block
-                    .batches(from, Offset(i64::MAX))
-                    .find(|batch| batch.header().max_timestamp >= time),
-                block.end,
-            );
+            let found = block
+                .batches(from, Offset(i64::MAX))
+                .find(|batch| batch.header().max_timestamp >= time);
+            let end = block.end;
             self.remote.cache.release(cx, id, true, from);
             let Some(batch) = found else { return Next::Skip(end) };
             probe!("a search by timestamp reads the bucket");
