@@ -370,7 +370,6 @@ impl Authentication {
     fn apply_step(&mut self, cx: &mut Context, origin: Origin, attempt: Attempt, step: Step) {
         let (conn, mechanism) = (origin.token.conn, attempt.mechanism);
         let session = self.sessions.get_mut(&conn).expect("the caller has found it");
-
         match step {
             Step::Challenge { message, next } => {
                 // Not every client acknowledges the error.

@@ -40,11 +40,10 @@ impl ConfigWarnings {
                 Some(Class::Ignored | Class::Refused) => Some("klamm does not use this key"),
                 None => Some("unknown configuration key"),
             };
-            let Some(reason) = reason
-                .filter(|_| self.logged.len() < WARNINGS_MAX && self.logged.insert(name.clone()))
-            else {
+            let Some(reason) = reason else { continue };
+            if self.logged.len() >= WARNINGS_MAX || !self.logged.insert(name.clone()) {
                 continue;
-            };
+            }
             let owner = match (resource.kind == ResourceKind::Broker, resource.name.as_str()) {
                 (true, "") => "all brokers".to_owned(),
                 (true, id) => format!("broker {id}"),

@@ -435,7 +435,7 @@ impl ReplicaManager {
             if self.awaits_local_search(ticket) {
                 return self.on_local_search(cx, ticket, outcome);
             }
-            for event in self.storage.on_stored(cx, ticket, outcome) {
+            if let Some(event) = self.storage.on_stored(cx, ticket, outcome) {
                 self.on_storage_event(cx, image, event);
             }
             return;

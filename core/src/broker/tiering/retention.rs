@@ -38,7 +38,6 @@ pub(super) fn expire(
     else {
         return;
     };
-
     let before = replicas.log_start(id, &leader.log).unwrap_or_default();
     let start = match replicas.manifest(id).filter(|_| writer.has_compared) {
         Some(manifest) => {

@@ -72,7 +72,6 @@ impl Tiering {
             let Some(offsets) = writer.next_upload(cx, &self.config, replicas, id) else {
                 continue;
             };
-
             writer.is_loading = true;
             let attempt = Attempt { id, number: writer.attempt };
             let builder = SegmentBuilder::new(offsets.start, self.config.block_bytes());
@@ -209,7 +208,6 @@ impl Tiering {
                     *is_complete |= segment.name == put.name;
                 }
             }
-
             Err(fault) => {
                 let why = format!("cannot write {}: {fault}", writer.dir.segment(put.name));
                 guard!(UploadAwaitedForever, self.fail(cx, replicas, put.attempt.id, &why));

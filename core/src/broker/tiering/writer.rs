@@ -85,7 +85,6 @@ pub(super) struct Writer {
     pub(super) error: String,
     /// Since the last commit that made progress.
     pub(super) failures: u32,
-
     pub(super) not_before: Instant,
 }
 
@@ -124,7 +123,6 @@ impl Writer {
             gap: None,
             error: String::new(),
             failures: 0,
-
             not_before: Instant::default(),
         }
     }

@@ -11,7 +11,6 @@ use super::super::events::ReplicaEvent;
 use crate::broker::context::Context;
 use klamm_config::remote::RemoteTopicId;
 use klamm_log::log::Log;
-use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
