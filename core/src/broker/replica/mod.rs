@@ -473,10 +473,10 @@ impl ReplicaManager {
                 }
             }
             Operation::SaveEpochs { id, dir, life } => {
-                if self.is_current(id, life) {
-                    if let Some(log) = self.table.log_mut(id) {
-                        log.epochs_saved(outcome.is_ok());
-                    }
+                if self.is_current(id, life)
+                    && let Some(log) = self.table.log_mut(id)
+                {
+                    log.epochs_saved(outcome.is_ok());
                 }
                 self.on_epoch_save_ended(cx, dir);
             }
