@@ -10,8 +10,8 @@ use super::{Caller, Coordinator, Mark, Slot};
 use bytes::Bytes;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionIndex;
-use klamm_protocol::mutant;
 use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
@@ -135,7 +135,7 @@ impl Coordinator {
     fn delete_group(&mut self, now: Now, group: &str) -> Result<(), ErrorCode> {
         let at = self.ready(group)?;
         let entry = self.group_entry(at, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
-        if !entry.group.is_empty() && !mutant!(LivingDeleted) {
+        if guard!(LivingDeleted, !entry.group.is_empty()) {
             return Err(ErrorCode::NON_EMPTY_GROUP);
         }
         if entry.share().is_some() {

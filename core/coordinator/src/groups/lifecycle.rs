@@ -12,12 +12,12 @@ use klamm_config::limits::Limit;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
+use klamm_protocol::probe;
 use klamm_protocol::time::{Now, Timestamp};
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use klamm_protocol::wire::record::{Payload, Records};
 use klamm_protocol::wire::records::marker::Marker;
-use klamm_protocol::{mutant, probe};
 use std::time::Duration;
 
 /// The maximum size of one batch's records when they are read back. This coordinator writes them
@@ -409,7 +409,6 @@ impl Loading {
             Some(event) if header.is_transactional() => {
                 self.shard.add_pending(header.producer_id, event, Mark::LOADED)
             }
-            Some(Event::Offset { value: None, .. }) if mutant!(OffsetTombstoneUnloaded) => {}
             Some(event) => self.shard.replay_loaded(&event),
             None => {}
         }

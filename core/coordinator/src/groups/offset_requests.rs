@@ -23,7 +23,7 @@ use klamm_protocol::wire::api::offset_fetch::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 
 /// How much the offsets accepted so far in one request grow their group.
 #[derive(Default)]
@@ -245,7 +245,7 @@ impl Coordinator {
         topics: &dyn Topics,
     ) {
         let version = caller.version;
-        let require_stable = body.require_stable && !mutant!(PendingOffsetRead);
+        let require_stable = guard!(PendingOffsetRead, body.require_stable);
         let asked = if version >= 8 {
             body.groups
         } else {
@@ -264,18 +264,7 @@ impl Coordinator {
                     topics,
                 ),
                 Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
-                Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) if mutant!(LoadNotFinished) => {
-                    OffsetFetchResponseGroup {
-                        group_id: group.group_id,
-                        error_code: ErrorCode::NONE,
-                        topics: refuse_all(group.topics),
-                    }
-                }
-                Err(error_code) => OffsetFetchResponseGroup {
-                    group_id: group.group_id,
-                    error_code,
-                    topics: refuse_all(group.topics),
-                },
+                Err(code) => failed_group(group, code),
             });
         }
         let answer = if version >= 8 {
@@ -566,14 +555,17 @@ fn to_batched_request(
     OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() }
 }
 
-/// The requested partitions without offsets. Version 1 reports errors per partition.
-fn refuse_all(topics: Option<Vec<OffsetFetchRequestTopics>>) -> Vec<OffsetFetchResponseTopics> {
+/// The error response for a group. It lists the requested partitions without offsets, because
+/// version 1 reports errors per partition.
+fn failed_group(group: OffsetFetchRequestGroup, code: ErrorCode) -> OffsetFetchResponseGroup {
+    mutant!(LoadNotFinished, let code = if code.0 == 14 { ErrorCode::NONE } else { code });
     let topic = |topic: OffsetFetchRequestTopics| OffsetFetchResponseTopics {
         name: topic.name,
         topic_id: topic.topic_id,
         partitions: topic.partition_indexes.into_iter().map(no_offset).collect(),
     };
-    topics.unwrap_or_default().into_iter().map(topic).collect()
+    let topics = group.topics.unwrap_or_default().into_iter().map(topic).collect();
+    OffsetFetchResponseGroup { group_id: group.group_id, error_code: code, topics }
 }
 
 fn batched_response(mut groups: Vec<OffsetFetchResponseGroup>) -> OffsetFetchResponse {

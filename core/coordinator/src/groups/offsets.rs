@@ -4,8 +4,8 @@ use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
 use super::entry::AnyGroup;
 use super::group::Age;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -170,11 +170,10 @@ impl Offsets {
         // (KAFKA-8069, KAFKA-13636).
         let Some(age) = age else { return Vec::new() };
         let mut expired = Vec::new();
-        let read = group.subscribed_among(self.topics.keys().map(String::as_str).collect());
-        for (topic, partitions) in self
-            .topics
-            .iter()
-            .filter(|(topic, _)| mutant!(OffsetsExpireLive) || !read.contains(topic.as_str()))
+        let names = self.topics.keys().map(String::as_str).collect();
+        let read = guard!(OffsetsExpireLive, group.subscribed_among(names));
+        for (topic, partitions) in
+            self.topics.iter().filter(|(topic, _)| !read.contains(topic.as_str()))
         {
             let gone = partitions
                 .iter()

@@ -10,7 +10,7 @@ use super::records::Event;
 use super::share::ShareChange;
 use super::streams::StreamsChange;
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::ProducerId;
+use klamm_protocol::id::{PartitionIndex, ProducerId};
 use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Timestamp};
 
@@ -140,11 +140,17 @@ impl Shard {
                 entry.mark_used();
             }
             Event::Offset { group, topic, partition, value: None } => {
-                let Some(entry) = self.groups.get_mut(group) else { return };
-                entry.offsets.set(topic, *partition, None);
-                entry.last_append = mark;
+                self.delete_offset(group, topic, *partition, mark)
             }
         }
+    }
+
+    fn delete_offset(&mut self, group: &str, topic: &str, partition: PartitionIndex, mark: Mark) {
+        let entry = self.groups.get_mut(group);
+        mutant!(OffsetTombstoneUnloaded, let entry = entry.filter(|_| mark != Mark::LOADED));
+        let Some(entry) = entry else { return };
+        entry.offsets.set(topic, partition, None);
+        entry.last_append = mark;
     }
 
     fn consumer(&mut self, group: &str) -> Option<&mut consumer::Group> {
@@ -209,16 +215,15 @@ impl Shard {
     }
 
     fn replay_streams_change(&mut self, group: &str, change: &StreamsChange, mark: Mark) {
-        if self.groups.get(group).and_then(GroupEntry::streams).is_none() {
-            // In a compacted log the offsets may come first, and have created a classic group
-            // (KAFKA-20254).
-            if change.is_tombstone()
-                || (mutant!(StreamsAfterOffsetsUnloaded)
-                    && mark == Mark::LOADED
-                    && self.groups.contains_key(group))
-            {
+        let entry = self.groups.get(group);
+        let skip = change.is_tombstone();
+        mutant!(StreamsAfterOffsetsUnloaded, let skip = skip || (mark.0 == 0 && entry.is_some()));
+        if entry.and_then(GroupEntry::streams).is_none() {
+            if skip {
                 return;
             }
+            // In a compacted log the offsets may come first, and have created a classic group
+            // (KAFKA-20254).
             self.group_or_new(group, Timestamp::NONE).group = AnyGroup::Streams(Box::default());
         }
         let entry = self.group_or_new(group, Timestamp::NONE);

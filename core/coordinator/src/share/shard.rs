@@ -10,7 +10,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::records::share::{
     ShareSnapshotKey, ShareSnapshotValue, ShareStateRecord, ShareUpdateValue,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 
 /// Estimated memory of a share partition without its group id and batches, and of one batch.
 const ENTRY_BYTES: usize = 256;
@@ -107,10 +107,8 @@ impl Shard {
                 let entry = fence(entry, new.leader_epoch)?;
                 // A group that is deleted and created again repeats its state epochs. Its leader
                 // has then not read the new state.
-                if new.epoch != -1
-                    && (new.epoch != entry.state.epoch
-                        || !(entry.is_used || mutant!(ShareWriteUnread)))
-                {
+                let was_read = required!(ShareWriteUnread, entry.is_used);
+                if new.epoch != -1 && (new.epoch != entry.state.epoch || !was_read) {
                     probe!("a write of share state from before a reset is fenced");
                     return Err(ErrorCode::FENCED_STATE_EPOCH);
                 }

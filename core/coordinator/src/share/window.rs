@@ -20,7 +20,7 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 use klamm_protocol::wire::api::write_share_group_state::StateBatch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -109,17 +109,9 @@ pub struct Window {
 
 impl Window {
     pub fn new(start: Offset, stored: &[StateBatch]) -> Self {
-        let mut stored = state::merge(
-            stored
-                .iter()
-                .filter(|it| it.delivery_state == AVAILABLE || !mutant!(ShareLoadForgetsAcks)),
-            start,
-        );
-        if mutant!(ShareLoadSkipsGaps)
-            && let Some(first) = stored.first_mut()
-        {
-            first.first_offset = start;
-        }
+        let mut stored = state::merge(stored.iter(), start);
+        mutant!(ShareLoadForgetsAcks, stored.retain(|it| it.delivery_state == AVAILABLE));
+        mutant!(ShareLoadSkipsGaps, _ = stored.first_mut().map(|it| it.first_offset = start));
         Self {
             start,
             records: VecDeque::new(),
@@ -257,9 +249,7 @@ impl Window {
             }
             let index = self.index(offset);
             let record = &mut self.records[index];
-            if record.status != Status::Available
-                && !(record.status == Status::Acquired && mutant!(ShareLockIgnored))
-            {
+            if record.is_complete() || guard!(ShareLockIgnored, record.status == Status::Acquired) {
                 continue;
             }
             if !acquisition.admits(record, settings) {
@@ -406,18 +396,12 @@ impl Window {
     /// Releases the records of a session that has ended. That counts as a delivery, so a record
     /// that crashes its consumer reaches its limit.
     pub fn release_all(&mut self, settings: &ShareSettings, holder: Holder) {
-        let is_other = |record: &Record| {
-            mutant!(ShareReleaseStopsEarly)
-                && record.status == Status::Acquired
-                && record.holder != holder
-        };
-        for record in self
-            .records
-            .iter_mut()
-            .take_while(|record| !is_other(record))
-            .filter(|record| record.is_held_by(holder))
-        {
-            record.deliveries -= u8::from(mutant!(ShareCloseUncounted));
+        for record in self.records.iter_mut().filter(|record| record.status == Status::Acquired) {
+            if record.holder != holder {
+                mutant!(ShareReleaseStopsEarly, break);
+                continue;
+            }
+            mutant!(ShareCloseUncounted, record.deliveries -= 1);
             record.release(settings);
             self.changes += 1;
         }
@@ -531,7 +515,7 @@ impl Acquisition {
     /// batch (KAFKA-17541).
     fn admits(&mut self, record: &Record, settings: &ShareSettings) -> bool {
         let threshold = settings.deliveries_max.div_ceil(2).max(2);
-        let is_suspect = record.deliveries >= threshold && !mutant!(ShareBatchPoisoned);
+        let is_suspect = guard!(ShareBatchPoisoned, record.deliveries >= threshold);
         let is_last = is_suspect && record.deliveries.saturating_add(1) >= settings.deliveries_max;
         if self.count == 0 && is_suspect {
             let halved = record

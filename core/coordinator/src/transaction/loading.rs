@@ -78,9 +78,8 @@ impl TransactionCoordinator {
         for (id, status) in open {
             if status == Status::Ongoing {
                 probe!("a new coordinator takes over an ongoing transaction");
-            } else if mutant!(PreparedNotResumed) {
-                continue;
             } else {
+                mutant!(PreparedNotResumed, continue);
                 probe!("a new coordinator completes a decided transaction");
             }
             self.schedule(now, at, &id);

@@ -247,6 +247,10 @@ impl TransactionCoordinator {
         self.shards.get(&at)?.get(id)
     }
 
+    fn entry_mut(&mut self, at: PartitionIndex, id: &str) -> Option<&mut Entry> {
+        self.shards.get_mut(&at)?.get_mut(id)
+    }
+
     fn shard(&mut self, at: PartitionIndex) -> &mut Shard {
         self.shards.get_mut(&at).expect("the shard is loaded")
     }
@@ -304,15 +308,15 @@ impl TransactionCoordinator {
                     u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0),
                 ));
                 self.timers.insert((timeout, Timer::Transaction(at, id.clone())));
-                self.shard(at).set_timeout(id, Some(timeout));
+                self.entry_mut(at, id).expect("the id exists").timeout = Some(timeout);
             }
             (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, Some(timeout)) => {
                 self.timers.remove(&(timeout, Timer::Transaction(at, id.clone())));
-                self.shard(at).set_timeout(id, None);
+                self.entry_mut(at, id).expect("the id exists").timeout = None;
             }
         }
         if matches!(status, Status::Prepare { .. }) {
-            let mark = if mutant!(MarkersBeforeCommit) { Mark::LOADED } else { mark };
+            mutant!(MarkersBeforeCommit, let mark = Mark::LOADED);
             self.shard(at).waits.insert((mark, AfterCommit::WriteMarkers(id.clone())));
         }
     }

@@ -167,25 +167,16 @@ impl TransactionCoordinator {
     }
 
     pub(super) fn time_out(&mut self, number: u64) {
-        let waiter = self.take(number);
-        if mutant!(FenceAppendFailed)
-            && let Some(mut entry) = self.entry(waiter.shard, &waiter.id).cloned()
-        {
-            let is_aborting = matches!(&waiter.stage, Stage::Blocked(Operation::Init { current, .. }) if *current == entry.txn.retrying);
-            let is_writing = matches!(waiter.stage, Stage::Held(_, Ok(Reply::Producer(_))))
-                && entry.txn.status == super::Status::Empty;
-            if (is_aborting || is_writing) && entry.txn.retrying.take().is_some() {
-                self.shard(waiter.shard).insert(waiter.id.clone(), entry);
-            }
-        }
-        let code = match waiter.stage {
+        let Waiter { part, shard: at, id, stage, .. } = self.take(number);
+        mutant!(FenceAppendFailed, _ = self.entry_mut(at, &id).map(|it| it.txn.retrying = None));
+        let code = match stage {
             Stage::Blocked(_) => ErrorCode::CONCURRENT_TRANSACTIONS,
             Stage::Held(..) => {
                 probe!("the state of a transaction is not committed in time");
                 ErrorCode::COORDINATOR_NOT_AVAILABLE
             }
         };
-        self.events.push_back(Event::Completed(waiter.part, Err(code)));
+        self.events.push_back(Event::Completed(part, Err(code)));
     }
 
     pub(super) fn fail_waiters(&mut self, at: PartitionIndex) {

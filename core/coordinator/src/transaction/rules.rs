@@ -5,7 +5,7 @@ use super::state::{Partitions, Producer, Status, Transaction};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ProducerEpoch, ProducerId};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 
 /// A request about one transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,17 +124,19 @@ impl Rules<'_> {
         if !is_retry && current.is_some_and(|current| current != txn.producer) {
             return Err(ErrorCode::PRODUCER_FENCED);
         }
-        match txn.status {
-            Status::Prepare { .. } => return WAIT,
-            Status::Ongoing if is_retry => return Err(ErrorCode::PRODUCER_FENCED),
-            Status::Ongoing if !mutant!(InitPidNoAbort) => {
-                probe!("a new producer instance aborts the transaction of its predecessor");
-                return Ok(Step {
-                    write: Some(Transaction { retrying: current, ..self.fence(txn) }),
-                    reply: None,
-                });
-            }
-            Status::Empty | Status::Ongoing | Status::Complete { .. } => {}
+        if matches!(txn.status, Status::Prepare { .. }) {
+            return WAIT;
+        }
+        let is_ongoing = txn.status == Status::Ongoing;
+        if is_ongoing && is_retry {
+            return Err(ErrorCode::PRODUCER_FENCED);
+        }
+        if guard!(InitPidNoAbort, is_ongoing) {
+            probe!("a new producer instance aborts the transaction of its predecessor");
+            return Ok(Step {
+                write: Some(Transaction { retrying: current, ..self.fence(txn) }),
+                reply: None,
+            });
         }
         let mut producer = if is_retry { txn.producer } else { txn.producer.bumped() };
         let mut previous_id = txn.previous_id;
@@ -178,15 +180,13 @@ impl Rules<'_> {
             return WAIT;
         }
         check_producer(txn, producer)?;
-        if is_completing && !mutant!(Tv2CompleteRace) {
-            return WAIT;
-        }
         let missing = missing(txn, partitions);
-        if txn.is_open() && missing.is_empty() {
-            return reply(Reply::Missing(missing));
-        }
+        mutant!(Tv2CompleteRace, let is_completing = is_completing && !missing.is_empty());
         if is_completing {
             return WAIT;
+        }
+        if txn.is_open() && missing.is_empty() {
+            return reply(Reply::Missing(missing));
         }
         let started = if txn.status == Status::Ongoing { txn.started } else { self.wall };
         let mut next = Transaction { status: Status::Ongoing, started, is_v2, ..txn.clone() };
@@ -210,6 +210,7 @@ impl Rules<'_> {
         // If the last transaction did not bump the epoch, a new instance did, and this is its
         // predecessor.
         let is_retry = txn.is_v2 && (has_rotated || producer.bumped() == txn.producer);
+        mutant!(LateEndTxn, let producer = if is_retry { txn.producer } else { producer });
         match txn.status {
             Status::Prepare { is_commit: decided } | Status::Complete { is_commit: decided }
                 if is_retry =>
@@ -228,7 +229,6 @@ impl Rules<'_> {
             Status::Prepare { .. } if producer == txn.producer || producer.id == txn.next_id => {
                 return WAIT;
             }
-            Status::Ongoing if is_retry && mutant!(LateEndTxn) => {}
             Status::Empty | Status::Ongoing | Status::Prepare { .. } | Status::Complete { .. } => {
                 check_producer(txn, producer)?
             }

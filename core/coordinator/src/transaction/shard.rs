@@ -78,10 +78,9 @@ impl Shard {
             self.entries.insert(id.clone(), entry).map_or(0, |before| before.txn.bytes(&id));
     }
 
-    pub(super) fn set_timeout(&mut self, id: &str, timeout: Option<Instant>) {
-        if let Some(entry) = self.entries.get_mut(id) {
-            entry.timeout = timeout;
-        }
+    /// The caller must change neither the status nor the size of the transaction.
+    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Entry> {
+        self.entries.get_mut(id)
     }
 
     pub(super) fn remove(&mut self, id: &str, mark: Mark) {

@@ -14,7 +14,7 @@ use crate::groups::Client;
 use crate::groups::group::MemberId;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::collections::BTreeSet;
 
 /// A heartbeat. A field that is `None` has not changed since the previous one.
@@ -220,8 +220,8 @@ impl Group {
             heartbeat.epoch != 0 && heartbeat.owned.as_ref() == Some(&parts(&current.assigned));
         let is_unacknowledged = current.assigned != before.assigned
             || (self.unacknowledged.contains(&heartbeat.member) && !has_acknowledged);
-        let is_repeated = (is_unacknowledged || self.assignment_unsent.contains(&heartbeat.member))
-            && !mutant!(ToldOnce);
+        let is_unsent = self.assignment_unsent.contains(&heartbeat.member);
+        let is_repeated = guard!(ToldOnce, is_unacknowledged || is_unsent);
         let must_send = heartbeat.is_full() || current.assigned != before.assigned || is_repeated;
         let assignment = must_send.then(|| parts(&current.assigned));
         HeartbeatResult {
@@ -261,10 +261,10 @@ impl Group {
             validate_epoch(held, heartbeat)?;
             return Ok(plain(held));
         }
-        if held.current.epoch == STATIC_LEAVE_EPOCH
-            || held.subscription.classic.is_some()
-            || (mutant!(UnreleasedReplaced) && *holder != heartbeat.member)
-        {
+        let is_released =
+            held.current.epoch == STATIC_LEAVE_EPOCH || held.subscription.classic.is_some();
+        mutant!(UnreleasedReplaced, let is_released = is_released || *holder != heartbeat.member);
+        if is_released {
             return Ok(self.replace(holder, held, &heartbeat.member));
         }
         if *holder == heartbeat.member {
@@ -396,16 +396,12 @@ impl Group {
         is_free: &dyn Fn(Uuid, PartitionIndex) -> bool,
     ) -> Result<Current, Refused> {
         let none = PartitionSet::new();
+        let has_joined = current.epoch > 0 && current.progress != Progress::Unknown;
         let owned = match heartbeat.epoch {
             _ if heartbeat.classic.is_some() => heartbeat.owned.as_ref(),
             // This join may be a delayed one whose sender has already joined with another. Only a
             // heartbeat with an epoch confirms a revocation.
-            0 if current.epoch > 0
-                && current.progress != Progress::Unknown
-                && !mutant!(LateJoinRevokes) =>
-            {
-                None
-            }
+            0 if guard!(LateJoinRevokes, has_joined) => None,
             // A joining member owns nothing, whatever the request contains.
             0 => Some(&none),
             _ => heartbeat.owned.as_ref(),

@@ -49,7 +49,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::probe::IS_SIMULATED;
 use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -234,8 +234,9 @@ impl Group {
         epoch: i32,
         version: i16,
     ) -> Result<(), ErrorCode> {
+        mutant!(StaleEpochCommit, return Ok(()));
         // Admin tools may commit when they cannot overwrite a member's progress.
-        if (epoch < 0 && self.members.is_empty()) || mutant!(StaleEpochCommit) {
+        if epoch < 0 && self.members.is_empty() {
             return Ok(());
         }
         let known = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
@@ -265,7 +266,7 @@ impl Group {
         topic: Uuid,
         index: PartitionIndex,
     ) -> Result<(), ErrorCode> {
-        let Some(member) = self.members.get(member).filter(|_| !mutant!(StaleEpochCommit)) else {
+        let Some(member) = guard!(StaleEpochCommit, self.members.get(member)) else {
             return Ok(());
         };
         if epoch == member.current.epoch

@@ -14,7 +14,7 @@
 
 use super::member::{Current, Holding, PartitionSet, Progress, overlaps};
 use klamm_protocol::id::{PartitionIndex, Uuid};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 
 /// A member's target assignment.
 pub(super) struct Target<'a> {
@@ -40,7 +40,7 @@ pub(super) fn reconcile(
     let epoch = match current.progress {
         Progress::Stable if current.epoch == target.epoch => return Ok(current.clone()),
         Progress::Stable | Progress::Unreleased => current.epoch,
-        Progress::Unrevoked if owns(&current.revoking) && !mutant!(RevokedUnheard) => {
+        Progress::Unrevoked if guard!(RevokedUnheard, owns(&current.revoking)) => {
             return Ok(current.clone());
         }
         // If it must revoke more, the next epoch fences its delayed commits for what it has just

@@ -34,7 +34,7 @@ pub fn encode(group_id: String, change: Change) -> Record {
             Record::ConsumerGroupMemberMetadata(key, subscription.map(member_value))
         }
         Change::AssignmentEpoch(epoch) => {
-            let epoch = epoch.map(|epoch| if mutant!(TargetsUndated) { 0 } else { epoch });
+            mutant!(TargetsUndated, let epoch = epoch.and(Some(0)));
             let value = |assignment_epoch| wire::ConsumerGroupTargetAssignmentMetadataValue {
                 assignment_epoch,
                 ..Default::default()
@@ -178,7 +178,7 @@ fn current_value(current: Current) -> wire::ConsumerGroupCurrentMemberAssignment
 }
 
 fn holding_value(holding: Holding) -> Vec<wire::TopicPartitions> {
-    let holding = if mutant!(HoldingUnwritten) { Holding::new() } else { holding };
+    mutant!(HoldingUnwritten, let holding = Holding::new());
     let topic = |(topic_id, partitions): (_, std::collections::BTreeMap<PartitionIndex, i32>)| {
         wire::TopicPartitions {
             topic_id,

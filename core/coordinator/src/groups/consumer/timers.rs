@@ -24,9 +24,7 @@ impl Group {
 
     fn start_timers(&mut self, now: Instant, config: &GroupConfig) {
         self.assignment_unsent = self.members.keys().cloned().collect();
-        if mutant!(SessionsUnresumed) {
-            return;
-        }
+        mutant!(SessionsUnresumed, return);
         let ids: Vec<(MemberId, Progress)> =
             self.members.iter().map(|(id, member)| (id.clone(), member.current.progress)).collect();
         for (id, progress) in ids {

@@ -107,10 +107,10 @@ impl Group {
         let id = new_id(join.instance.as_deref().unwrap_or(&join.client.id), ctx.rng);
         if let Some(instance) = &join.instance {
             return match self.members.holder(instance).cloned() {
-                Some(old) if mutant!(StaticNotFenced) => {
-                    self.replace_static(&old, old.clone(), join, ctx)
+                Some(old) => {
+                    mutant!(StaticNotFenced, let id = old.clone());
+                    self.replace_static(&old, id, join, ctx)
                 }
-                Some(old) => self.replace_static(&old, id, join, ctx),
                 None => self.add(id, join, ctx),
             };
         }

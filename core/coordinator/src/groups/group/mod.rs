@@ -37,7 +37,7 @@ use klamm_protocol::probe::IS_SIMULATED;
 use klamm_protocol::request::Token;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 use std::collections::{BTreeMap, BTreeSet};
 pub(super) use timers::Sessions;
 
@@ -336,14 +336,12 @@ impl Group {
     /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
     #[must_use]
     pub(crate) fn offsets_age(&self) -> Option<Age> {
-        if mutant!(OffsetsExpireLive) {
-            return Some(Age::OfCommit);
-        }
+        mutant!(OffsetsExpireLive, return Some(Age::OfCommit));
         if self.protocol_type.is_none() {
             return Some(Age::OfCommit);
         }
         match self.state {
-            State::Empty if self.since == Timestamp::NONE || mutant!(EmptiedExpires) => {
+            State::Empty if required!(EmptiedExpires, self.since == Timestamp::NONE) => {
                 Some(Age::OfCommit)
             }
             State::Empty => Some(Age::Since(self.since)),
@@ -473,7 +471,7 @@ impl Group {
             return Err(ErrorCode::UNKNOWN_MEMBER_ID);
         }
         self.validate_member(member, instance)?;
-        if !self.is_current(member, generation) && !mutant!(StaleGenerationCommit) {
+        if guard!(StaleGenerationCommit, !self.is_current(member, generation)) {
             probe!("a commit of another generation was refused");
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }

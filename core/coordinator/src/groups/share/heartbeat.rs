@@ -11,9 +11,9 @@ use crate::groups::held::Body;
 use crate::groups::{Caller, Coordinator, Topics};
 use klamm_config::share::MEMBER_ID_MAX;
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex};
-use klamm_protocol::mutant;
 use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::share_group_describe::{
     self as describe, DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
@@ -148,7 +148,7 @@ impl Coordinator {
                     .filter(|index| known.is_none_or(|known| !known.contains(index)));
                 // `share.auto.offset.reset` decides only where a group begins with a topic. From
                 // then on, it skips no record.
-                let start = if known.is_some() && !mutant!(ShareSkipsNewPartition) {
+                let start = if guard!(ShareSkipsNewPartition, known.is_some()) {
                     Offset::ZERO
                 } else {
                     Offset::UNKNOWN

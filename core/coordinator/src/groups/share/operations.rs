@@ -130,7 +130,7 @@ impl Coordinator {
         request: Request,
     ) {
         let epoch = self.share_group(at, group).map_or(0, |share| share.members.epoch());
-        let epoch = if mutant!(ShareResetKeepsEpoch) { 1 } else { epoch };
+        mutant!(ShareResetKeepsEpoch, let epoch = 1);
         self.start(now, at, group, ShareTask::Initialize { epoch, starts }, request);
     }
 

@@ -8,7 +8,7 @@ use super::tasks::Role;
 use crate::groups::consumer::PartitionSet;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_protocol::id::{PartitionIndex, Uuid};
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 
 /// The tasks of one subtopology.
 #[derive(Clone, Copy, Debug)]
@@ -113,8 +113,8 @@ fn assign_standby(tasks: &mut [Task], loads: &mut Loads, replicas: usize) {
         (loads.counts.iter().sum::<usize>() + tasks.len() * replicas).div_ceil(loads.targets.len());
     for task in tasks.iter_mut() {
         for member in task.previous.concat() {
-            let is_new = !task.processes.contains(&loads.process_of[member])
-                || mutant!(StreamsStandbyBesideActive);
+            let process = loads.process_of[member];
+            let is_new = required!(StreamsStandbyBesideActive, !task.processes.contains(&process));
             if task.processes.len() <= replicas && is_new && loads.counts[member] < quota {
                 loads.add(member, task, Role::Standby);
             }

@@ -20,7 +20,7 @@ use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest, Subtopology,
 };
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{mutant, probe, required};
 use std::sync::Arc;
 
 /// Kafka's status codes.
@@ -192,17 +192,16 @@ impl StreamsGroup {
     }
 
     fn layout(&self, topology: &Topology, ctx: Context<'_>) -> Result<Arc<Layout>, Refused> {
-        match &self.unstored.layout {
-            Some((version, layout))
-                if *version == ctx.topics_version
-                    || (mutant!(StreamsTopicsUnwatched) && layout.is_ready()) =>
-            {
-                Ok(layout.clone())
+        if let Some((version, layout)) = &self.unstored.layout {
+            let is_current = *version == ctx.topics_version;
+            mutant!(StreamsTopicsUnwatched, let is_current = is_current || layout.is_ready());
+            if is_current {
+                return Ok(layout.clone());
             }
-            _ => Layout::new(topology, ctx.topics)
-                .map(Arc::new)
-                .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why)),
         }
+        Layout::new(topology, ctx.topics)
+            .map(Arc::new)
+            .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))
     }
 
     /// Adds the targets that change. Returns that of the member, which may be joining.
@@ -258,7 +257,7 @@ impl StreamsGroup {
         if is_in_process {
             probe!("a streams member waits for a task that another member of its process has");
         }
-        !is_in_process || mutant!(StreamsProcessIgnored)
+        required!(StreamsProcessIgnored, !is_in_process)
     }
 
     /// Removes members. The next heartbeat computes the targets.
