@@ -118,7 +118,10 @@ impl Coordinator {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut results = Vec::new();
         let mut seen = SortedSet::new();
-        for group_id in body.groups_names.into_iter().filter(|group| seen.insert(group.clone())) {
+        for group_id in body.groups_names {
+            if !seen.insert(group_id.clone()) {
+                continue;
+            }
             let outcome = self.delete_group(now, &group_id);
             needs.extend(
                 self.ready(&group_id).ok().map(|at| (at, self.shard(at).last_append(&group_id))),

@@ -158,6 +158,16 @@ impl Coordinator {
     }
 }
 
+/// Replaces each group of a describe response with an entry that has only its id and the error.
+macro_rules! fail_groups {
+    ($body:ident, $group:ident, $error:ident) => {
+        for group in &mut $body.groups {
+            let group_id = std::mem::take(&mut group.group_id);
+            *group = $group { group_id, error_code: $error, ..Default::default() };
+        }
+    };
+}
+
 impl Body {
     pub(super) fn member(answer: Answer) -> Self {
         match answer {
@@ -205,41 +215,15 @@ impl Body {
                 *body =
                     OffsetDeleteResponse { error_code: error, ..OffsetDeleteResponse::default() }
             }
-            Self::Describe(body) => {
-                for group in &mut body.groups {
-                    let group_id = std::mem::take(&mut group.group_id);
-                    *group =
-                        DescribedGroup { group_id, error_code: error, ..DescribedGroup::default() };
-                }
-            }
+            Self::Describe(body) => fail_groups!(body, DescribedGroup, error),
             Self::Heartbeat(body) => {
-                *body = ConsumerGroupHeartbeatResponse {
-                    error_code: error,
-                    ..ConsumerGroupHeartbeatResponse::default()
-                }
+                *body = ConsumerGroupHeartbeatResponse { error_code: error, ..Default::default() }
             }
-            Self::DescribeConsumers(body) => {
-                for group in &mut body.groups {
-                    let group_id = std::mem::take(&mut group.group_id);
-                    *group = DescribedConsumers {
-                        group_id,
-                        error_code: error,
-                        ..DescribedConsumers::default()
-                    };
-                }
-            }
+            Self::DescribeConsumers(body) => fail_groups!(body, DescribedConsumers, error),
             Self::ShareHeartbeat(body) => {
                 *body = ShareGroupHeartbeatResponse { error_code: error, ..Default::default() }
             }
-            Self::DescribeShareGroups(body) => {
-                for group in &mut body.groups {
-                    *group = DescribedShareGroup {
-                        group_id: std::mem::take(&mut group.group_id),
-                        error_code: error,
-                        ..Default::default()
-                    };
-                }
-            }
+            Self::DescribeShareGroups(body) => fail_groups!(body, DescribedShareGroup, error),
             Self::AlterShareOffsets(body) => {
                 *body = AlterShareGroupOffsetsResponse { error_code: error, ..Default::default() }
             }
@@ -249,15 +233,7 @@ impl Body {
             Self::StreamsHeartbeat(body) => {
                 *body = StreamsGroupHeartbeatResponse { error_code: error, ..Default::default() }
             }
-            Self::DescribeStreamsGroups(body) => {
-                for group in &mut body.groups {
-                    *group = DescribedStreamsGroup {
-                        group_id: std::mem::take(&mut group.group_id),
-                        error_code: error,
-                        ..Default::default()
-                    };
-                }
-            }
+            Self::DescribeStreamsGroups(body) => fail_groups!(body, DescribedStreamsGroup, error),
             Self::DeleteGroups(body) => {
                 for result in &mut body.results {
                     fail_if_ok(&mut result.error_code, error);

@@ -44,15 +44,18 @@ impl Coordinator {
     ) {
         let may = self.may_commit(caller.version, body);
         let (answer, events) = self.plan_commits(now, caller.version, body, may, topics);
-        let needs = may.ok().filter(|_| !events.is_empty()).map(|at| {
+        let mut needs = None;
+        if let Ok(at) = may
+            && !events.is_empty()
+        {
             self.write(now, at, &events);
             if self.group_entry(at, &body.group_id).and_then(GroupEntry::classic).is_some() {
                 self.on_group(now, at, &body.group_id, |group, ctx| {
                     group.committed(&body.member_id, ctx)
                 });
             }
-            (at, self.shard(at).last_append(&body.group_id))
-        });
+            needs = Some((at, self.shard(at).last_append(&body.group_id)));
+        }
         self.hold(now, caller.token, Body::Commit(answer), needs);
     }
 

@@ -102,16 +102,11 @@ impl PendingOffsets {
             else {
                 continue;
             };
-            let value = self
-                .remove(&key, |at, _| at == own || (at < own && is_commit))
-                .filter(|_| is_commit);
-            let (group, topic, partition) = key;
-            committed.extend(value.map(|value| Event::Offset {
-                group,
-                topic,
-                partition,
-                value: Some(value),
-            }));
+            let value = self.remove(&key, |at, _| at == own || (at < own && is_commit));
+            if is_commit && value.is_some() {
+                let (group, topic, partition) = key;
+                committed.push(Event::Offset { group, topic, partition, value });
+            }
         }
         committed
     }

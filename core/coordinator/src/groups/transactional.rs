@@ -38,7 +38,10 @@ impl Coordinator {
             .ready(&body.group_id)
             .and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
         let (mut answer, events) = self.plan_commits(now, COMMIT_VERSION, &body, may, topics);
-        let needs = may.ok().filter(|_| !events.is_empty()).and_then(|at| {
+        let mut needs = None;
+        if let Ok(at) = may
+            && !events.is_empty()
+        {
             if let Err(full) = self.room_for_pending(&events) {
                 self.warn_limit_reached(now, &body.group_id, full);
                 let accepted = answer
@@ -49,10 +52,10 @@ impl Coordinator {
                 for partition in accepted {
                     partition.error_code = ErrorCode::INVALID_COMMIT_OFFSET_SIZE;
                 }
-                return None;
+            } else {
+                needs = Some((at, self.write_pending(now, at, identity, events)));
             }
-            Some((at, self.write_pending(now, at, identity, events)))
-        });
+        }
         let topics = answer.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
             name: topic.name,
             partitions: (topic.partitions.iter())

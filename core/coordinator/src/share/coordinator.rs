@@ -110,7 +110,10 @@ impl ShareCoordinator {
         let mut seen = SortedSet::new();
         let mut planned = SortedMap::<PartitionIndex, Vec<_>>::new();
         let mut used = self.slots.values().map(|it| it.shard.bytes()).sum::<usize>();
-        for (key, op) in ops.into_iter().filter(|(key, _)| seen.insert(key.id)) {
+        for (key, op) in ops {
+            if !seen.insert(key.id) {
+                continue;
+            }
             let room = Room {
                 for_new: used < share_of_new(self.bytes_max),
                 for_growth: used < self.bytes_max,
@@ -187,29 +190,25 @@ impl ShareCoordinator {
     /// Ends the waits for a shard that are committed, or all of them if it was unloaded.
     fn release(&mut self, at: PartitionIndex) {
         let slot = self.slots.get(&at);
-        let is_done =
-            |_: &(Instant, Token), held: &mut Held| {
-                if held.waits.get(&at).is_some_and(|(mark, _)| {
-                    slot.is_none_or(|slot| slot.appends.is_committed(*mark))
-                }) {
-                    let failed =
-                        held.waits.remove(&at).filter(|_| slot.is_none()).unwrap_or_default().1;
-                    for position in failed {
-                        held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR);
-                    }
+        let is_done = |_: &(Instant, Token), held: &mut Held| {
+            let is_committed = |mark| slot.is_some_and(|slot| slot.appends.is_committed(mark));
+            if slot.is_none() {
+                for position in held.waits.remove(&at).unwrap_or_default().1 {
+                    held.results[position].1 = Err(ErrorCode::NOT_COORDINATOR);
                 }
-                held.waits.is_empty()
-            };
+            } else if held.waits.get(&at).is_some_and(|(mark, _)| is_committed(*mark)) {
+                held.waits.remove(&at);
+            }
+            held.waits.is_empty()
+        };
         let done: Vec<_> = self.held.extract_if(.., is_done).collect();
         for ((_, token), held) in done {
             self.respond(token, &held);
         }
-        if let Some(Slot { appends, pruning, .. }) = self.slots.get_mut(&at) {
-            self.prunable.extend(
-                pruning
-                    .take_if(|(mark, _)| appends.is_committed(*mark))
-                    .map(|(_, offset)| (at, offset)),
-            );
+        if let Some(Slot { appends, pruning, .. }) = self.slots.get_mut(&at)
+            && let Some((_, offset)) = pruning.take_if(|(mark, _)| appends.is_committed(*mark))
+        {
+            self.prunable.push_back((at, offset));
         }
     }
 
@@ -289,7 +288,9 @@ impl ShareCoordinator {
 
     fn read_from(&mut self, partition: PartitionIndex, from: Offset) {
         let slot = self.slots.get_mut(&partition).expect("the shard is loading");
-        if let Some(run) = slot.loading.filter(|_| from < slot.end) {
+        if let Some(run) = slot.loading
+            && from < slot.end
+        {
             return self.decisions.push_back(Decision::Load {
                 partition,
                 run,
@@ -307,11 +308,11 @@ impl ShareCoordinator {
         };
         let mut unreadable = 0;
         for batch in batches.iter().filter(|batch| !batch.header().is_control()) {
-            for record in Records::of(batch, BATCH_BYTES_MAX)
-                .inspect_err(|_| unreadable += 1)
-                .into_iter()
-                .flatten()
-            {
+            let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else {
+                unreadable += 1;
+                continue;
+            };
+            for record in records {
                 slot.records += 1;
                 match record.map(|record| ShareStateRecord::decode(&record.payload)) {
                     Ok(Ok(Some(record))) => slot.shard.replay(&record),

@@ -152,7 +152,8 @@ impl Shard {
             id: PartitionId { topic: key.topic_id, index: key.partition },
             group: key.group_id.as_str().into(),
         };
-        let before = self.entries.remove(&key).inspect(|entry| self.bytes -= entry.bytes(&key));
+        let before = self.entries.remove(&key);
+        self.bytes -= before.as_ref().map_or(0, |entry| entry.bytes(&key));
         let after = match record {
             ShareStateRecord::Snapshot(_, value) => value.as_ref().map(|it| {
                 let epoch = it.state_epoch;

@@ -79,8 +79,8 @@ pub(super) fn merge<'a>(
     let mut open = SortedMap::<(i16, i8), i32>::new();
     let mut from = Offset::ZERO;
     for (offset, rank, change) in bounds {
-        if let Some((&(delivery_count, delivery_state), _)) =
-            open.last_key_value().filter(|_| from < offset)
+        if let Some((&(delivery_count, delivery_state), _)) = open.last_key_value()
+            && from < offset
         {
             push(
                 &mut merged,

@@ -40,7 +40,9 @@ impl TransactionCoordinator {
 
     pub fn on_read(&mut self, now: Now, at: PartitionIndex, run: u64, batches: &[Batch]) {
         let Some(mut loading) = self.take_load(at, run) else { return };
-        loading.unreadable += batches.iter().map(|batch| loading.shard.replay(batch)).sum::<u64>();
+        for batch in batches {
+            loading.unreadable += loading.shard.replay(batch);
+        }
         let next = batches.last().map_or(loading.end, |batch| batch.header().next_offset());
         self.continue_load(now, at, loading, next);
     }
@@ -51,8 +53,7 @@ impl TransactionCoordinator {
     }
 
     fn take_load(&mut self, at: PartitionIndex, run: u64) -> Option<Loading> {
-        self.loading.get(&at).filter(|loading| loading.run == run)?;
-        self.loading.remove(&at)
+        if self.loading.get(&at)?.run == run { self.loading.remove(&at) } else { None }
     }
 
     fn continue_load(&mut self, now: Now, at: PartitionIndex, loading: Loading, from: Offset) {

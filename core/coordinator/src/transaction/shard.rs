@@ -107,7 +107,10 @@ impl Shard {
     }
 
     pub(super) fn pop_committed(&mut self) -> Option<AfterCommit> {
-        self.waits.first().filter(|(mark, _)| self.appends.is_committed(*mark))?;
+        let (mark, _) = self.waits.first()?;
+        if !self.appends.is_committed(*mark) {
+            return None;
+        }
         self.waits.pop_first().map(|(_, after)| after)
     }
 }

@@ -100,7 +100,8 @@ impl Group {
             Change::Member(id, Some(subscription)) => self.set_subscription(id, subscription),
             Change::Member(id, None) => self.remove(id),
             Change::AssignmentEpoch(epoch) => {
-                (self.assignment_epoch, self.last_assignment) = (epoch.unwrap_or_default(), None)
+                self.assignment_epoch = epoch.unwrap_or_default();
+                self.last_assignment = None;
             }
             Change::Target(id, Some(parts)) => drop(self.targets.insert(id.clone(), parts.clone())),
             Change::Target(id, None) => drop(self.targets.remove(id)),

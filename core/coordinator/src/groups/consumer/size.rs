@@ -56,8 +56,10 @@ impl Group {
         // New members must leave room for a delayed assignment: if that were refused, so would be
         // every heartbeat.
         let assigns = changes.iter().any(|change| matches!(change, Change::AssignmentEpoch(_)));
-        let reserved =
-            self.last_assignment.filter(|_| !assigns).map_or(0, |last| last.unassigned_bytes);
+        let reserved = match self.last_assignment {
+            Some(last) if !assigns => last.unassigned_bytes,
+            Some(_) | None => 0,
+        };
         match (net(members), net(targets)) {
             (0, targets) => Growth::Assignments(targets),
             (members, targets) => Growth::Members(members + targets + reserved),

@@ -51,11 +51,10 @@ impl Group {
     /// Gives the sessions that began with a load the group's `consumer.session.timeout.ms` instead
     /// of the broker's.
     pub(crate) fn apply_session_timeout(&mut self, ctx: &Context<'_>) {
-        let Some(loaded_at) =
-            self.loaded_at.take().filter(|_| ctx.session != ctx.config.consumer_session)
-        else {
+        let Some(loaded_at) = self.loaded_at.take() else { return };
+        if ctx.session == ctx.config.consumer_session {
             return;
-        };
+        }
         for (id, _) in
             self.members.iter().filter(|(_, member)| member.subscription.classic.is_none())
         {

@@ -308,8 +308,11 @@ fn finish_initializing(
 ) {
     // A heartbeat initializes a topic as a whole. Its retry would otherwise mistake the
     // failed partitions for new ones.
-    let failed: SortedSet<Uuid> =
-        errors.keys().map(|id| id.topic).filter(|_| matches!(request, Request::None)).collect();
+    let failed: SortedSet<Uuid> = if matches!(request, Request::None) {
+        errors.keys().map(|id| id.topic).collect()
+    } else {
+        SortedSet::new()
+    };
     let done = results.iter().filter(|(id, result)| result.is_ok() && !failed.contains(&id.topic));
     for (id, _) in done {
         partitions.finish_initializing(id.topic, id.index);

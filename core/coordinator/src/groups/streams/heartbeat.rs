@@ -299,7 +299,10 @@ fn validate_owned(
     topology: &Topology,
     layout: &Layout,
 ) -> Result<(), Refused> {
-    for (key, indexes) in owned.into_iter().flatten().filter(|_| layout.is_ready()) {
+    if !layout.is_ready() {
+        return Ok(());
+    }
+    for (key, indexes) in owned.into_iter().flatten() {
         let count = topology.subtopology(*key).map_or(0, |it| layout.tasks(&it.subtopology_id));
         if !indexes.iter().all(|index| {
             (0..count).contains(&index.0) || current.assigned_epoch(*key, *index).is_some()
@@ -325,21 +328,17 @@ fn task_groups(topology: &Topology, layout: &Layout) -> Vec<TaskGroup> {
 fn statuses(details: &Details, topology: &Topology, is_delayed: bool) -> Vec<Status> {
     let own = details.topology_epoch;
     let latest = topology.epoch();
-    let stale = || {
-        (
-            STALE_TOPOLOGY,
-            format!(
-                "The member's topology epoch {own} is behind the group's topology epoch {latest}."
-            ),
-        )
-    };
-    let delayed = || {
-        (
-            ASSIGNMENT_DELAYED,
-            "The assignment is delayed by the initial rebalance delay or the assignment interval."
-                .to_owned(),
-        )
-    };
-    let all = (own < latest).then(stale).into_iter().chain(is_delayed.then(delayed));
-    all.map(|(status_code, status_detail)| Status { status_code, status_detail }).collect()
+    let mut statuses = Vec::new();
+    if own < latest {
+        let status_detail = format!(
+            "The member's topology epoch {own} is behind the group's topology epoch {latest}."
+        );
+        statuses.push(Status { status_code: STALE_TOPOLOGY, status_detail });
+    }
+    if is_delayed {
+        let detail =
+            "The assignment is delayed by the initial rebalance delay or the assignment interval.";
+        statuses.push(Status { status_code: ASSIGNMENT_DELAYED, status_detail: detail.to_owned() });
+    }
+    statuses
 }

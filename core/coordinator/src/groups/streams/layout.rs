@@ -77,7 +77,7 @@ impl Layout {
 
     /// The number of tasks of a subtopology. None are assigned unless the layout is ready.
     pub(super) fn tasks(&self, subtopology: &str) -> i32 {
-        self.tasks.get(subtopology).copied().filter(|_| self.is_ready()).unwrap_or(0)
+        if self.is_ready() { self.tasks.get(subtopology).copied().unwrap_or(0) } else { 0 }
     }
 
     pub(super) fn partitions(&self, topic: &TopicInfo) -> i32 {
@@ -145,9 +145,9 @@ impl<'a> Counts<'a> {
         let only_fixed_count =
             fixed.values().copied().max().filter(|max| fixed.values().all(|count| count == max));
         for it in &subtopologies {
-            it.copartition_groups
-                .iter()
-                .try_for_each(|group| self.copartition(it, group, &fixed, only_fixed_count))?;
+            for group in &it.copartition_groups {
+                self.copartition(it, group, &fixed, only_fixed_count)?;
+            }
         }
         for it in &subtopologies {
             let tasks = self.tasks(it);
@@ -261,12 +261,11 @@ impl<'a> Counts<'a> {
             let detail = format!("A topology can read at most {INPUT_PARTITIONS_MAX} partitions.");
             return Err(Failure::Status(INCORRECTLY_PARTITIONED_TOPICS, detail));
         }
-        self.missing(internal).map_or(Ok(()), |it| {
-            Err(Failure::Status(
-                MISSING_INTERNAL_TOPICS,
-                format!("Internal topics are missing: {it}"),
-            ))
-        })
+        let Some(missing) = self.missing(internal) else { return Ok(()) };
+        Err(Failure::Status(
+            MISSING_INTERNAL_TOPICS,
+            format!("Internal topics are missing: {missing}"),
+        ))
     }
 
     fn existing(&self, topic: &str) -> Option<i32> {

@@ -150,7 +150,8 @@ impl StreamsGroup {
                 self.inputs = *inputs;
             }
             StreamsChange::Topology(topology) => {
-                (self.topology, self.unstored.layout) = (topology.clone(), None)
+                self.topology.clone_from(topology);
+                self.unstored.layout = None;
             }
             StreamsChange::Membership(change) => {
                 self.members.replay(change);

@@ -164,10 +164,10 @@ fn validate_subtopology(it: &Subtopology) -> Result<(), String> {
             ));
         }
     }
-    it.inputs()
-        .next()
-        .map(drop)
-        .ok_or_else(|| format!("No source topics found for subtopology {}", it.subtopology_id))
+    if it.inputs().next().is_none() {
+        return Err(format!("No source topics found for subtopology {}", it.subtopology_id));
+    }
+    Ok(())
 }
 
 fn bytes_of(it: &Subtopology) -> usize {
