@@ -35,41 +35,7 @@ impl Rule for DescribeLogDirsRequest {
         let mut results = Vec::new();
         for (dir, is_cordoned) in &mut dirs {
             let shown = entry(&actual.results, |it| it.log_dir == *dir);
-            let mut topics: Vec<_> = shown
-                .topics
-                .iter()
-                .filter(|it| self.topics.is_none() && !model.owns(&it.name))
-                .cloned()
-                .collect();
-            for (name, topic) in &model.topics {
-                let (shown, mut partitions) =
-                    (entry(&shown.topics, |it| it.name == *name).partitions, Vec::new());
-                for &((_, partition_index), _) in
-                    replicas.iter().filter(|((topic, _), found)| topic == name && found == dir)
-                {
-                    let size = entry(&shown, |it| it.partition_index == partition_index)
-                        .partition_size
-                        .max(0);
-                    let partition_size =
-                        if topic.partitions[partition_index.0 as usize].log.is_unused() {
-                            0
-                        } else {
-                            size
-                        };
-                    partitions.push(DescribeLogDirsPartition {
-                        partition_index,
-                        partition_size,
-                        offset_lag: 0,
-                        is_future_key: false,
-                    });
-                }
-                order_like(&mut partitions, &shown, |it| it.partition_index);
-                topics.extend(
-                    (!partitions.is_empty())
-                        .then(|| DescribeLogDirsTopic { name: name.clone(), partitions }),
-                );
-            }
-            order_like(&mut topics, &shown.topics, |it| it.name.clone());
+            let topics = describe_topics(self, model, &replicas, dir, &shown);
             *is_cordoned |= may_cordon && shown.is_cordoned;
             let total_bytes = shown.total_bytes.max(1);
             results.push(DescribeLogDirsResult {
@@ -90,6 +56,42 @@ impl Rule for DescribeLogDirsRequest {
             ..Default::default()
         })
     }
+}
+
+/// The topics that have replicas in the directory `dir`.
+fn describe_topics(
+    request: &DescribeLogDirsRequest,
+    model: &Model,
+    replicas: &[(TopicPartition, String)],
+    dir: &str,
+    shown: &DescribeLogDirsResult,
+) -> Vec<DescribeLogDirsTopic> {
+    let mut topics = Vec::new();
+    if request.topics.is_none() {
+        topics.extend(shown.topics.iter().filter(|it| !model.owns(&it.name)).cloned());
+    }
+    for (name, topic) in &model.topics {
+        let shown = entry(&shown.topics, |it| it.name == *name).partitions;
+        let mut partitions = Vec::new();
+        for &((_, partition_index), _) in
+            replicas.iter().filter(|((topic, _), found)| topic == name && found == dir)
+        {
+            let size = entry(&shown, |it| it.partition_index == partition_index).partition_size;
+            let is_unused = topic.partitions[partition_index.0 as usize].log.is_unused();
+            partitions.push(DescribeLogDirsPartition {
+                partition_index,
+                partition_size: if is_unused { 0 } else { size.max(0) },
+                offset_lag: 0,
+                is_future_key: false,
+            });
+        }
+        order_like(&mut partitions, &shown, |it| it.partition_index);
+        if !partitions.is_empty() {
+            topics.push(DescribeLogDirsTopic { name: name.clone(), partitions });
+        }
+    }
+    order_like(&mut topics, &shown.topics, |it| it.name.clone());
+    topics
 }
 
 /// The directory of each requested replica on the broker. The broker chooses it for a new replica,

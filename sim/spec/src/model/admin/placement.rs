@@ -4,7 +4,7 @@ use super::{Checked, code, distinct, nth};
 use crate::model::rule::{
     Call, Rejection, Rule, Verdict, check, message, one_of, order_like, require,
 };
-use crate::model::{Model, TopicPartition};
+use crate::model::{Model, Partition, TopicPartition};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use klamm_protocol::wire::api::alter_partition_reassignments::*;
@@ -92,21 +92,16 @@ fn rebalances(model: &Model) -> bool {
     model.cluster.setting("auto.leader.rebalance.enable") != Some("false")
 }
 
-/// The allowed description of an existing partition. The model learns the controller's choices from
-/// one that has the leader epoch.
-pub(super) fn observe(
-    model: &mut Model,
+/// The allowed replicas of a partition after its pending change if it has one.
+fn expected_replicas(
+    model: &Model,
     call: &Call,
     key: &TopicPartition,
+    known: &Partition,
     shown: &MetadataResponsePartition,
-) -> Verdict<MetadataResponsePartition> {
+) -> Verdict<Vec<BrokerId>> {
     let (topic, index) = key;
-    let known = model.partition(topic, *index).expect("the partition exists");
-    let (change, has_epoch) = (model.admin.pending.get(key), shown.leader_epoch.0 >= 0);
-    if call.after_fault && has_epoch && shown.leader_epoch < known.leader_epoch {
-        return Err(Rejection::Transient("a broker's metadata is behind"));
-    }
-    let replicas = match change {
+    Ok(match model.admin.pending.get(key) {
         None => known.replicas.clone(),
         Some(Change::Reassigned(target))
             if call.after_fault && shown.replica_nodes.len() > target.len() =>
@@ -127,7 +122,24 @@ pub(super) fn observe(
             );
             replicas
         }
-    };
+    })
+}
+
+/// The allowed description of an existing partition. The model learns the controller's choices from
+/// one that has the leader epoch.
+pub(super) fn observe(
+    model: &mut Model,
+    call: &Call,
+    key: &TopicPartition,
+    shown: &MetadataResponsePartition,
+) -> Verdict<MetadataResponsePartition> {
+    let (topic, index) = key;
+    let known = model.partition(topic, *index).expect("the partition exists");
+    let (change, has_epoch) = (model.admin.pending.get(key), shown.leader_epoch.0 >= 0);
+    if call.after_fault && has_epoch && shown.leader_epoch < known.leader_epoch {
+        return Err(Rejection::Transient("a broker's metadata is behind"));
+    }
+    let replicas = expected_replicas(model, call, key, known, shown)?;
     let mut isr =
         if call.after_fault { subset(&replicas, &shown.isr_nodes) } else { replicas.clone() };
     order_like(&mut isr, &shown.isr_nodes, |id| *id);

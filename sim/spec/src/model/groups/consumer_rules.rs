@@ -143,6 +143,19 @@ fn leave(
     })
 }
 
+/// The request's member id, or the one that the coordinator generated if it has none.
+fn member_id(
+    request: &ConsumerGroupHeartbeatRequest,
+    group: &ConsumerGroup,
+    actual: &ConsumerGroupHeartbeatResponse,
+) -> String {
+    if !request.member_id.is_empty() {
+        return request.member_id.clone();
+    }
+    let is_new = |id: &String| Uuid::parse(id).is_some() && !group.members.contains_key(id);
+    actual.member_id.clone().filter(is_new).unwrap_or_else(|| "<new UUID>".into())
+}
+
 fn heartbeat(
     request: &ConsumerGroupHeartbeatRequest,
     model: &mut Model,
@@ -150,15 +163,7 @@ fn heartbeat(
     call: &Call,
     actual: &ConsumerGroupHeartbeatResponse,
 ) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
-    let generated = actual
-        .member_id
-        .clone()
-        .filter(|it| Uuid::parse(it).is_some() && !group.members.contains_key(it));
-    let id = if request.member_id.is_empty() {
-        generated.unwrap_or_else(|| "<new UUID>".into())
-    } else {
-        request.member_id.clone()
-    };
+    let id = member_id(request, group, actual);
     let (size, is_known, is_join) =
         (group.members.len(), group.members.contains_key(&id), request.member_epoch == JOIN);
     model.groups.exclude_if(
@@ -208,10 +213,7 @@ fn heartbeat(
     let (member_epoch, assigned) = if group.assignment_epoch == group.epoch {
         reconcile(&heartbeat, model, group)
     } else {
-        let is_visible = model.allows(Operation::Describe, Resource::Group, &request.group_id)
-            && model.topics.keys().all(|it| may_describe(model, it));
-        model.groups.exclude_if(!is_visible, Unspecified::Unobservable);
-        model.groups.unverified.insert(request.group_id.clone(), heartbeat.clone());
+        defer_check(&request.group_id, &heartbeat, model);
         heartbeat.actual
     };
     Ok(ConsumerGroupHeartbeatResponse {
@@ -224,6 +226,14 @@ fn heartbeat(
         }),
         ..Default::default()
     })
+}
+
+/// Stores a heartbeat that can be checked only once the group's new target assignment is known.
+fn defer_check(group: &str, heartbeat: &Heartbeat, model: &mut Model) {
+    let is_visible = model.allows(Operation::Describe, Resource::Group, group)
+        && model.topics.keys().all(|it| may_describe(model, it));
+    model.groups.exclude_if(!is_visible, Unspecified::Unobservable);
+    model.groups.unverified.insert(group.to_owned(), heartbeat.clone());
 }
 
 /// Adds a member unless it exists. A static member takes over from its predecessor, which must have

@@ -56,13 +56,16 @@ fn take_session(
         check(session.epoch == request.session_epoch, ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
         check(session.uses_topic_ids == uses_topic_ids, ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR)?;
     }
-    let mut partitions = model
-        .sessions
-        .remove(&id)
-        .filter(|_| request.session_epoch > 0)
-        .map_or(Vec::new(), |it| it.partitions);
+    let is_incremental = request.session_epoch > 0;
+    let mut partitions = match model.sessions.remove(&id) {
+        Some(session) if is_incremental => session.partitions,
+        Some(_) | None => Vec::new(),
+    };
     let forget = |partitions: &mut Vec<Cached>| {
-        for topic in request.forgotten_topics_data.iter().filter(|_| request.session_epoch > 0) {
+        if !is_incremental {
+            return;
+        }
+        for topic in &request.forgotten_topics_data {
             partitions.retain(|Cached { key, .. }| {
                 key.0 != topic.topic
                     || key.1 != topic.topic_id
@@ -83,9 +86,12 @@ fn take_session(
                 Some(cached) => {
                     let is_new_epoch =
                         cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
-                    cached.reported.take_if(|_| {
-                        is_new_epoch && model.differs(Difference::SessionResendsOffsets)
-                    });
+                    if cached.reported.is_some()
+                        && is_new_epoch
+                        && model.differs(Difference::SessionResendsOffsets)
+                    {
+                        cached.reported = None;
+                    }
                     cached.wanted = wanted;
                 }
                 None => {
@@ -143,17 +149,42 @@ fn locate(
         };
         let written =
             partition.log.entries.last().map(|it| it.header.leader_epoch).filter(is_shown);
-        let epoch = written
-            .filter(|_| {
-                epoch == partition.leader_epoch && model.differs(Difference::EmptyEpochDiverges)
-            })
-            .unwrap_or(epoch);
+        let epoch = match written {
+            Some(written)
+                if epoch == partition.leader_epoch
+                    && model.differs(Difference::EmptyEpochDiverges) =>
+            {
+                written
+            }
+            Some(_) | None => epoch,
+        };
         let epoch = model.epoch_of_emptied(&partition.log, epoch, actual.diverging_epoch.epoch);
         if epoch < wanted.last_fetched_epoch || end_offset < wanted.fetch_offset {
             return Ok(Some(EpochEndOffset { epoch, end_offset }));
         }
     }
     check(wanted.fetch_offset <= partition.log.end(), ErrorCode::OFFSET_OUT_OF_RANGE).map(|()| None)
+}
+
+/// The limits of a partition's read, after earlier ones have returned `used` bytes and may have
+/// taken `reserved` from the request's limit.
+fn limits(
+    request: &FetchRequest,
+    model: &Model,
+    call: &Call,
+    wanted: &FetchPartition,
+    [used, reserved]: [usize; 2],
+) -> Limits {
+    let [bytes, promised] = [used, reserved].map(|it| {
+        (request.max_bytes as usize).saturating_sub(it).min(wanted.partition_max_bytes as usize)
+    });
+    Limits {
+        bytes,
+        promised,
+        is_first: used == 0,
+        may_cut: !model.differs(Difference::WholeBatches),
+        may_have_rolled: call.after_reload,
+    }
 }
 
 /// The result for one partition. Those before it have returned `used` bytes, and may have taken
@@ -176,16 +207,7 @@ fn read(
         records: Some(Records::default()),
         ..Default::default()
     };
-    let [bytes, promised] = [used, reserved].map(|it| {
-        (request.max_bytes as usize).saturating_sub(it).min(wanted.partition_max_bytes as usize)
-    });
-    let limits = Limits {
-        bytes,
-        promised,
-        is_first: used == 0,
-        may_cut: !model.differs(Difference::WholeBatches),
-        may_have_rolled: call.after_reload,
-    };
+    let limits = limits(request, model, call, wanted, [used, reserved]);
     let names_leader = call.version >= 16 || model.differs(Difference::EarlyLeaderHint);
     let may_be_stale =
         request.max_wait_ms >= LONG_POLL_MS && model.tolerates(KafkaDefect::StaleWatermarks);
@@ -231,6 +253,94 @@ fn read(
     Ok(PartitionData { records: Some(records.into()), ..data })
 }
 
+/// What a fetch has read from the partitions of its session.
+struct Reads {
+    /// The partitions that the response must list.
+    results: Vec<(Key, PartitionData)>,
+    /// The partitions that returned records.
+    served: Vec<Key>,
+}
+
+/// Reads each partition of the session, and checks how long the fetch has waited.
+fn read_all(
+    request: &FetchRequest,
+    model: &mut Model,
+    call: &Call,
+    session: &mut Session,
+    shown: &[(Key, PartitionData)],
+) -> Verdict<Reads> {
+    let mut results = Vec::new();
+    let mut served = Vec::new();
+    let mut used = 0;
+    let mut reserved = 0;
+    let mut is_idle = !session.partitions.is_empty();
+    for cached in &mut session.partitions {
+        let shown = shown.iter().find(|it| it.0 == cached.key).map(|it| it.1.clone());
+        let data = read(
+            request,
+            model,
+            call,
+            cached,
+            [used, reserved],
+            &shown.clone().unwrap_or_default(),
+        )?;
+        let size = data.records.as_ref().map_or(0, Records::len);
+        let may_reserve = data.high_watermark > cached.wanted.fetch_offset
+            && model.differs(Difference::DiskReadsReserveBytes);
+        let limit = cached.wanted.partition_max_bytes as usize;
+        reserved += match may_reserve {
+            // The excess of an oversized batch can displace any later partition.
+            true if size > limit => request.max_bytes as usize,
+            true => limit,
+            false => size,
+        };
+        let has_news =
+            size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
+        let offsets = Some((data.high_watermark, data.log_start_offset));
+        if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
+            && shown.is_none()
+            && cached.reported.is_some()
+            && model.differs(Difference::IdleSessionPartitions)
+        {
+            continue;
+        }
+        used += size;
+        is_idle &= !has_news && data.last_stable_offset >= cached.wanted.fetch_offset;
+        if size > 0 {
+            served.push(cached.key.clone());
+        }
+        if std::mem::replace(&mut cached.reported, offsets) != offsets || has_news {
+            results.push((cached.key.clone(), data));
+        }
+    }
+    check_wait(request, call, used, is_idle)?;
+    Ok(Reads { results, served })
+}
+
+impl Reads {
+    /// Moves the partitions that returned records to the end, so that none starves.
+    fn rotate(&self, session: &mut Session) {
+        session.partitions.sort_by_key(|it| self.served.contains(&it.key));
+    }
+
+    /// Orders a new session. Partitions that did not reach their log come last.
+    fn order_new(&self, model: &Model, session: &mut Session) {
+        if model.differs(Difference::SessionRotatesAtOnce) {
+            return self.rotate(session);
+        }
+        let early = [
+            ErrorCode::UNKNOWN_TOPIC_ID,
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        ];
+        session.partitions.sort_by_key(|cached| {
+            self.results
+                .iter()
+                .any(|(key, it)| *key == cached.key && early.contains(&it.error_code))
+        });
+    }
+}
+
 impl Rule for FetchRequest {
     fn expect(
         &self,
@@ -265,94 +375,32 @@ impl Rule for FetchRequest {
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it)))
             .collect();
-        let (mut results, mut served, mut used, mut is_idle) =
-            (Vec::new(), Vec::new(), 0, !session.partitions.is_empty());
-        let mut reserved = 0;
-        for cached in &mut session.partitions {
-            let shown = shown.iter().find(|it| it.0 == cached.key).map(|it| it.1.clone());
-            let data = read(
-                self,
-                model,
-                call,
-                cached,
-                [used, reserved],
-                &shown.clone().unwrap_or_default(),
-            )?;
-            let size = data.records.as_ref().map_or(0, Records::len);
-            let may_reserve = data.high_watermark > cached.wanted.fetch_offset
-                && model.differs(Difference::DiskReadsReserveBytes);
-            let limit = cached.wanted.partition_max_bytes as usize;
-            reserved += match may_reserve {
-                // The excess of an oversized batch can displace any later partition.
-                true if size > limit => self.max_bytes as usize,
-                true => limit,
-                false => size,
-            };
-            let has_news =
-                size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
-            let offsets = Some((data.high_watermark, data.log_start_offset));
-            if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
-                && shown.is_none()
-                && cached.reported.is_some()
-                && model.differs(Difference::IdleSessionPartitions)
-            {
-                continue;
-            }
-            (used, is_idle) = (
-                used + size,
-                is_idle && !has_news && data.last_stable_offset >= cached.wanted.fetch_offset,
-            );
-            served.extend((size > 0).then(|| cached.key.clone()));
-            if std::mem::replace(&mut cached.reported, offsets) != offsets || has_news {
-                results.push((cached.key.clone(), data));
-            }
-        }
-        check_wait(self, call, used, is_idle)?;
+        let reads = read_all(self, model, call, &mut session, &shown)?;
 
         let mut response = FetchResponse::default();
         if session.epoch > 1 {
-            // Partitions that returned records move to the end, so that none starves.
-            session.partitions.sort_by_key(|it| served.contains(&it.key));
+            reads.rotate(&mut session);
             response.session_id = self.session_id;
         } else if self.session_epoch == 0
             && !model.sessions.contains_key(&(call.broker, actual.session_id))
         {
-            // A broker may decline to create a session. Partitions that did not reach their log
-            // come last in a new one.
-            let early = [
-                ErrorCode::UNKNOWN_TOPIC_ID,
-                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
-            ];
-            if model.differs(Difference::SessionRotatesAtOnce) {
-                session.partitions.sort_by_key(|it| served.contains(&it.key));
-            } else {
-                session.partitions.sort_by_key(|cached| {
-                    results
-                        .iter()
-                        .any(|(key, it)| *key == cached.key && early.contains(&it.error_code))
-                });
-            }
+            // A broker may decline to create a session.
+            reads.order_new(model, &mut session);
             response.session_id = actual.session_id;
         }
         if response.session_id != 0 {
             model.sessions.insert((call.broker, response.session_id), session);
         }
-        for it in model
-            .cluster
-            .brokers
-            .values()
-            .filter(|it| {
-                results.iter().any(|(_, data)| data.current_leader.leader_id == it.node_id)
-            })
-            .cloned()
-        {
-            response.node_endpoints.push(NodeEndpoint {
-                node_id: it.node_id,
-                host: it.host,
-                port: it.port,
-                rack: it.rack,
-            });
+        let mut results = reads.results;
+        for it in model.cluster.brokers.values().cloned() {
+            if results.iter().any(|(_, data)| data.current_leader.leader_id == it.node_id) {
+                response.node_endpoints.push(NodeEndpoint {
+                    node_id: it.node_id,
+                    host: it.host,
+                    port: it.port,
+                    rack: it.rack,
+                });
+            }
         }
         order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
         order_like(&mut results, &shown, |it| it.0.clone());

@@ -31,6 +31,42 @@ fn bytes_of(data: &PartitionProduceData) -> Bytes {
     data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()
 }
 
+/// Whether the request has no transactional batch, or may write with its transactional id.
+fn is_authorized(request: &ProduceRequest, model: &Model) -> bool {
+    let partitions = request.topic_data.iter().flat_map(|it| &it.partition_data);
+    let mut batches = partitions.flat_map(|it| BatchHeader::read(&bytes_of(it)));
+    let may_write = |id: &str| model.allows(Operation::Write, Resource::TransactionalId, id);
+    !batches.any(|it| it.is_transactional())
+        || request.transactional_id.as_deref().is_some_and(may_write)
+}
+
+/// The endpoints of the leaders that the response names.
+fn leader_endpoints(model: &Model, response: &ProduceResponse) -> Vec<NodeEndpoint> {
+    let results = || response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    model
+        .cluster
+        .brokers
+        .values()
+        .filter(|it| results().any(|result| result.current_leader.leader_id == it.node_id))
+        .cloned()
+        .map(|it| NodeEndpoint { node_id: it.node_id, host: it.host, port: it.port, rack: it.rack })
+        .collect()
+}
+
+/// The current leader, for a result that redirects the client to it.
+fn leader_hint(
+    model: &Model,
+    topic: Option<&str>,
+    result: &PartitionProduceResponse,
+) -> LeaderIdAndEpoch {
+    match topic.and_then(|topic| model.partition(topic, result.index)) {
+        Some(it) if result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {
+            LeaderIdAndEpoch { leader_id: it.leader, leader_epoch: it.leader_epoch }
+        }
+        Some(_) | None => result.current_leader.clone(),
+    }
+}
+
 impl Rule for ProduceRequest {
     fn expect(
         &self,
@@ -38,16 +74,7 @@ impl Rule for ProduceRequest {
         call: &Call,
         actual: &ProduceResponse,
     ) -> Verdict<ProduceResponse> {
-        let mut batches = self
-            .topic_data
-            .iter()
-            .flat_map(|it| &it.partition_data)
-            .flat_map(|it| BatchHeader::read(&bytes_of(it)));
-        let is_authorized = !batches.any(|it| it.is_transactional())
-            || self
-                .transactional_id
-                .as_ref()
-                .is_some_and(|id| model.allows(Operation::Write, Resource::TransactionalId, id));
+        let is_authorized = is_authorized(self, model);
         let races_with_markers =
             self.transactional_id.as_ref().is_some_and(|id| model.has_markers_in_flight(id));
         let mut response = ProduceResponse::default();
@@ -89,15 +116,7 @@ impl Rule for ProduceRequest {
                     }
                 };
                 result.error_message = message(result.error_code, &actual.error_message);
-                if let Some(partition) =
-                    name.as_ref().and_then(|name| model.partition(name, data.index))
-                    && result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER
-                {
-                    result.current_leader = LeaderIdAndEpoch {
-                        leader_id: partition.leader,
-                        leader_epoch: partition.leader_epoch,
-                    };
-                }
+                result.current_leader = leader_hint(model, name.as_deref(), &result);
                 partition_responses.push(result);
             }
             order_like(&mut partition_responses, &shown, |it| it.index);
@@ -107,21 +126,7 @@ impl Rule for ProduceRequest {
                 partition_responses,
             });
         }
-        for it in model.cluster.brokers.values().cloned() {
-            if response
-                .responses
-                .iter()
-                .flat_map(|topic| &topic.partition_responses)
-                .any(|result| result.current_leader.leader_id == it.node_id)
-            {
-                response.node_endpoints.push(NodeEndpoint {
-                    node_id: it.node_id,
-                    host: it.host,
-                    port: it.port,
-                    rack: it.rack,
-                });
-            }
-        }
+        response.node_endpoints = leader_endpoints(model, &response);
         order_like(&mut response.responses, &actual.responses, |it| (it.name.clone(), it.topic_id));
         order_like(&mut response.node_endpoints, &actual.node_endpoints, |it| it.node_id);
         Ok(response)
@@ -154,34 +159,14 @@ struct Append<'a> {
 
 impl Append<'_> {
     fn run(&mut self, request: &ProduceRequest, bytes: &Bytes) -> Result<(), ErrorCode> {
-        let (topic, index, version) = (self.topic, self.result.index, self.call.version);
-        let (found, header) =
-            (self.model.access(Operation::Write, topic, index), BatchHeader::read(bytes));
-        let (leadership, start) = (
-            found.and_then(|it| it.on_leader(self.call)),
-            found.map_or(Offset::UNKNOWN, |it| it.log.start),
-        );
-        let checks = [
-            found.map(drop),
-            check(
-                version >= 7 || !header.is_ok_and(|it| it.compression() == Some(Compression::Zstd)),
-                ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
-            ),
-            check(
-                header.is_ok_and(|it| it.bytes as usize == bytes.len()),
-                ErrorCode::INVALID_RECORD,
-            ),
-            check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS),
-            leadership,
-        ];
-        self.model.first_error(&checks, self.actual.error_code)?;
-        let header = header.expect("it was checked");
+        let topic = self.topic;
+        let index = self.result.index;
+        let (header, start) = self.check_request(request, bytes)?;
         self.forget_attempts(&header);
-        let verified = request
-            .transactional_id
-            .iter()
-            .filter(|_| header.is_transactional())
-            .try_for_each(|id| self.verify(id, &header));
+        let verified = match &request.transactional_id {
+            Some(id) if header.is_transactional() => self.verify(id, &header),
+            Some(_) | None => Ok(()),
+        };
         let validated = self.validate(&header, bytes);
         if verified.is_err()
             && self
@@ -215,64 +200,91 @@ impl Append<'_> {
                 .remove(&header.producer_id);
             return Err(ErrorCode::INVALID_TXN_STATE);
         }
-
-        let partition = self.model.partition(topic, index).expect("it was found");
-        if header.is_idempotent() {
-            let outcomes: Vec<_> = partition
-                .histories(header.producer_id, self.call)
-                .iter()
-                .map(|it| partition.log.check_sequence(it, &header))
-                .collect();
-            let is_new_leader = partition.leader_epoch.0 > 0
-                && partition.replicated_epoch != Some(partition.leader_epoch)
-                && partition.replicas.len() > 1;
-            let attempt = (
-                partition.leader_epoch,
-                header.producer_id,
-                header.producer_epoch,
-                header.base_sequence,
-            );
-            let may_overtake = (partition.leader_epoch.0 > 0 || partition.was_moved)
-                && !partition.deferred.contains(&attempt);
-            if (is_new_leader || may_overtake)
-                && self.model.differs(Difference::DefersSequenceError)
-                && self.actual.error_code == ErrorCode::NOT_ENOUGH_REPLICAS
-                && outcomes
-                    .iter()
-                    .any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)))
-            {
-                self.model
-                    .partition_mut(topic, index)
-                    .expect("it was found")
-                    .deferred
-                    .insert(attempt);
-                return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
-            }
-            let shown = check(self.actual.error_code.is_none(), self.actual.error_code)
-                .map(|()| self.actual.base_offset < partition.log.end());
-            if let Some(original) = (*outcomes
-                .iter()
-                .find(|it| it.map(|original| original.is_some()) == shown)
-                .unwrap_or(&outcomes[0]))?
-            {
-                // Kafka reports the original's timestamp even if it is not an append time.
-                self.result.log_append_time_ms =
-                    original.time(original.header.max_timestamp, self.actual.log_append_time_ms);
-                self.result.base_offset = original.header.base_offset;
-                return Ok(());
-            }
+        if header.is_idempotent() && self.deduplicate(&header)? {
+            return Ok(());
         }
-        self.result.base_offset = partition.log.end();
+        self.result.base_offset =
+            self.model.partition(topic, index).expect("it was found").log.end();
         if entry.header.is_log_append_time() {
             self.result.log_append_time_ms = entry.header.max_timestamp;
         }
         self.model.append(topic, index, entry);
-        if let Some(partition) =
-            self.model.partition_mut(topic, index).filter(|_| request.acks == -1)
+        if request.acks == -1
+            && let Some(partition) = self.model.partition_mut(topic, index)
         {
             partition.replicated_epoch = Some(partition.leader_epoch);
         }
         Ok(())
+    }
+
+    /// The checks that precede any access to the log. Returns the batch's header and the log start
+    /// offset.
+    fn check_request(
+        &self,
+        request: &ProduceRequest,
+        bytes: &Bytes,
+    ) -> Result<(BatchHeader, Offset), ErrorCode> {
+        let version = self.call.version;
+        let found = self.model.access(Operation::Write, self.topic, self.result.index);
+        let header = BatchHeader::read(bytes);
+        let leadership = found.and_then(|it| it.on_leader(self.call));
+        let start = found.map_or(Offset::UNKNOWN, |it| it.log.start);
+        let checks = [
+            found.map(drop),
+            check(
+                version >= 7 || !header.is_ok_and(|it| it.compression() == Some(Compression::Zstd)),
+                ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
+            ),
+            check(
+                header.is_ok_and(|it| it.bytes as usize == bytes.len()),
+                ErrorCode::INVALID_RECORD,
+            ),
+            check((-1..=1).contains(&request.acks), ErrorCode::INVALID_REQUIRED_ACKS),
+            leadership,
+        ];
+        self.model.first_error(&checks, self.actual.error_code)?;
+        Ok((header.expect("it was checked"), start))
+    }
+
+    /// Checks the sequence of an idempotent batch. Returns whether it is a duplicate, whose result
+    /// is then that of the original.
+    fn deduplicate(&mut self, header: &BatchHeader) -> Result<bool, ErrorCode> {
+        let topic = self.topic;
+        let index = self.result.index;
+        let partition = self.model.partition(topic, index).expect("it was found");
+        let outcomes: Vec<_> = partition
+            .histories(header.producer_id, self.call)
+            .iter()
+            .map(|it| partition.log.check_sequence(it, header))
+            .collect();
+        let is_new_leader = partition.leader_epoch.0 > 0
+            && partition.replicated_epoch != Some(partition.leader_epoch)
+            && partition.replicas.len() > 1;
+        let attempt = (
+            partition.leader_epoch,
+            header.producer_id,
+            header.producer_epoch,
+            header.base_sequence,
+        );
+        let may_overtake = (partition.leader_epoch.0 > 0 || partition.was_moved)
+            && !partition.deferred.contains(&attempt);
+        if (is_new_leader || may_overtake)
+            && self.model.differs(Difference::DefersSequenceError)
+            && self.actual.error_code == ErrorCode::NOT_ENOUGH_REPLICAS
+            && outcomes.iter().any(|it| matches!(it, Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)))
+        {
+            self.model.partition_mut(topic, index).expect("it was found").deferred.insert(attempt);
+            return Err(ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        let shown = check(self.actual.error_code.is_none(), self.actual.error_code)
+            .map(|()| self.actual.base_offset < partition.log.end());
+        let matching = outcomes.iter().find(|it| it.map(|original| original.is_some()) == shown);
+        let Some(original) = (*matching.unwrap_or(&outcomes[0]))? else { return Ok(false) };
+        // Kafka reports the original's timestamp even if it is not an append time.
+        self.result.log_append_time_ms =
+            original.time(original.header.max_timestamp, self.actual.log_append_time_ms);
+        self.result.base_offset = original.header.base_offset;
+        Ok(true)
     }
 
     /// Only the leader's open log remembers rejected attempts, so they may be forgotten once the

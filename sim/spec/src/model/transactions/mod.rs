@@ -183,10 +183,9 @@ impl Model {
         call: &Call,
         actual: &InitProducerIdResponse,
     ) -> Result<Producer, ErrorCode> {
-        request
-            .transactional_id
-            .iter()
-            .try_for_each(|id| self.authorize_transaction(Operation::Write, id))?;
+        if let Some(id) = &request.transactional_id {
+            self.authorize_transaction(Operation::Write, id)?;
+        }
         check(
             (request.producer_id.0 == -1) == (request.producer_epoch.0 == -1),
             ErrorCode::INVALID_REQUEST,
@@ -213,23 +212,7 @@ impl Model {
                 ErrorCode::PRODUCER_FENCED,
             )?;
             if state == State::Ongoing {
-                check(
-                    claimed.is_none_or(|it| it == producer.1)
-                        || !self.differs(Difference::StaleInitKeepsTransaction),
-                    ErrorCode::PRODUCER_FENCED,
-                )?;
-                self.complete(id, call, false, true);
-                let (is_version_2, waits) = (
-                    self.cluster.feature("transaction.version") >= 2,
-                    self.differs(Difference::WaitsForMarkers),
-                );
-                let previous_epoch =
-                    if waits { claimed } else { is_version_2.then_some(producer.1) };
-                self.transactions.by_id.entry(id.clone()).and_modify(|it| {
-                    (it.previous_epoch, it.is_version_2) = (previous_epoch, is_version_2)
-                });
-                let has_waited = waits && actual.error_code != ErrorCode::CONCURRENT_TRANSACTIONS;
-                check(has_waited, ErrorCode::CONCURRENT_TRANSACTIONS)?;
+                self.abort_for_init(id, call, producer.1, claimed, actual)?;
             }
         }
         let transaction = self
@@ -259,6 +242,33 @@ impl Model {
             ..Default::default()
         };
         Ok(producer)
+    }
+
+    /// Aborts the ongoing transaction of `epoch` for an InitProducerId that claims the epoch
+    /// `claimed`. Fails unless the coordinator has waited for the markers.
+    fn abort_for_init(
+        &mut self,
+        id: &str,
+        call: &Call,
+        epoch: ProducerEpoch,
+        claimed: Option<ProducerEpoch>,
+        actual: &InitProducerIdResponse,
+    ) -> Result<(), ErrorCode> {
+        check(
+            claimed.is_none_or(|it| it == epoch)
+                || !self.differs(Difference::StaleInitKeepsTransaction),
+            ErrorCode::PRODUCER_FENCED,
+        )?;
+        self.complete(id, call, false, true);
+        let is_version_2 = self.cluster.feature("transaction.version") >= 2;
+        let waits = self.differs(Difference::WaitsForMarkers);
+        if let Some(transaction) = self.transactions.by_id.get_mut(id) {
+            transaction.previous_epoch =
+                if waits { claimed } else { is_version_2.then_some(epoch) };
+            transaction.is_version_2 = is_version_2;
+        }
+        let has_waited = waits && actual.error_code != ErrorCode::CONCURRENT_TRANSACTIONS;
+        check(has_waited, ErrorCode::CONCURRENT_TRANSACTIONS)
     }
 
     fn end_transaction(
