@@ -188,7 +188,9 @@ impl<F: Fn(&str) -> Take> Scan<F> {
     fn run(&mut self, text: &[u8]) {
         // The start of the text that is not hashed yet, and the start of the value of a field that
         // holds a deadline.
-        let (mut from, mut at, mut due_at) = (0, 0, usize::MAX);
+        let mut from = 0;
+        let mut at = 0;
+        let mut due_at = usize::MAX;
         while at < text.len() {
             let opening = match text[at] {
                 b'"' => {

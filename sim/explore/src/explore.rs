@@ -149,33 +149,31 @@ pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) ->
     let mut seen = Seen::default();
     seen.keys.insert(model.key(&model.start()));
     seen.ways.add(0, 0);
-    let (seen, inherit) = (&RwLock::new(seen), klamm_protocol::probe::inherit());
+    let seen = &RwLock::new(seen);
+    let inherit = klamm_protocol::probe::inherit();
     std::thread::scope(|scope| {
         let hire = |_| {
-            let ((ask, parts), (answer, sights)) = (mpsc::channel(), mpsc::channel());
+            let (ask, parts) = mpsc::channel();
+            let (answer, sights) = mpsc::channel();
             scope.spawn(move || {
                 inherit();
                 let mut walker = Walker::new(model);
-                parts
-                    .iter()
-                    .try_for_each(|part| {
-                        answer.send(
-                            walker.look_at(&part, &seen.read().expect("nobody panics writing")),
-                        )
-                    })
-                    .ok();
+                for part in parts {
+                    let sight = walker.look_at(&part, &seen.read().expect("nobody panics writing"));
+                    if answer.send(sight).is_err() {
+                        break;
+                    }
+                }
             });
             (ask, sights)
         };
         let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> =
             (0..workers()).map(hire).collect();
         let look_at = |parts: &mut dyn Iterator<Item = Part>| {
-            let busy = hired
-                .iter()
-                .zip(parts)
-                .map(|((ask, _), part)| ask.send(part))
-                .filter(Result::is_ok)
-                .count();
+            let mut busy = 0;
+            for ((ask, _), part) in hired.iter().zip(parts) {
+                busy += usize::from(ask.send(part).is_ok());
+            }
             hired[..busy]
                 .iter()
                 .map(|(_, sights)| sights.recv().expect("a model does not panic"))
@@ -205,16 +203,16 @@ fn levels<M: Model>(
         while let Some(mut looked_at) = parts.peek().map(|part| part.states.start) {
             for sight in look_at(&mut parts) {
                 let Seen { keys, ways } = &mut *seen.write().expect("nobody panics writing");
-                sight
-                    .new
-                    .into_iter()
-                    .filter(|(_, _, key)| keys.insert(*key))
-                    .for_each(|(from, choice, _)| ways.add(from, choice));
+                for (from, choice, key) in sight.new {
+                    if keys.insert(key) {
+                        ways.add(from, choice);
+                    }
+                }
                 looked_at = end.min(looked_at + AT_ONCE);
-                (count.transitions, count.beyond) =
-                    (count.transitions + sight.transitions, count.beyond + sight.beyond);
-                (count.states, count.frontier) =
-                    (u64::from(ways.len()), u64::from(ways.len() - looked_at));
+                count.transitions += sight.transitions;
+                count.beyond += sight.beyond;
+                count.states = u64::from(ways.len());
+                count.frontier = u64::from(ways.len() - looked_at);
                 if let Some((from, choice, what)) = sight.broken {
                     count.depth += 1;
                     return (
@@ -295,7 +293,9 @@ impl<'a, M: Model> Walker<'a, M> {
                     }
                     Taken::To(state) => {
                         let key = model.key(&state);
-                        sight.new.extend((!seen.keys.contains(&key)).then_some((number, at, key)));
+                        if !seen.keys.contains(&key) {
+                            sight.new.push((number, at, key));
+                        }
                     }
                 }
             }

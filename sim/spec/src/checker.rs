@@ -83,8 +83,8 @@ fn check(model: &mut Model, request: &Request, call: &Call, actual: &Response) -
     if expected == *actual {
         return Ok(());
     }
-    let (expected, actual) =
-        (response_in(call.version, &expected), response_in(call.version, actual));
+    let expected = response_in(call.version, &expected);
+    let actual = response_in(call.version, actual);
     if expected == actual {
         return Ok(());
     }
@@ -153,7 +153,8 @@ pub(crate) fn free_fields(
 
 /// The path of the first field in which two responses differ, and its two values.
 fn first_difference(one: &Response, other: &Response) -> (String, String, String) {
-    let (one_text, other_text) = (format!("{one:#?}"), format!("{other:#?}"));
+    let one_text = format!("{one:#?}");
+    let other_text = format!("{other:#?}");
     let mut path = vec![(0, one.api().name())];
     for (left, right) in one_text.lines().zip(other_text.lines()).skip(1) {
         let indent = |line: &str| line.len() - line.trim_start().len();

@@ -39,10 +39,8 @@ impl Sequence {
         let draw = Draw::new(seed, u64::MAX);
         let mut choices = Vec::new();
         for (area, weight, actions) in AREAS {
-            let (share, total) = (
-                100 * weight * draw.pick(&[1, 1, 4]),
-                actions.iter().map(|it| it.weight).sum::<usize>(),
-            );
+            let share = 100 * weight * draw.pick(&[1, 1, 4]);
+            let total = actions.iter().map(|it| it.weight).sum::<usize>();
             for action in actions {
                 choices.extend(std::iter::repeat_n(
                     (area, action),

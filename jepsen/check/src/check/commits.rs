@@ -64,7 +64,10 @@ impl Group {
     /// A transaction's offsets can take effect before its client learns the outcome, or without it
     /// ever learning. `op` is its completion.
     fn begin(&mut self, op: &Op) {
-        for (key, records) in polls(op).flatten().filter(|_| op.stage != Stage::Fail) {
+        if op.stage == Stage::Fail {
+            return;
+        }
+        for (key, records) in polls(op).flatten() {
             let committed = records
                 .iter()
                 .filter_map(|record| record.offset)
@@ -74,8 +77,10 @@ impl Group {
     }
 
     fn poll(&mut self, op: &Op, index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
-        let Some(member) = self.members.get_mut(&op.process).filter(|_| polls(op).next().is_some())
-        else {
+        if polls(op).next().is_none() {
+            return;
+        }
+        let Some(member) = self.members.get_mut(&op.process) else {
             return;
         };
         member.hold(op, &self.commits);

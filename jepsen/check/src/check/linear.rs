@@ -252,7 +252,9 @@ impl Sweep<'_, '_> {
                 position = None;
                 continue;
             };
-            if let Some(position) = position.filter(|_| !rebalanced) {
+            if let Some(position) = position
+                && !rebalanced
+            {
                 step(self.index, self.orders, done, run.key, position, offset, findings);
             }
             position = Some(Offset(offset.0.saturating_add(1)));

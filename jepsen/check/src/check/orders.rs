@@ -158,12 +158,16 @@ fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
     };
     for done in &index.done {
         for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
-            read.offset.into_iter().for_each(|offset| mention(read.value, offset));
+            if let Some(offset) = read.offset {
+                mention(read.value, offset);
+            }
         }
         if index.must_have_committed(done) {
-            index.sends_of(done).iter().for_each(|sent| {
-                sent.offset.into_iter().for_each(|offset| mention(sent.value, offset))
-            });
+            for sent in index.sends_of(done) {
+                if let Some(offset) = sent.offset {
+                    mention(sent.value, offset);
+                }
+            }
         }
     }
     entries.extend(

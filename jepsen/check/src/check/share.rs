@@ -15,10 +15,9 @@ impl<'a> Deliveries<'a> {
     pub(super) fn of(history: &'a History) -> Option<Self> {
         let mut records = BTreeMap::<_, Vec<_>>::new();
         for op in history.ops() {
-            Acknowledged::of(op)
-                .into_iter()
-                .flatten()
-                .for_each(|it| records.entry((it.key, it.offset)).or_default().push((it, op)));
+            for it in Acknowledged::of(op).unwrap_or_default() {
+                records.entry((it.key, it.offset)).or_default().push((it, op));
+            }
         }
         (!records.is_empty()).then_some(Self(records))
     }

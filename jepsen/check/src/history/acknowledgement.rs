@@ -63,9 +63,10 @@ impl Acknowledged {
     #[must_use]
     pub fn of(op: &Op) -> Option<Vec<Self>> {
         let Action::Other { f, value } = &op.action else { return None };
-        serde_json::from_str(value)
-            .ok()
-            .filter(|_| f == NAME && op.stage == Stage::Ok && op.process != Process::Nemesis)
+        if f != NAME || op.stage != Stage::Ok || op.process == Process::Nemesis {
+            return None;
+        }
+        serde_json::from_str(value).ok()
     }
 
     /// Whether the group may be done with the record after this.

@@ -212,7 +212,9 @@ impl State {
             touched: 0,
             acknowledged: Vec::new(),
         };
-        (0..BROKERS).try_for_each(|i| state.boot(i))?;
+        for i in 0..BROKERS {
+            state.boot(i)?;
+        }
         Rc::make_mut(&mut state.script).create((0..BROKERS).map(directory).collect());
         state.settle()?;
         Ok(Self { left, ..state })
@@ -237,28 +239,39 @@ impl Model for PartitionModel {
         let (left, script) = (&state.left, &state.script);
         for (at, message) in state.net.iter().enumerate() {
             all.push(Choice::Deliver(at));
-            all.extend((left.losses > 0 && message.call.is_some()).then_some(Choice::Lose(at)));
+            if left.losses > 0 && message.call.is_some() {
+                all.push(Choice::Lose(at));
+            }
         }
         for (i, node) in state.nodes.iter().enumerate() {
-            all.extend(state.lags(i).then_some(Choice::Inform(i)));
-            all.extend((!node.syncs.is_empty()).then_some(Choice::Synced(i)));
-            all.extend((left.writes > 0 && state.leads(i)).then_some(Choice::Write(i)));
-            all.extend((left.timers > 0).then_some(Choice::Tick(i)));
-            if let Some(log) = node.log().filter(|_| left.crashes > 0) {
-                let all_left = (log.synced < log.batches.len()).then_some(log.batches.len());
-                all.extend(
-                    [log.synced]
-                        .into_iter()
-                        .chain(all_left)
-                        .map(|kept| Choice::Crash { node: i, kept }),
-                );
+            if state.lags(i) {
+                all.push(Choice::Inform(i));
+            }
+            if !node.syncs.is_empty() {
+                all.push(Choice::Synced(i));
+            }
+            if left.writes > 0 && state.leads(i) {
+                all.push(Choice::Write(i));
+            }
+            if left.timers > 0 {
+                all.push(Choice::Tick(i));
+            }
+            if left.crashes > 0
+                && let Some(log) = node.log()
+            {
+                all.push(Choice::Crash { node: i, kept: log.synced });
+                if log.synced < log.batches.len() {
+                    all.push(Choice::Crash { node: i, kept: log.batches.len() });
+                }
             }
         }
         for member in script.isr.iter().copied().filter(|member| *member != script.leader) {
             if left.elections > 0 {
                 all.extend([true, false].map(|keeps| Choice::Elect { leader: member, keeps }));
             }
-            all.extend((left.shrinks > 0).then_some(Choice::Shrink(member)));
+            if left.shrinks > 0 {
+                all.push(Choice::Shrink(member));
+            }
         }
         all
     }

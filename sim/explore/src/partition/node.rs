@@ -164,7 +164,8 @@ impl Node {
             born(i, self.life, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]),
             self.clock,
         );
-        (self.metadata, self.high) = (None, Offset::ZERO);
+        self.metadata = None;
+        self.high = Offset::ZERO;
         self.syncs.clear();
         self.open.clear();
         self.owed.clear();

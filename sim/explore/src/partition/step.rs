@@ -53,9 +53,9 @@ impl State {
                     broker.handle_input(Now { at, wall: WALL }, input.clone());
                     broker.check();
                 });
-                step.effects
-                    .iter()
-                    .try_for_each(|effect| self.carry_out(i, effect.clone(), &mut queue))?;
+                for effect in &step.effects {
+                    self.carry_out(i, effect.clone(), &mut queue)?;
+                }
             }
             let Some((at, why)) = self.nodes[i].broker.deadline() else { return Ok(()) };
             if at > self.nodes[i].clock {

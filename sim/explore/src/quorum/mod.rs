@@ -149,8 +149,8 @@ impl State {
             Choice::Synced(i) => self.sync_ends(i)?,
             Choice::Write(i) => {
                 self.left.writes -= 1;
-                let (epoch, value) =
-                    (self.nodes[i].quorum.epoch(), Value::Data(u32::from(self.left.writes)));
+                let epoch = self.nodes[i].quorum.epoch();
+                let value = Value::Data(u32::from(self.left.writes));
                 self.append(i, &[Entry { epoch, value }]);
                 self.drain(i)?;
             }
@@ -195,7 +195,9 @@ impl Model for QuorumModel {
         let left = &state.left;
         for at in (0..state.net.len()).filter(|at| state.is_first(*at)) {
             all.push(Choice::Deliver(at));
-            all.extend((left.losses > 0).then_some(Choice::Lose(at)));
+            if left.losses > 0 {
+                all.push(Choice::Lose(at));
+            }
         }
         // Voters are symmetric in the initial state, so only the first one's timer needs to fire
         // first.
@@ -205,10 +207,18 @@ impl Model for QuorumModel {
             let may_tick = left.timers > 0
                 && node.quorum.deadline().is_some()
                 && (!is_fresh || i == 0 || i >= state.voters);
-            all.extend(may_tick.then_some(Choice::Tick(i)));
-            all.extend((!disk.saving.is_empty()).then_some(Choice::Saved(i)));
-            all.extend((disk.durable < disk.log.len()).then_some(Choice::Synced(i)));
-            all.extend((left.writes > 0 && node.quorum.is_leader()).then_some(Choice::Write(i)));
+            if may_tick {
+                all.push(Choice::Tick(i));
+            }
+            if !disk.saving.is_empty() {
+                all.push(Choice::Saved(i));
+            }
+            if disk.durable < disk.log.len() {
+                all.push(Choice::Synced(i));
+            }
+            if left.writes > 0 && node.quorum.is_leader() {
+                all.push(Choice::Write(i));
+            }
             if left.crashes > 0 && !is_fresh {
                 // Either the synced part of the log survives, or all of it.
                 let kept = if disk.durable < disk.log.len() {

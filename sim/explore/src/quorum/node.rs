@@ -191,7 +191,9 @@ impl Node {
     /// Starts a new process on the same disk.
     pub(super) fn restart(&mut self, i: usize, voters: usize) {
         self.quorum.replace(born(i, &self.disk, voters, self.clock), self.clock);
-        (self.last_save, self.waiting, self.high) = (0, None, Offset::ZERO);
+        self.last_save = 0;
+        self.waiting = None;
+        self.high = Offset::ZERO;
         self.life += 1;
         self.open.clear();
         self.parked.clear();

@@ -59,7 +59,8 @@ impl State {
             Action::Lead { epoch, .. } => {
                 let node = self.node(i);
                 node.led_from = offset(node.disk.log.len());
-                let (who, voters) = (node.replica, (0..self.voters).map(replica).collect());
+                let who = node.replica;
+                let voters = (0..self.voters).map(replica).collect();
                 let node = Rc::clone(&self.nodes[i]);
                 Rc::make_mut(&mut self.truth).leads(who, epoch, &node.disk, &voters)?;
                 self.append(i, &[Entry { epoch, value: Value::LeaderChange(who.0) }]);
@@ -244,8 +245,9 @@ impl State {
             return;
         };
         node.waiting = Some(Waiting::Asked(to));
-        let (epoch, last_epoch, at) =
-            (node.quorum.epoch(), node.disk.last_epoch(), offset(node.disk.log.len()));
+        let epoch = node.quorum.epoch();
+        let last_epoch = node.disk.last_epoch();
+        let at = offset(node.disk.log.len());
         let asked = Asked { epoch, offset: at, last_epoch, high: node.high };
         self.send(Message::new(i, to, None, Body::Fetch { asked, is_stale: false }));
     }
@@ -302,8 +304,9 @@ impl State {
             return;
         }
         let node = self.node(i);
-        let (leads, epoch, high) =
-            (node.quorum.is_leader(), node.quorum.epoch(), node.quorum.high());
+        let leads = node.quorum.is_leader();
+        let epoch = node.quorum.epoch();
+        let high = node.quorum.high();
         for (from, asked) in std::mem::take(&mut node.parked) {
             let log = &self.nodes[i].disk.log;
             if !leads || epoch != asked.epoch {

@@ -107,7 +107,8 @@ impl State {
             .iter()
             .map(|other| if holds(&other.disk) { high } else { Offset::ZERO });
         invariant::committed_by_majority(high, self.voters, ends)?;
-        let (epoch, known) = (node.quorum.epoch(), self.truth.committed.len());
+        let epoch = node.quorum.epoch();
+        let known = self.truth.committed.len();
         self.truth.holds(node.replica, &node.disk, place(high).min(known))?;
         let new = log.get(known..).unwrap_or_default().to_vec();
         let truth = std::rc::Rc::make_mut(&mut self.truth);

@@ -297,9 +297,11 @@ impl<'a> Client<'a> {
 
     fn begin(&mut self, to: &To, version: i16, request: Request) -> u64 {
         self.last_id += 1;
-        let (request, broker, now) = (request_in(version, request), self.resolve(to), self.now());
-        let (after_fault, after_reload) =
-            (self.had_fault(), self.had_fault() || self.has_restarted);
+        let request = request_in(version, request);
+        let broker = self.resolve(to);
+        let now = self.now();
+        let after_fault = self.had_fault();
+        let after_reload = self.had_fault() || self.has_restarted;
         let call = Call {
             id: self.last_id,
             broker,

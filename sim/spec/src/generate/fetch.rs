@@ -70,7 +70,8 @@ fn request(client: &Client<'_>, broker: BrokerId, partitions: Vec<TopicPartition
 
 pub(super) async fn without_session(client: &mut Client<'_>) -> Outcome {
     let (to, partitions) = client.partitions();
-    let (broker, version) = (client.resolve(&to), client.version(ApiKey::Fetch));
+    let broker = client.resolve(&to);
+    let version = client.version(ApiKey::Fetch);
     let may_lag = version >= 11
         && partitions.iter().any(|(topic, index)| is_follower(client, broker, topic, *index));
     let request = request(client, broker, partitions);
@@ -98,7 +99,8 @@ pub(super) async fn in_session(client: &mut Client<'_>) -> Outcome {
     }
     let broker = client.resolve(&produce::leader(&client.partition()));
     for _ in 0..client.draw.pick(&[1, 2, 4]) {
-        let (draw, mut version) = (&client.draw, client.version(ApiKey::Fetch).max(7));
+        let draw = &client.draw;
+        let mut version = client.version(ApiKey::Fetch).max(7);
         let open = client.model().sessions.iter().find(|(key, _)| key.0 == broker);
         let mut partitions =
             if open.is_none() || draw.chance(50) { client.partitions().1 } else { Vec::new() };

@@ -112,8 +112,8 @@ async fn list_offsets(client: &mut Client<'_>) -> Outcome {
 async fn epoch_ends(client: &mut Client<'_>) -> Outcome {
     let (to, partitions) = client.partitions();
     let wanted = |it: TopicPartition| {
-        let (current_leader_epoch, leader_epoch) =
-            (client.current_leader_epoch(&it), client.any_leader_epoch(&it));
+        let current_leader_epoch = client.current_leader_epoch(&it);
+        let leader_epoch = client.any_leader_epoch(&it);
         (it.0, OffsetForLeaderPartition { partition: it.1, current_leader_epoch, leader_epoch })
     };
     let topics = by_topic(partitions.into_iter().map(wanted), |topic, partitions| {

@@ -91,7 +91,8 @@ impl Client<'_> {
 
     /// Draws a topic, which usually exists.
     fn topic(&self) -> String {
-        let (any, is_any) = (self.name(self.draw.pick(&TOPICS)), self.draw.chance(8));
+        let any = self.name(self.draw.pick(&TOPICS));
+        let is_any = self.draw.chance(8);
         self.draw.any(self.model().topics.keys()).filter(|_| !is_any).cloned().unwrap_or(any)
     }
 

@@ -35,8 +35,8 @@ pub(super) async fn idempotent(client: &mut Client<'_>) -> Outcome {
             .send(To::Any, InitProducerIdRequest { transactional_id: None, ..Default::default() })
             .await?;
     }
-    let (id, partition) =
-        (client.draw.pick(&client.model().transactions.idempotent), client.partition());
+    let id = client.draw.pick(&client.model().transactions.idempotent);
+    let partition = client.partition();
     for _ in 0..client.draw.pick(&[1, 2, 7]) {
         let latest = client
             .log(&partition)
@@ -59,7 +59,8 @@ pub(super) async fn idempotent(client: &mut Client<'_>) -> Outcome {
 
 /// Sends a request with one defect.
 pub(super) async fn invalid(client: &mut Client<'_>) -> Outcome {
-    let (partition, valid) = (client.partition(), smallest(client, NO_PRODUCER));
+    let partition = client.partition();
+    let valid = smallest(client, NO_PRODUCER);
     let (header, mut acks) = (*valid.header(), -1);
     let rebuilt = |header| bytes(&build(header, &valid.records()));
     let mut data = bytes(&valid);
@@ -129,8 +130,8 @@ pub(super) fn sequenced(
     );
     let repeated = client.draw.any(earlier.iter().take(7)).filter(|_| client.draw.chance(20));
     let (sequence, count) = repeated.map_or(new, |it| (it.base_sequence, it.records));
-    let (mut builder, identity) =
-        (records(client, &partition.0, count), Identity { id, epoch, sequence });
+    let mut builder = records(client, &partition.0, count);
+    let identity = Identity { id, epoch, sequence };
     // A duplicate has the records of its original.
     let is_original = |it: &BatchHeader| {
         (it.producer_epoch, it.base_sequence, it.records) == (epoch, sequence, count)

@@ -99,8 +99,8 @@ async fn create_group(client: &mut Client<'_>, share: &SharePartition) -> Outcom
         topic_name: share.partition.0.clone(),
         partitions,
     }];
-    let (request, since) =
-        (AlterShareGroupOffsetsRequest { group_id: share.group.clone(), topics }, client.now().at);
+    let request = AlterShareGroupOffsetsRequest { group_id: share.group.clone(), topics };
+    let since = client.now().at;
     loop {
         let response = client.unchecked(To::Group(share.group.clone()), 0, request.clone()).await?;
         let errors =
@@ -145,10 +145,8 @@ fn any_batches(client: &Client<'_>, member: &str, renews: bool) -> Vec<Acknowled
         .draw
         .any(others.iter().filter(|(_, it)| it.holder.is_some()))
         .filter(|_| client.draw.chance(15));
-    let (share, kinds) = (
-        client.draw.pick(&[50, 100]),
-        [ACCEPT, RELEASE, RELEASE, 3, if renews { RENEW } else { RELEASE }],
-    );
+    let share = client.draw.pick(&[50, 100]);
+    let kinds = [ACCEPT, RELEASE, RELEASE, 3, if renews { RENEW } else { RELEASE }];
     let usual = client.draw.pick(&kinds);
     let chosen = own.iter().filter(|_| client.draw.chance(share)).chain(foreign);
     let mut acks: Vec<_> =
@@ -176,7 +174,9 @@ fn batches_of(acks: &[(Offset, i8)]) -> Vec<AcknowledgementBatch> {
 
 /// Accepts records until the group has completed all that it can read.
 async fn drain(client: &mut Client<'_>) -> Outcome {
-    let (member, log, mut since) = ("last", client.log(&client.share().partition), client.now().at);
+    let member = "last";
+    let log = client.log(&client.share().partition);
+    let mut since = client.now().at;
     let end = log.readable_end(client.share().isolation_level);
     while let Some(offset) = client.share().pending(&log).into_iter().find(|offset| *offset < end) {
         if client.had_fault() || client.share().has_failed {
@@ -230,14 +230,15 @@ async fn acknowledge(
     batches: Vec<AcknowledgementBatch>,
 ) -> Outcome {
     let (share, topic_id) = (client.share(), client.share_topic_id());
-    let (is_renew_ack, is_empty) =
-        (batches.iter().any(|it| it.acknowledge_types.contains(&RENEW)), batches.is_empty());
+    let is_renew_ack = batches.iter().any(|it| it.acknowledge_types.contains(&RENEW));
+    let is_empty = batches.is_empty();
     let partitions = vec![AcknowledgePartition {
         partition_index: share.partition.1,
         acknowledgement_batches: batches,
     }];
     let topics = Vec::from_iter((!is_empty).then_some(AcknowledgeTopic { topic_id, partitions }));
-    let (group_id, member_id) = (Some(share.group.clone()), Some(member.to_owned()));
+    let group_id = Some(share.group.clone());
+    let member_id = Some(member.to_owned());
     let request = ShareAcknowledgeRequest {
         group_id,
         member_id,
@@ -261,12 +262,10 @@ async fn close_sessions(client: &mut Client<'_>) -> Outcome {
 }
 
 async fn describe(client: &mut Client<'_>) -> Outcome {
-    let (group_id, version) =
-        (client.share().group.clone(), client.newest(ApiKey::DescribeShareGroupOffsets));
-    let (to, groups) = (
-        To::Group(group_id.clone()),
-        vec![DescribeShareGroupOffsetsRequestGroup { group_id, topics: None }],
-    );
+    let group_id = client.share().group.clone();
+    let version = client.newest(ApiKey::DescribeShareGroupOffsets);
+    let to = To::Group(group_id.clone());
+    let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id, topics: None }];
     client
         .eventually(
             "the share partition is storing its state",

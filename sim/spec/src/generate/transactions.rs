@@ -257,8 +257,8 @@ pub(super) async fn describe_transactions(client: &mut Client<'_>) -> Outcome {
 }
 
 async fn list_transactions(client: &mut Client<'_>) -> Outcome {
-    let (draw, states) =
-        (&client.draw, ["Empty", "Ongoing", "CompleteCommit", "CompleteAbort", "ongoing"]);
+    let draw = &client.draw;
+    let states = ["Empty", "Ongoing", "CompleteCommit", "CompleteAbort", "ongoing"];
     let request = ListTransactionsRequest {
         state_filters: states.into_iter().filter(|_| draw.chance(20)).map(String::from).collect(),
         producer_id_filters: client
@@ -290,7 +290,8 @@ pub(super) async fn prepare_offset_commit(
     if !verifies_writes(client) {
         return Ok(None);
     }
-    let (id, version) = (client.transactional_id(), version(client, ApiKey::TxnOffsetCommit, 5));
+    let id = client.transactional_id();
+    let version = version(client, ApiKey::TxnOffsetCommit, 5);
     let (producer_id, producer_epoch) = producer(client, &id).await?;
     if version < 5 && client.draw.chance(85) {
         let request = AddOffsetsToTxnRequest {

@@ -115,7 +115,8 @@ impl SharePartition {
     fn acquire(&mut self, member: &str, log: &mut Log, shown: &PartitionData) -> Verdict<usize> {
         let sent = log
             .check_batches(&shown.records.as_ref().and_then(Records::bytes).unwrap_or_default())?;
-        let (readable, mut acquired) = (self.start..log.readable_end(self.isolation_level), 0);
+        let readable = self.start..log.readable_end(self.isolation_level);
+        let mut acquired = 0;
         for range in &shown.acquired_records {
             let (first, last) = (range.first_offset, range.last_offset);
             require!(
@@ -197,7 +198,8 @@ impl Rule for ShareFetchRequest {
                 ..Default::default()
             });
         }
-        let (topic_id, wanted) = (self.topics[0].topic_id, &self.topics[0].partitions[0]);
+        let topic_id = self.topics[0].topic_id;
+        let wanted = &self.topics[0].partitions[0];
         let acknowledge_error_code = share.acknowledge(member, &wanted.acknowledgement_batches);
         let acquired = share.acquire(member, log, &shown)?;
         let is_limited = self.share_acquire_mode == RECORD_LIMIT;
@@ -252,15 +254,13 @@ impl Rule for ShareAcknowledgeRequest {
                 ..Default::default()
             });
         }
-        let (shown, mut responses) =
-            (actual.responses.iter().flat_map(|topic| &topic.partitions).next(), Vec::new());
+        let shown = actual.responses.iter().flat_map(|topic| &topic.partitions).next();
+        let mut responses = Vec::new();
         for (topic_id, wanted) in
             self.topics.iter().map(|topic| (topic.topic_id, &topic.partitions[0]))
         {
-            let (partition_index, error_code) = (
-                wanted.partition_index,
-                share.acknowledge(member, &wanted.acknowledgement_batches),
-            );
+            let partition_index = wanted.partition_index;
+            let error_code = share.acknowledge(member, &wanted.acknowledgement_batches);
             let error_message = shown.and_then(|it| message(error_code, &it.error_message));
             let data = share_acknowledge::PartitionData {
                 partition_index,
@@ -298,10 +298,8 @@ impl Rule for DescribeShareGroupOffsetsRequest {
             return Ok(actual.clone());
         }
         let (topic_name, partition_index) = model.share_partition()?.0.partition.clone();
-        let (topic_id, epoch) = (
-            model.topics[&topic_name].id,
-            model.partition(&topic_name, partition_index).map_or(0, |it| it.leader_epoch.0),
-        );
+        let topic_id = model.topics[&topic_name].id;
+        let epoch = model.partition(&topic_name, partition_index).map_or(0, |it| it.leader_epoch.0);
         let (share, log) = model.share_partition()?;
         let shown = actual
             .groups

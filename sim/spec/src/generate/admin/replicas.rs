@@ -100,7 +100,8 @@ pub(super) async fn describe_dirs(client: &mut Client<'_>) -> Outcome {
 }
 
 pub(super) async fn move_to_dir(client: &mut Client<'_>) -> Outcome {
-    let (to, version) = (To::Broker(client.any_broker()), client.newest(ApiKey::DescribeLogDirs));
+    let to = To::Broker(client.any_broker());
+    let version = client.newest(ApiKey::DescribeLogDirs);
     let (name, index) = client.partition();
     let describe =
         DescribeLogDirsRequest { topics: Some(vec![describable((name.clone(), index))]) };

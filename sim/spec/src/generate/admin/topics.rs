@@ -102,7 +102,8 @@ pub(super) async fn unusual_names(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn grow(client: &mut Client<'_>) -> Outcome {
     let draw = &client.draw;
     let topics = entries(client, || {
-        let (name, added) = (or_invalid(client, client.topic()), draw.pick(&[-1, 0, 1, 1, 1, 2]));
+        let name = or_invalid(client, client.topic());
+        let added = draw.pick(&[-1, 0, 1, 1, 1, 2]);
         let count =
             client.model().topics.get(&name).map_or(1, |it| it.partitions.len() as i32) + added;
         let assign = |_| CreatePartitionsAssignment {

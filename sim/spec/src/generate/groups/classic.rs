@@ -53,7 +53,8 @@ pub(super) async fn rebalance(client: &mut Client<'_>) -> Outcome {
 }
 
 pub(super) async fn sync(client: &mut Client<'_>) -> Outcome {
-    let (id, version) = (classic_group(client), client.version(ApiKey::SyncGroup));
+    let id = classic_group(client);
+    let version = client.version(ApiKey::SyncGroup);
     let mut request = SyncGroupRequest {
         group_id: or_empty(client, &id),
         ..sync_request(client, &id, identity(client, &id))
@@ -90,8 +91,8 @@ pub(super) async fn leave(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn expire(client: &mut Client<'_>) -> Outcome {
     let id = &classic_group(client);
     catch_up(client, std::slice::from_ref(id)).await?;
-    let (before, mut request) =
-        (group(client.model(), id), join_request(client, id, Identity::default()));
+    let before = group(client.model(), id);
+    let mut request = join_request(client, id, Identity::default());
     if before.state == State::Empty && client.draw.chance(50) {
         request.rebalance_timeout_ms = SHORT_TIMEOUT_MS;
     } else {
@@ -164,7 +165,8 @@ async fn remove_members(client: &mut Client<'_>, id: &str, ids: Vec<String>) -> 
 
 async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
     catch_up(client, std::slice::from_ref(id)).await?;
-    let (before, version) = (group(client.model(), id), client.version(ApiKey::JoinGroup));
+    let before = group(client.model(), id);
+    let version = client.version(ApiKey::JoinGroup);
     let is_new = client.draw.chance(if before.members.len() + before.pending.len() < MEMBERS_MAX {
         60
     } else {
@@ -306,10 +308,11 @@ async fn leave_group(client: &mut Client<'_>, id: &str) -> Outcome {
             .into_iter()
             .map(leaving)
             .collect();
-    members
-        .iter_mut()
-        .filter(|it| it.group_instance_id.is_some() && client.draw.chance(40))
-        .for_each(|it| it.member_id.clear());
+    for member in &mut members {
+        if member.group_instance_id.is_some() && client.draw.chance(40) {
+            member.member_id.clear();
+        }
+    }
     let request = LeaveGroupRequest {
         group_id: or_empty(client, id),
         member_id: identity(client, id).member,

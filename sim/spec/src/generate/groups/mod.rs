@@ -147,7 +147,8 @@ async fn fetch_all(client: &mut Client<'_>, id: &str, require_stable: bool) -> O
 /// The model after a request to the group's coordinator, unless the rules do not cover that
 /// request.
 fn predict(client: &Client<'_>, group: &str, version: i16, request: Request) -> Option<Model> {
-    let (model, request) = (client.model(), request_in(version, request));
+    let model = client.model();
+    let request = request_in(version, request);
     let call = Call { broker: model.cluster.group_coordinator(group), version, ..Call::default() };
     let model = rule(&request).outcomes(model, &call).pop()?;
     model.groups.unspecified.is_none().then_some(model)

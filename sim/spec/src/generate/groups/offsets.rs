@@ -75,7 +75,8 @@ pub(super) async fn commit_in_transaction(client: &mut Client<'_>) -> Outcome {
 }
 
 pub(super) async fn fetch(client: &mut Client<'_>) -> Outcome {
-    let (ids, version) = (several(client), client.version(ApiKey::OffsetFetch));
+    let ids = several(client);
+    let version = client.version(ApiKey::OffsetFetch);
     let wanted = || (version < 2 || client.draw.chance(50)).then(|| partitions(client).into_iter());
     let topic = |(name, partition_indexes): (String, _)| OffsetFetchRequestTopics {
         topic_id: client.topic_id(&name),
@@ -133,7 +134,8 @@ fn partitions(client: &Client<'_>) -> BTreeMap<String, Vec<PartitionIndex>> {
 
 fn position(client: &Client<'_>) -> (Offset, LeaderEpoch, Option<String>) {
     // Older versions cannot encode a string of more than 32,767 bytes.
-    let (draw, limit) = (&client.draw, client.model().offset_metadata_max().min(16_000));
+    let draw = &client.draw;
+    let limit = client.model().offset_metadata_max().min(16_000);
     let metadata = match draw.below(30) {
         0 | 1 => Some(draw.pick(&["m", "é"]).repeat(limit + draw.below(2))),
         2..=5 => None,

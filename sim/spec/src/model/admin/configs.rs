@@ -67,7 +67,8 @@ impl Rule for DescribeConfigsRequest {
                 .and(access)
                 .and(once)
                 .and_then(|()| describe(model, call, resource_type, &resource_name));
-            let (error_code, mut configs) = (code(&described), described.unwrap_or_default());
+            let error_code = code(&described);
+            let mut configs = described.unwrap_or_default();
             configs.retain(|it| {
                 configuration_keys
                     .as_ref()
@@ -211,7 +212,8 @@ impl Rule for IncrementalAlterConfigsRequest {
     ) -> Verdict<Self::Response> {
         let mut responses = Vec::new();
         for (it, error_code) in self.resources.iter().zip(alter(model, self, Base::Current)) {
-            let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
+            let resource_type = it.resource_type;
+            let resource_name = it.resource_name.clone();
             let shown = entry(&actual.responses, |it| {
                 it.resource_type == resource_type && it.resource_name == resource_name
             });
@@ -257,7 +259,8 @@ impl Rule for AlterConfigsRequest {
         );
         let mut responses = Vec::new();
         for (it, error_code) in self.resources.iter().zip(errors) {
-            let (resource_type, resource_name) = (it.resource_type, it.resource_name.clone());
+            let resource_type = it.resource_type;
+            let resource_name = it.resource_name.clone();
             let shown = entry(&actual.responses, |it| {
                 it.resource_type == resource_type && it.resource_name == resource_name
             });

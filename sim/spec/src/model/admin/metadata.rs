@@ -104,11 +104,9 @@ impl Rule for MetadataRequest {
     fn assume(&self, model: &mut Model, _: &Call) {
         let requested =
             self.topics.as_deref().filter(|all| all.iter().all(|it| it.topic_id == Uuid::ZERO));
-        requested
-            .unwrap_or_default()
-            .iter()
-            .flat_map(|it| &it.name)
-            .for_each(|name| create_if_missing(self, model, name));
+        for name in requested.unwrap_or_default().iter().flat_map(|it| &it.name) {
+            create_if_missing(self, model, name);
+        }
     }
 }
 
@@ -205,10 +203,8 @@ impl Rule for DescribeTopicPartitionsRequest {
                 expected.next_cursor.get_or_insert(resume_at(0));
                 break;
             }
-            let (count, shown) = (
-                partition_count(model, name),
-                entry(&actual.topics, |it| it.name.as_ref() == Some(name)),
-            );
+            let count = partition_count(model, name);
+            let shown = entry(&actual.topics, |it| it.name.as_ref() == Some(name));
             let mut topic = empty(code(&count), name);
             topic.topic_authorized_operations = model.authorized_operations(Resource::Topic, name);
             if let Ok(count) = count {

@@ -135,7 +135,8 @@ pub(super) fn observe(
 ) -> Verdict<MetadataResponsePartition> {
     let (topic, index) = key;
     let known = model.partition(topic, *index).expect("the partition exists");
-    let (change, has_epoch) = (model.admin.pending.get(key), shown.leader_epoch.0 >= 0);
+    let change = model.admin.pending.get(key);
+    let has_epoch = shown.leader_epoch.0 >= 0;
     if call.after_fault && has_epoch && shown.leader_epoch < known.leader_epoch {
         return Err(Rejection::Transient("a broker's metadata is behind"));
     }
@@ -199,8 +200,8 @@ impl Rule for ElectLeadersRequest {
             let shown = nth(&actual.replica_election_results, results.len()).partition_result;
             let mut partition_result = Vec::new();
             for partition_id in partitions {
-                let (shown, key) =
-                    (nth(&shown, partition_result.len()), (topic.clone(), partition_id));
+                let shown = nth(&shown, partition_result.len());
+                let key = (topic.clone(), partition_id);
                 let error_code = valid.err().unwrap_or_else(|| {
                     elect(model, call, self.election_type, key, shown.error_code)
                 });
@@ -284,8 +285,8 @@ impl Rule for AlterPartitionReassignmentsRequest {
         };
         let mut responses = Vec::new();
         for topic in &self.topics {
-            let (shown, mut partitions) =
-                (nth(&actual.responses, responses.len()).partitions, Vec::new());
+            let shown = nth(&actual.responses, responses.len()).partitions;
+            let mut partitions = Vec::new();
             for target in &topic.partitions {
                 let error_code = code(&reassign(&topic.name, target));
                 let error_message =
@@ -322,8 +323,8 @@ impl Rule for ListPartitionReassignmentsRequest {
                 return None;
             };
             let current = &model.partition(name, partition_index)?.replicas;
-            let (mut adding_replicas, mut removing_replicas) =
-                (without(target, current), without(current, target));
+            let mut adding_replicas = without(target, current);
+            let mut removing_replicas = without(current, target);
             order_like(&mut adding_replicas, &shown.adding_replicas, |id| *id);
             order_like(&mut removing_replicas, &shown.removing_replicas, |id| *id);
             let replicas = [&target[..], &removing_replicas].concat();

@@ -141,8 +141,8 @@ impl Rule for DescribeClientQuotasRequest {
         }
         order_like(&mut entries, shown, |it| entity(&it.entity));
         let error_code = code(&check_filter(&self.components));
-        let (error_message, entries) =
-            (message(error_code, &actual.error_message), error_code.is_none().then_some(entries));
+        let error_message = message(error_code, &actual.error_message);
+        let entries = error_code.is_none().then_some(entries);
         Ok(describe::DescribeClientQuotasResponse {
             error_code,
             error_message,

@@ -237,7 +237,8 @@ fn plan_growth(model: &Model, topic: &CreatePartitionsTopic) -> Checked<Vec<Chan
         .partitions
         .len();
     check(topic.count > count as i32, ErrorCode::INVALID_PARTITIONS)?;
-    let (added, factor) = (topic.count as usize - count, model.replication_factor(&topic.name));
+    let added = topic.count as usize - count;
+    let factor = model.replication_factor(&topic.name);
     let Some(assignments) = &topic.assignments else {
         return Ok(vec![Change::Placed { factor }; added]);
     };

@@ -131,7 +131,8 @@ impl ClassicGroup {
             has_type && request.protocols.iter().any(|it| self.all_support(&it.name)),
             ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
         )?;
-        let (id, instance) = (&request.member_id, &request.group_instance_id);
+        let id = &request.member_id;
+        let instance = &request.group_instance_id;
         let index = match self.static_member(instance) {
             Some(index) if id.is_empty() => {
                 let former_leader = self.leader();
@@ -211,9 +212,9 @@ impl ClassicGroup {
             self.store();
         }
         if self.state == State::Stable {
-            self.members
-                .iter_mut()
-                .for_each(|it| it.answer(Reply::Assigned(it.assignment.clone()), replies));
+            for member in &mut self.members {
+                member.answer(Reply::Assigned(member.assignment.clone()), replies);
+            }
         }
         Ok(())
     }

@@ -97,10 +97,8 @@ fn join(
     model.check_group_coordinator(id, call)?;
     let may_create = !(model.differs(Difference::RefusedJoinCreatesNothing)
         && (request.protocol_type.is_empty() || request.protocols.is_empty()));
-    let (continues, is_hidden) = (
-        model.differs(Difference::EpochContinues),
-        model.authorize_group(Operation::Describe, id).is_err(),
-    );
+    let continues = model.differs(Difference::EpochContinues);
+    let is_hidden = model.authorize_group(Operation::Describe, id).is_err();
     let groups = &mut model.groups;
     groups.exclude_if(is_hidden, Unspecified::Unobservable);
     groups.exclude_if(groups.uncertain.contains(id), Unspecified::UncertainGroup);
@@ -228,8 +226,8 @@ impl Rule for SyncGroupRequest {
         call: &Call,
         _: &SyncGroupResponse,
     ) -> Verdict<SyncGroupResponse> {
-        let (protocol_type, protocol_name) =
-            (self.protocol_type.clone(), self.protocol_name.clone());
+        let protocol_type = self.protocol_type.clone();
+        let protocol_name = self.protocol_name.clone();
         match model.groups.replies.remove(&call.id) {
             Some(Reply::Refused(error_code, _)) => {
                 Ok(SyncGroupResponse { error_code, ..Default::default() })
@@ -284,8 +282,8 @@ impl Rule for LeaveGroupRequest {
             return Ok(LeaveGroupResponse { error_code, ..Default::default() });
         }
         let single = [MemberIdentity { member_id: self.member_id.clone(), ..Default::default() }];
-        let (leaving, metadata) =
-            (if call.version < 3 { &single } else { &self.members[..] }, model.topic_metadata());
+        let leaving = if call.version < 3 { &single } else { &self.members[..] };
+        let metadata = model.topic_metadata();
         let errors = match (
             model.groups.classic.get_mut(&self.group_id),
             model.groups.consumer.get_mut(&self.group_id),
@@ -384,6 +382,7 @@ fn describe(group: &mut ClassicGroup, client_id: &str, actual: &DescribedGroup) 
     };
     let mut members: Vec<_> = group.members.iter().map(described).collect();
     order_like(&mut members, &actual.members, |it| it.member_id.clone());
-    let (group_state, protocol_type) = (format!("{:?}", group.state), group.protocol_type.clone());
+    let group_state = format!("{:?}", group.state);
+    let protocol_type = group.protocol_type.clone();
     DescribedGroup { group_state, protocol_type, protocol_data, members, ..Default::default() }
 }

@@ -108,8 +108,8 @@ fn find_group(
     if let Some(group) = model.groups.consumer.get(&request.group_id) {
         return Ok(group.clone());
     }
-    let (classic, is_active) =
-        (model.groups.classic.get(&request.group_id), model.groups.is_active(&request.group_id));
+    let classic = model.groups.classic.get(&request.group_id);
+    let is_active = model.groups.is_active(&request.group_id);
     let is_convertible = !is_active || classic.is_some_and(|it| it.protocol_type == CONSUMER);
     check(request.member_epoch == JOIN && is_convertible, ErrorCode::GROUP_ID_NOT_FOUND)?;
     let epoch = if model.differs(Difference::EpochContinues) {
@@ -164,8 +164,9 @@ fn heartbeat(
     actual: &ConsumerGroupHeartbeatResponse,
 ) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
     let id = member_id(request, group, actual);
-    let (size, is_known, is_join) =
-        (group.members.len(), group.members.contains_key(&id), request.member_epoch == JOIN);
+    let size = group.members.len();
+    let is_known = group.members.contains_key(&id);
+    let is_join = request.member_epoch == JOIN;
     model.groups.exclude_if(
         !is_known && size as i64 >= model.cluster.number("group.consumer.max.size", i64::MAX),
         Unspecified::FullGroup,
@@ -386,7 +387,8 @@ fn verify_heartbeat(model: &mut Model, id: &str, actual: &DescribedGroup) -> Ver
         }
         group.check_target(&preferred_assignors(model, &group))?;
     }
-    let (expected, found) = (reconcile(&heartbeat, model, &mut group), &heartbeat.actual);
+    let expected = reconcile(&heartbeat, model, &mut group);
+    let found = &heartbeat.actual;
     require!(
         expected == *found,
         "the preceding ConsumerGroupHeartbeat: expected the epoch and assignment `{expected:?}`, \
@@ -520,7 +522,8 @@ pub(crate) fn partition_list(
 ) -> Vec<TopicPartitions> {
     let mut topics = Vec::new();
     for run in Vec::from_iter(partitions).chunk_by(|one, other| one.0 == other.0) {
-        let (topic_id, mut partitions) = (run[0].0, Vec::from_iter(run.iter().map(|it| it.1)));
+        let topic_id = run[0].0;
+        let mut partitions = Vec::from_iter(run.iter().map(|it| it.1));
         order_like(
             &mut partitions,
             &entry(actual, |it| it.topic_id == topic_id).partitions,

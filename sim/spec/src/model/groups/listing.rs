@@ -114,16 +114,12 @@ impl Rule for ListGroupsRequest {
                 });
             }
         };
-        model
-            .groups
-            .classic
-            .iter()
-            .for_each(|(id, it)| list(id, &it.protocol_type, format!("{:?}", it.state), "classic"));
-        model
-            .groups
-            .consumer
-            .iter()
-            .for_each(|(id, it)| list(id, CONSUMER, it.state().into(), "consumer"));
+        for (id, it) in &model.groups.classic {
+            list(id, &it.protocol_type, format!("{:?}", it.state), "classic");
+        }
+        for (id, it) in &model.groups.consumer {
+            list(id, CONSUMER, it.state().into(), "consumer");
+        }
         let mut missing = groups
             .iter()
             .filter(|group| actual.groups.iter().all(|it| it.group_id != group.group_id));

@@ -133,13 +133,14 @@ impl Model {
     /// that a response has shown.
     pub(crate) fn with_group_reloaded(&self, id: &str) -> Model {
         let mut next = self.clone();
-        next.groups.classic.get_mut(id).into_iter().for_each(ClassicGroup::reload);
-        next.groups
-            .consumer
-            .get_mut(id)
-            .into_iter()
-            .flat_map(|it| it.members.values_mut())
-            .for_each(|it| it.is_unconfirmed = false);
+        if let Some(group) = next.groups.classic.get_mut(id) {
+            group.reload();
+        }
+        if let Some(group) = next.groups.consumer.get_mut(id) {
+            for member in group.members.values_mut() {
+                member.is_unconfirmed = false;
+            }
+        }
         next
     }
 

@@ -261,7 +261,8 @@ fn check_committer(
     model: &Model,
     version: i16,
 ) -> Result<(), ErrorCode> {
-    let (id, epoch) = (&request.group_id, request.generation_id_or_member_epoch);
+    let id = &request.group_id;
+    let epoch = request.generation_id_or_member_epoch;
     let is_anonymous = request.member_id.is_empty() && request.group_instance_id.is_none();
     if (epoch < 0 && !model.groups.is_active(id))
         || (epoch == -1 && is_anonymous && is_transactional)
@@ -297,7 +298,8 @@ impl Rule for OffsetDeleteRequest {
         actual: &OffsetDeleteResponse,
     ) -> Verdict<OffsetDeleteResponse> {
         let id = &self.group_id;
-        let (classic, consumer) = (model.groups.classic.get(id), model.groups.consumer.get(id));
+        let classic = model.groups.classic.get(id);
+        let consumer = model.groups.consumer.get(id);
         let admitted = model
             .admit_to_group(Operation::Delete, id, call)
             .and(check(model.groups.exists(id), ErrorCode::GROUP_ID_NOT_FOUND))

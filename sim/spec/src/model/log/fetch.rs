@@ -50,7 +50,8 @@ fn take_session(
     model: &mut Model,
     call: &Call,
 ) -> Result<Session, ErrorCode> {
-    let (id, uses_topic_ids) = ((call.broker, request.session_id), call.version >= 13);
+    let id = (call.broker, request.session_id);
+    let uses_topic_ids = call.version >= 13;
     if request.session_epoch > 0 {
         let session = model.sessions.get(&id).ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?;
         check(session.epoch == request.session_epoch, ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
@@ -197,7 +198,8 @@ fn read(
     [used, reserved]: [usize; 2],
     actual: &PartitionData,
 ) -> Verdict<PartitionData> {
-    let (wanted, located) = (&cached.wanted, locate(model, call, cached, actual));
+    let wanted = &cached.wanted;
+    let located = locate(model, call, cached, actual);
     let mut data = PartitionData {
         partition_index: wanted.partition,
         error_code: located.clone().err().unwrap_or_default(),
@@ -415,8 +417,8 @@ impl Rule for FetchRequest {
 
 /// A fetch waits while it has nothing to return, and no longer.
 fn check_wait(request: &FetchRequest, call: &Call, bytes: usize, is_idle: bool) -> Verdict {
-    let (waited, max_wait) =
-        (call.received.at.since(call.sent.at).as_millis() as i32, request.max_wait_ms);
+    let waited = call.received.at.since(call.sent.at).as_millis() as i32;
+    let max_wait = request.max_wait_ms;
     let must_wait = is_idle && request.min_bytes.min(request.max_bytes) > 0;
     let must_wake = max_wait >= LONG_POLL_MS && bytes >= request.min_bytes as usize;
     require!(

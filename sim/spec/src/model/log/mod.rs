@@ -242,12 +242,11 @@ impl Model {
         let partition = self.partition_mut(topic, index).expect("the partition exists");
         partition.was_moved = true;
         partition.deferred.clear();
-        partition
-            .log
-            .entries
-            .iter_mut()
-            .filter(|_| may_roll)
-            .for_each(|entry| Rc::make_mut(entry).may_roll = true);
+        if may_roll {
+            for entry in &mut partition.log.entries {
+                Rc::make_mut(entry).may_roll = true;
+            }
+        }
     }
 
     fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
@@ -256,12 +255,11 @@ impl Model {
             return;
         };
         entry.may_roll = may_roll || log.entries.last().is_some_and(|it| it.may_roll);
-        (entry.header.base_offset, entry.header.leader_epoch) = (log.end(), *leader_epoch);
-        entry
-            .records
-            .iter_mut()
-            .zip(log.end().0..)
-            .for_each(|(record, offset)| record.offset = Offset(offset));
+        entry.header.base_offset = log.end();
+        entry.header.leader_epoch = *leader_epoch;
+        for (record, offset) in entry.records.iter_mut().zip(log.end().0..) {
+            record.offset = Offset(offset);
+        }
         log.end_verification(&entry.header);
         log.entries.push(Rc::new(entry));
     }

@@ -92,7 +92,8 @@ fn list_offset(
         shown.error_code,
     )?;
     let partition = found?;
-    let (log, end) = (&partition.log, partition.log.readable_end(isolation_level));
+    let log = &partition.log;
+    let end = partition.log.readable_end(isolation_level);
     let deleted = log.entries.iter().filter(|it| {
         it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords)
     });
@@ -129,8 +130,8 @@ impl Rule for ListOffsetsRequest {
     ) -> Verdict<ListOffsetsResponse> {
         let mut topics = Vec::new();
         for topic in &self.topics {
-            let (shown, mut partitions) =
-                (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
+            let shown = entry(&actual.topics, |it| it.name == topic.name).partitions;
+            let mut partitions = Vec::new();
             for wanted @ &ListOffsetsPartition { partition_index, .. } in &topic.partitions {
                 let shown = entry(&shown, |it| it.partition_index == partition_index);
                 let found = list_offset(model, call, self.isolation_level, topic, wanted, &shown);
@@ -234,8 +235,8 @@ impl Rule for DeleteRecordsRequest {
             let mut partitions = Vec::new();
             for wanted in &topic.partitions {
                 let start = delete_records(model, call, &topic.name, wanted);
-                let (low_watermark, error_code) =
-                    (start.unwrap_or(Offset::UNKNOWN), start.err().unwrap_or_default());
+                let low_watermark = start.unwrap_or(Offset::UNKNOWN);
+                let error_code = start.err().unwrap_or_default();
                 partitions.push(DeleteRecordsPartitionResult {
                     partition_index: wanted.partition_index,
                     low_watermark,

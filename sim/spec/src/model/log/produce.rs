@@ -306,11 +306,9 @@ impl Append<'_> {
 
     /// Has the coordinator confirm a transaction's first batch in this partition.
     fn verify(&mut self, id: &str, header: &BatchHeader) -> Result<(), ErrorCode> {
-        let (index, version, is_lenient) = (
-            self.result.index,
-            self.call.version,
-            self.model.differs(Difference::VerificationPerConnection),
-        );
+        let index = self.result.index;
+        let version = self.call.version;
+        let is_lenient = self.model.differs(Difference::VerificationPerConnection);
         let log = &mut self.model.partition_mut(self.topic, index).expect("it was found").log;
 
         if !log.begin_verification(header, version >= 12)? {
@@ -363,9 +361,9 @@ impl Append<'_> {
         if self.model.uses_append_time(self.topic) {
             let time = broker_time(self.call.sent.wall, self.actual.log_append_time_ms);
             entry.is_time_known = time == self.actual.log_append_time_ms;
-            entry.records.iter_mut().for_each(|it| {
+            for it in &mut entry.records {
                 it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall }
-            });
+            }
             entry.header.attributes |= LOG_APPEND_TIME_BIT;
         }
         entry.header.max_timestamp =

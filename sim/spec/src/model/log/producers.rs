@@ -83,10 +83,8 @@ impl Log {
         batch: &BatchHeader,
         is_version_2: bool,
     ) -> Result<bool, ErrorCode> {
-        let (epoch, current) = (
-            batch.producer_epoch,
-            self.written_by(batch.producer_id).first().map(|it| it.header.producer_epoch),
-        );
+        let epoch = batch.producer_epoch;
+        let current = self.written_by(batch.producer_id).first().map(|it| it.header.producer_epoch);
         check(Some(epoch) >= current, ErrorCode::INVALID_PRODUCER_EPOCH)?;
         if Some(epoch) == current && self.open_transaction(batch.producer_id).is_some() {
             return Ok(false);
@@ -118,8 +116,8 @@ impl Log {
         history: &[&'a Entry],
         batch: &BatchHeader,
     ) -> Result<Option<&'a Entry>, ErrorCode> {
-        let (recent, epoch) =
-            (recent_batches(history), history.first().map(|it| it.header.producer_epoch));
+        let recent = recent_batches(history);
+        let epoch = history.first().map(|it| it.header.producer_epoch);
         let identity = |it: &BatchHeader| (it.producer_epoch, it.base_sequence, it.last_sequence());
         if let Some(original) = recent.iter().find(|it| identity(&it.header) == identity(batch)) {
             return Ok(Some(original));
@@ -231,15 +229,15 @@ impl Rule for DescribeProducersRequest {
     ) -> Verdict<DescribeProducersResponse> {
         let mut topics = Vec::new();
         for topic in &self.topics {
-            let (shown, mut partitions) =
-                (entry(&actual.topics, |it| it.name == topic.name).partitions, Vec::new());
+            let shown = entry(&actual.topics, |it| it.name == topic.name).partitions;
+            let mut partitions = Vec::new();
             for &partition_index in &topic.partition_indexes {
                 let shown = entry(&shown, |it| it.partition_index == partition_index);
                 let found = model
                     .access(Operation::Read, &topic.name, partition_index)
                     .and_then(|it| it.on_replica(call, NO_EPOCH));
-                let (error_code, mut active_producers) =
-                    (found.err().unwrap_or_default(), Vec::new());
+                let error_code = found.err().unwrap_or_default();
+                let mut active_producers = Vec::new();
                 if let Ok(partition) = found {
                     let ids: BTreeSet<_> = partition
                         .log

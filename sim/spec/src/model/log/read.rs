@@ -74,7 +74,8 @@ impl Log {
     /// Checks that `actual` consists of batches of the log, in their order. Returns the offsets of
     /// each.
     pub(crate) fn check_batches(&mut self, actual: &Bytes) -> Verdict<Vec<Range<Offset>>> {
-        let (batches, mut entries) = (Batch::readable(actual).0, self.entries.iter_mut());
+        let batches = Batch::readable(actual).0;
+        let mut entries = self.entries.iter_mut();
         require!(
             batches.iter().map(|it| it.header().bytes as usize).sum::<usize>() == actual.len(),
             "Fetch: invalid or partial batch"

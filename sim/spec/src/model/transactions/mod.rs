@@ -194,10 +194,8 @@ impl Model {
             self.transactions.idempotent.extend(Some(actual.producer_id).filter(|id| id.0 >= 0));
             return Ok((actual.producer_id, ProducerEpoch(0)));
         };
-        let (timeout_ms, max_timeout_ms) = (
-            request.transaction_timeout_ms,
-            self.cluster.number("transaction.max.timeout.ms", 900_000),
-        );
+        let timeout_ms = request.transaction_timeout_ms;
+        let max_timeout_ms = self.cluster.number("transaction.max.timeout.ms", 900_000);
         check(
             (1..=max_timeout_ms).contains(&timeout_ms.into()),
             ErrorCode::INVALID_TRANSACTION_TIMEOUT,

@@ -50,7 +50,8 @@ impl Rule for InitProducerIdRequest {
         call: &Call,
         actual: &InitProducerIdResponse,
     ) -> Verdict<InitProducerIdResponse> {
-        let (id, known) = (self.transactional_id.as_deref().unwrap_or(""), &model.transactions);
+        let id = self.transactional_id.as_deref().unwrap_or("");
+        let known = &model.transactions;
         model.excuse_markers(id, actual.error_code)?;
         if actual.error_code == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
             && !known.by_id.contains_key(id)
@@ -85,8 +86,8 @@ impl Rule for AddPartitionsToTxnRequest {
         call: &Call,
         actual: &AddPartitionsToTxnResponse,
     ) -> Verdict<AddPartitionsToTxnResponse> {
-        let (id, shown) =
-            (&self.v3_and_below_transactional_id, &actual.results_by_topic_v3_and_below);
+        let id = &self.v3_and_below_transactional_id;
+        let shown = &actual.results_by_topic_v3_and_below;
         shown
             .iter()
             .flat_map(|it| &it.results_by_partition)
@@ -158,10 +159,8 @@ impl Rule for AddOffsetsToTxnRequest {
         call: &Call,
         actual: &AddOffsetsToTxnResponse,
     ) -> Verdict<AddOffsetsToTxnResponse> {
-        let (id, partition) = (
-            &self.transactional_id,
-            (OFFSETS_TOPIC.to_owned(), model.cluster.offsets_partition(&self.group_id)),
-        );
+        let id = &self.transactional_id;
+        let partition = (OFFSETS_TOPIC.to_owned(), model.cluster.offsets_partition(&self.group_id));
         model.excuse_markers(id, actual.error_code)?;
         let result = model
             .authorize_transaction(Operation::Write, id)
@@ -228,8 +227,8 @@ fn describe(
     for chunk in
         Vec::from_iter(transaction.partitions.clone()).chunk_by(|one, other| one.0 == other.0)
     {
-        let (topic, mut partitions) =
-            (chunk[0].0.clone(), Vec::from_iter(chunk.iter().map(|it| it.1)));
+        let topic = chunk[0].0.clone();
+        let mut partitions = Vec::from_iter(chunk.iter().map(|it| it.1));
         order_like(
             &mut partitions,
             &entry(&actual.topics, |it| it.topic == topic).partitions,
@@ -296,7 +295,8 @@ impl Rule for ListTransactionsRequest {
                     .and(model.coordinates_transaction(call, id))
                     .is_ok()
             {
-                let (transactional_id, transaction_state) = (id.clone(), format!("{:?}", it.state));
+                let transactional_id = id.clone();
+                let transaction_state = format!("{:?}", it.state);
                 listed.push(list_transactions::TransactionState {
                     transactional_id,
                     producer_id: it.producer.0,
