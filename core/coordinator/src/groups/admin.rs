@@ -1,6 +1,6 @@
 //! Admin requests: describe, list and delete groups. None of them changes a group that has members.
 
-use super::capacity::Allowance;
+use super::capacity::ResponseBudget;
 use super::consumers::tombstones;
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Member, MemberId, State};
@@ -31,11 +31,11 @@ impl Coordinator {
     pub fn describe(&mut self, now: Now, caller: &Caller, body: DescribeGroupsRequest) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance(body.groups.iter());
+        let mut budget = self.budget(body.groups.iter());
         for group_id in limit_repeats(body.groups) {
             let found = self
-                .ready(&group_id)
-                .and_then(|at| self.allow_description(at, &group_id, &mut allowance));
+                .active_partition(&group_id)
+                .and_then(|at| self.charge_description(at, &group_id, &mut budget));
             needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
             let mut described = match found.map(|at| self.group_entry(at, &group_id)) {
                 Ok(Some(GroupEntry { group: AnyGroup::Classic(group), .. })) => {
@@ -53,18 +53,18 @@ impl Coordinator {
             }
             groups.push(DescribedGroup { group_id, ..described });
         }
-        let answer = DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() };
-        self.hold(now, caller.token, Body::Describe(answer), needs);
+        let response = DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() };
+        self.hold(now, caller.token, Body::Describe(response), needs);
     }
 
     /// Charges the description of a group to a response's allowance.
-    pub(super) fn allow_description(
+    pub(super) fn charge_description(
         &self,
         at: PartitionIndex,
         group: &str,
-        allowance: &mut Allowance,
+        budget: &mut ResponseBudget,
     ) -> Result<PartitionIndex, ErrorCode> {
-        allowance
+        budget
             .take(self.group_entry(at, group).map_or(0, |entry| entry.group.bytes(group)))
             .map(|()| at)
     }
@@ -79,10 +79,10 @@ impl Coordinator {
             .collect();
         let types: BTreeSet<String> =
             body.types_filter.iter().map(|kind| kind.trim().to_lowercase()).collect();
-        let mut answer = ListGroupsResponse::default();
+        let mut response = ListGroupsResponse::default();
         for slot in self.slots.values() {
             let Slot::Active(shard) = slot else {
-                answer = ListGroupsResponse {
+                response = ListGroupsResponse {
                     error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
                     ..ListGroupsResponse::default()
                 };
@@ -95,9 +95,9 @@ impl Coordinator {
                 is_among(&types, group.type_name()) && is_among(&states, group.state_name())
             };
             let listed = shard.groups.iter().filter(|(_, entry)| wanted(&entry.group));
-            answer.groups.extend(listed.map(|(id, entry)| list_group(id, &entry.group)));
+            response.groups.extend(listed.map(|(id, entry)| list_group(id, &entry.group)));
         }
-        self.reply(caller.token, answer.into());
+        self.reply(caller.token, response.into());
     }
 
     /// `DeleteGroups`
@@ -124,19 +124,21 @@ impl Coordinator {
             }
             let outcome = self.delete_group(now, &group_id);
             needs.extend(
-                self.ready(&group_id).ok().map(|at| (at, self.shard(at).last_append(&group_id))),
+                self.active_partition(&group_id)
+                    .ok()
+                    .map(|at| (at, self.shard(at).last_append(&group_id))),
             );
             results.push(DeletableGroupResult {
                 group_id,
                 error_code: outcome.err().unwrap_or(ErrorCode::NONE),
             });
         }
-        let answer = DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() };
-        self.hold(now, caller.token, Body::DeleteGroups(answer), needs);
+        let response = DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() };
+        self.hold(now, caller.token, Body::DeleteGroups(response), needs);
     }
 
     fn delete_group(&mut self, now: Now, group: &str) -> Result<(), ErrorCode> {
-        let at = self.ready(group)?;
+        let at = self.active_partition(group)?;
         let entry = self.group_entry(at, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         if guard!(LivingDeleted, !entry.group.is_empty()) {
             return Err(ErrorCode::NON_EMPTY_GROUP);

@@ -36,13 +36,13 @@ impl InFlightAppends {
 
     /// Notes that the loaded records are committed once the high watermark reaches `end`.
     pub(crate) fn loaded_up_to(&mut self, end: Offset) {
-        assert!(self.appends.is_empty(), "nothing is planned while the shard loads");
+        assert!(self.appends.is_empty(), "no append is planned while the shard loads");
         self.appends.push_back((Mark::LOADED, Some(end)));
         self.drop_committed();
     }
 
     /// Notes that the append is in the log and ends at `end`.
-    pub(crate) fn placed(&mut self, mark: Mark, end: Offset) {
+    pub(crate) fn set_end_offset(&mut self, mark: Mark, end: Offset) {
         let flight = self.appends.iter_mut().rfind(|(planned, _)| *planned == mark);
         flight.expect("a planned append is in flight").1 = Some(end);
         self.drop_committed();

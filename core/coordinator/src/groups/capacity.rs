@@ -5,7 +5,7 @@
 //! lowered, or after a failover) keep working. Sizes include the group id once per record that
 //! would be written, which also bounds the tombstones that deleting a group writes.
 
-use super::consumer::Refused;
+use super::consumer::ApiError;
 use super::pending::pending_bytes;
 use super::records::Event;
 use super::shard::Shard;
@@ -48,19 +48,19 @@ impl Growth {
 
 /// The limit that a request would exceed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Full {
+pub(super) struct LimitExceeded {
     key: &'static str,
     limit: usize,
 }
 
-impl std::fmt::Display for Full {
+impl std::fmt::Display for LimitExceeded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ({}) reached", self.key, self.limit)
     }
 }
 
-impl From<Full> for Refused {
-    fn from(full: Full) -> Self {
+impl From<LimitExceeded> for ApiError {
+    fn from(full: LimitExceeded) -> Self {
         Self::new(
             ErrorCode::GROUP_MAX_SIZE_REACHED,
             format!("The group cannot be created or grow: {full}."),
@@ -70,9 +70,9 @@ impl From<Full> for Refused {
 
 /// How many more bytes of stored state one response may copy. It is enough for any request without
 /// duplicates.
-pub(super) struct Allowance(usize);
+pub(super) struct ResponseBudget(usize);
 
-impl Allowance {
+impl ResponseBudget {
     /// # Errors
     /// `INVALID_REQUEST` when it is used up.
     pub(super) fn take(&mut self, bytes: usize) -> Result<(), ErrorCode> {
@@ -83,12 +83,12 @@ impl Allowance {
 
 impl Coordinator {
     /// Whether `group`, which need not exist yet, may grow.
-    pub(super) fn room_for(
+    pub(super) fn check_capacity(
         &self,
         at: PartitionIndex,
         group: &str,
         growth: Growth,
-    ) -> Result<(), Full> {
+    ) -> Result<(), LimitExceeded> {
         let (Growth::Members(more) | Growth::Assignments(more) | Growth::Offsets(more)) = growth;
         if more == 0 {
             return Ok(());
@@ -112,14 +112,14 @@ impl Coordinator {
             Growth::Assignments(_) => limit,
         };
         if bytes + more > usable {
-            Err(Full { key: Limit::GroupCoordinatorBytes.key(), limit })
+            Err(LimitExceeded { key: Limit::GroupCoordinatorBytes.key(), limit })
         } else {
             Ok(())
         }
     }
 
     /// Whether these offsets may be held until their transaction ends.
-    pub(super) fn room_for_pending(&self, events: &[Event]) -> Result<(), Full> {
+    pub(super) fn check_pending_capacity(&self, events: &[Event]) -> Result<(), LimitExceeded> {
         let bytes = |event: &Event| match event {
             Event::Offset { group, topic, value: Some(value), .. } => {
                 pending_bytes(group, topic) + value.metadata.len()
@@ -132,9 +132,9 @@ impl Coordinator {
         )
     }
 
-    fn check_limit(&self, limit: Limit, needed: usize) -> Result<(), Full> {
+    fn check_limit(&self, limit: Limit, needed: usize) -> Result<(), LimitExceeded> {
         if needed > self.limits.get(limit) {
-            Err(Full { key: limit.key(), limit: self.limits.get(limit) })
+            Err(LimitExceeded { key: limit.key(), limit: self.limits.get(limit) })
         } else {
             Ok(())
         }
@@ -152,25 +152,25 @@ impl Coordinator {
     pub fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
         self.slots
             .values()
-            .filter_map(
-                |slot| if let Slot::Active(shard) = slot { Some(used_by(shard)) } else { None },
-            )
+            .filter_map(|slot| {
+                if let Slot::Active(shard) = slot { Some(shard_usage(shard)) } else { None }
+            })
             .flatten()
     }
 
-    /// Like [`Self::room_for`], but also logs a rejection.
+    /// Like [`Self::check_capacity`], but also logs a rejection.
     pub(super) fn admit(
         &mut self,
         now: Now,
         at: PartitionIndex,
         group: &str,
         growth: Growth,
-    ) -> Result<(), Full> {
-        self.room_for(at, group, growth)
+    ) -> Result<(), LimitExceeded> {
+        self.check_capacity(at, group, growth)
             .inspect_err(|full| self.warn_limit_reached(now, group, *full))
     }
 
-    pub(super) fn warn_limit_reached(&mut self, now: Now, group: &str, full: Full) {
+    pub(super) fn warn_limit_reached(&mut self, now: Now, group: &str, full: LimitExceeded) {
         if self.warnings.allows(now.at) {
             let group = &group[..group.floor_char_boundary(256)];
             let text = format!(
@@ -183,12 +183,12 @@ impl Coordinator {
 
     /// For one response: the stored state of each of these groups once, and some more for groups or
     /// partitions that are named repeatedly.
-    pub(super) fn allowance<'a>(&self, groups: impl Iterator<Item = &'a String>) -> Allowance {
+    pub(super) fn budget<'a>(&self, groups: impl Iterator<Item = &'a String>) -> ResponseBudget {
         let bytes = |id: &String| {
-            self.group_entry(self.ready(id).ok()?, id)
+            self.group_entry(self.active_partition(id).ok()?, id)
                 .map(|entry| entry.group.bytes(id) + entry.offsets.bytes(id))
         };
-        Allowance(
+        ResponseBudget(
             groups.collect::<SortedSet<_>>().into_iter().filter_map(bytes).sum::<usize>()
                 + (1 << 20),
         )
@@ -204,7 +204,7 @@ impl Coordinator {
 }
 
 /// What a shard uses of the limits. It reads the size of each group, but no members or offsets.
-pub(super) fn used_by(shard: &Shard) -> [(Limit, usize); 3] {
+pub(super) fn shard_usage(shard: &Shard) -> [(Limit, usize); 3] {
     let largest = shard
         .groups
         .iter()

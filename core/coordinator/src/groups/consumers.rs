@@ -5,7 +5,7 @@
 use super::admin::{ALL_OPERATIONS, limit_repeats};
 use super::capacity::Growth;
 use super::consumer::{
-    self, Change, Heartbeat, HeartbeatResult, Leave, Member, PartitionSet, Refused,
+    self, ApiError, Change, Heartbeat, HeartbeatResult, Leave, Member, PartitionSet,
 };
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group as ClassicGroup, MemberId};
@@ -49,27 +49,27 @@ impl Coordinator {
         let outcome = self.validate_consumer_heartbeat(caller.version, &body).and_then(|at| {
             match body.member_epoch {
                 LEAVE | STATIC_LEAVE => {
-                    self.leave_consumer_group(now, at, body, topics).map(|answer| (at, answer))
+                    self.leave_consumer_group(now, at, body, topics).map(|response| (at, response))
                 }
                 _ => self
                     .on_consumer_heartbeat(now, at, caller, body, topics)
-                    .map(|answer| (at, answer)),
+                    .map(|response| (at, response)),
             }
         });
         match outcome {
             // The response may reflect records planned by another request, so it waits for the
             // group's latest append.
-            Ok((at, (group, answer))) => {
+            Ok((at, (group, response))) => {
                 let last_append = self.shard(at).last_append(&group);
-                self.hold(now, token, Body::Heartbeat(answer), [(at, last_append)]);
+                self.hold(now, token, Body::Heartbeat(response), [(at, last_append)]);
             }
-            Err(Refused { error: error_code, message }) => {
-                let answer = ConsumerGroupHeartbeatResponse {
+            Err(ApiError { error: error_code, message }) => {
+                let response = ConsumerGroupHeartbeatResponse {
                     error_code,
                     error_message: Some(message),
                     ..Default::default()
                 };
-                self.reply(token, answer.into());
+                self.reply(token, response.into());
             }
         }
     }
@@ -80,7 +80,7 @@ impl Coordinator {
         &self,
         version: i16,
         body: &ConsumerGroupHeartbeatRequest,
-    ) -> Result<PartitionIndex, Refused> {
+    ) -> Result<PartitionIndex, ApiError> {
         validate(version, body)?;
         if let Some(name) = body.server_assignor.as_deref()
             && !self.config.assignors.iter().any(|assignor| assignor.name() == name)
@@ -91,9 +91,9 @@ impl Coordinator {
                 "ServerAssignor {name} is not supported. Supported assignors: {}.",
                 names.join(", ")
             );
-            return Err(Refused::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
+            return Err(ApiError::new(ErrorCode::UNSUPPORTED_ASSIGNOR, message));
         }
-        self.ready(&body.group_id).map_err(|error| Refused::new(error, error.message()))
+        self.active_partition(&body.group_id).map_err(|error| ApiError::new(error, error.message()))
     }
 
     fn on_consumer_heartbeat(
@@ -103,7 +103,7 @@ impl Coordinator {
         caller: Caller,
         body: ConsumerGroupHeartbeatRequest,
         topics: &dyn Topics,
-    ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
+    ) -> Result<(String, ConsumerGroupHeartbeatResponse), ApiError> {
         let group_id = body.group_id.clone();
         let heartbeat = self.read_heartbeat(caller, body);
         let ctx = self.context_for(now, &group_id, topics);
@@ -134,7 +134,7 @@ impl Coordinator {
                 // Each member gets records of its own, and its subscription and assignment are
                 // parsed.
                 let more = consumers.bytes(&group_id).saturating_sub(classic.bytes());
-                self.room_for(at, &group_id, Growth::Members(more))?;
+                self.check_capacity(at, &group_id, Growth::Members(more))?;
                 upgraded.insert(consumers).plan_heartbeat(&heartbeat, ctx)?
             }
             Some(_) => return Err(not_a_consumer_group(&group_id)),
@@ -163,7 +163,7 @@ impl Coordinator {
             }
             group.on_heartbeat(&result, has_new_assignment, ctx);
         });
-        let heartbeat_ms = pace_of(&self.config, &group_id, topics).heartbeat_ms;
+        let heartbeat_ms = timeouts_of(&self.config, &group_id, topics).heartbeat_ms;
         Ok((group_id, to_response(result, heartbeat_ms)))
     }
 
@@ -173,7 +173,7 @@ impl Coordinator {
         at: PartitionIndex,
         body: ConsumerGroupHeartbeatRequest,
         topics: &dyn Topics,
-    ) -> Result<(String, ConsumerGroupHeartbeatResponse), Refused> {
+    ) -> Result<(String, ConsumerGroupHeartbeatResponse), ApiError> {
         let ConsumerGroupHeartbeatRequest {
             group_id, member_id, member_epoch, instance_id, ..
         } = body;
@@ -192,12 +192,12 @@ impl Coordinator {
         };
         self.write(now, at, &consumer_events(&group_id, changes));
         self.on_consumer_group((now, topics), at, &group_id, |_, _| ());
-        let answer = ConsumerGroupHeartbeatResponse {
+        let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(member_id),
             member_epoch,
             ..Default::default()
         };
-        Ok((group_id, answer))
+        Ok((group_id, response))
     }
 
     /// Removes the members whose session has expired or that did not revoke their partitions in
@@ -226,13 +226,13 @@ impl Coordinator {
         call: impl FnOnce(&mut consumer::Group, consumer::Context<'_>) -> T,
     ) -> T {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
-            unreachable!("asked only after `ready`")
+            unreachable!("the shard is active")
         };
         let entry = shard.groups.get_mut(id).expect("the caller found it");
         let AnyGroup::Consumer(group) = &mut entry.group else {
             unreachable!("the caller found a consumer group")
         };
-        let session = session(pace_of(&self.config, id, topics));
+        let session = session(timeouts_of(&self.config, id, topics));
         let ctx = consumer::Context {
             now,
             config: &self.config,
@@ -269,7 +269,7 @@ impl Coordinator {
             topics: body.subscribed_topic_names.map(|names| names.into_iter().collect()),
             regex: body.subscribed_topic_regex,
             assignor: body.server_assignor,
-            owned: body.topic_partitions.map(read_parts),
+            owned: body.topic_partitions.map(read_partitions),
             client: caller.client,
             classic: None,
         }
@@ -281,7 +281,7 @@ impl Coordinator {
         group: &str,
         topics: &'a dyn Topics,
     ) -> consumer::Context<'a> {
-        let session = session(pace_of(&self.config, group, topics));
+        let session = session(timeouts_of(&self.config, group, topics));
         consumer::Context {
             now,
             config: &self.config,
@@ -301,14 +301,14 @@ impl Coordinator {
     ) {
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance(body.group_ids.iter());
+        let mut budget = self.budget(body.group_ids.iter());
         for group_id in limit_repeats(body.group_ids) {
             let found = if group_id.is_empty() {
                 Err(ErrorCode::INVALID_GROUP_ID)
             } else {
-                self.ready(&group_id)
+                self.active_partition(&group_id)
             };
-            let found = found.and_then(|at| self.allow_description(at, &group_id, &mut allowance));
+            let found = found.and_then(|at| self.charge_description(at, &group_id, &mut budget));
             needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
             let described = match found.map(|at| self.group_entry(at, &group_id)) {
                 Ok(Some(GroupEntry { group: AnyGroup::Consumer(group), .. })) => {
@@ -316,7 +316,7 @@ impl Coordinator {
                 }
                 Ok(Some(_)) => Err(not_a_consumer_group(&group_id)),
                 Ok(None) => Err(group_not_found(&group_id)),
-                Err(error) => Err(Refused::new(error, error.message())),
+                Err(error) => Err(ApiError::new(error, error.message())),
             };
             groups.push(match described {
                 Ok(group) if body.include_authorized_operations => describe::DescribedGroup {
@@ -325,7 +325,7 @@ impl Coordinator {
                     ..group
                 },
                 Ok(group) => describe::DescribedGroup { group_id, ..group },
-                Err(Refused { error: error_code, message }) => describe::DescribedGroup {
+                Err(ApiError { error: error_code, message }) => describe::DescribedGroup {
                     group_id,
                     error_code,
                     error_message: Some(message),
@@ -333,8 +333,8 @@ impl Coordinator {
                 },
             });
         }
-        let answer = describe::ConsumerGroupDescribeResponse { groups, ..Default::default() };
-        self.hold(now, caller.token, Body::DescribeConsumers(answer), needs);
+        let response = describe::ConsumerGroupDescribeResponse { groups, ..Default::default() };
+        self.hold(now, caller.token, Body::DescribeConsumers(response), needs);
     }
 
     fn describe_one(
@@ -353,7 +353,7 @@ impl Coordinator {
                 client_host: subscription.client.host.clone(),
                 subscribed_topic_names: subscription.topics.iter().cloned().collect(),
                 subscribed_topic_regex: Some(subscription.regex.clone().unwrap_or_default()),
-                assignment: described(&member.current.held_parts(), topics),
+                assignment: described(&member.current.owned_partitions(), topics),
                 target_assignment: group
                     .target(&id.0)
                     .map_or_else(Default::default, |target| described(target, topics)),
@@ -376,10 +376,10 @@ impl Coordinator {
 }
 
 /// A group's session timeout and heartbeat interval: its own configs, or else the broker's.
-fn pace_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Pace {
+fn timeouts_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Pace {
     let session_ms = i32::try_from(config.consumer_session.as_millis()).unwrap_or(i32::MAX);
     let defaults = Pace { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
-    group::pace(topics.set_for(group), defaults, config.consumer_min, config.consumer_max)
+    group::pace(topics.group_config(group), defaults, config.consumer_min, config.consumer_max)
 }
 
 fn session(pace: Pace) -> Duration {
@@ -421,8 +421,8 @@ pub(super) fn tombstones(group: &str, entry: &GroupEntry) -> Vec<Event> {
     }
 }
 
-fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Refused> {
-    let invalid = |message: &str| Err(Refused::new(ErrorCode::INVALID_REQUEST, message));
+fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), ApiError> {
+    let invalid = |message: &str| Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     let is_empty =
         |text: &Option<String>| text.as_deref().is_some_and(|text| text.trim().is_empty());
     let epoch = body.member_epoch;
@@ -464,15 +464,15 @@ fn validate(version: i16, body: &ConsumerGroupHeartbeatRequest) -> Result<(), Re
     Ok(())
 }
 
-pub(super) fn not_a_consumer_group(group: &str) -> Refused {
-    Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} is not a consumer group."))
+pub(super) fn not_a_consumer_group(group: &str) -> ApiError {
+    ApiError::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} is not a consumer group."))
 }
 
-fn group_not_found(group: &str) -> Refused {
-    Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
+fn group_not_found(group: &str) -> ApiError {
+    ApiError::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
 }
 
-fn read_parts(topics: Vec<TopicPartitions>) -> PartitionSet {
+fn read_partitions(topics: Vec<TopicPartitions>) -> PartitionSet {
     let mut parts = PartitionSet::new();
     for topic in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         parts.entry(topic.topic_id).or_default().extend(topic.partitions);

@@ -15,18 +15,18 @@ pub enum Decision {
         token: Token,
         body: Response,
     },
-    /// Append a batch to this partition of `__consumer_offsets`, then call `placed` with its end
-    /// offset, or `lost` on failure.
+    /// Append a batch to this partition of `__consumer_offsets`, then call `on_appended` with its end
+    /// offset, or `unload` on failure.
     Append {
         partition: PartitionIndex,
-        /// Passed back to `placed`.
+        /// Passed back to `on_appended`.
         mark: Mark,
         batch: Batch,
     },
-    /// Read some batches, then call `loaded`.
+    /// Read some batches, then call `on_read`.
     Load {
         partition: PartitionIndex,
-        /// Passed back to `loaded`.
+        /// Passed back to `on_read`.
         run: u64,
         /// Inclusive.
         from: Offset,

@@ -3,12 +3,12 @@
 
 use super::capacity::GROUP_BYTES;
 use super::consumer;
-use super::group::{Age, CONSUMER, Group, State};
+use super::group::{CONSUMER, ExpirationBase, Group, State};
 use super::offsets::Offsets;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
 use super::{Mark, Token};
-use crate::groups::group::Answer;
+use crate::groups::group::GroupResponse;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::time::{Instant, Timestamp};
 
@@ -63,13 +63,13 @@ impl GroupEntry {
     }
 
     /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
-    pub(super) fn offsets_age(&self) -> Option<Age> {
+    pub(super) fn expiration_base(&self) -> Option<ExpirationBase> {
         match &self.group {
-            AnyGroup::Classic(group) => group.offsets_age(),
+            AnyGroup::Classic(group) => group.expiration_base(),
             AnyGroup::Consumer(_) | AnyGroup::Streams(_) if self.group.is_empty() => {
-                self.empty_since.map(Age::Since)
+                self.empty_since.map(ExpirationBase::EmptySince)
             }
-            AnyGroup::Consumer(_) | AnyGroup::Streams(_) => Some(Age::OfCommit),
+            AnyGroup::Consumer(_) | AnyGroup::Streams(_) => Some(ExpirationBase::CommitTime),
             AnyGroup::Share(_) => None,
         }
     }
@@ -163,7 +163,7 @@ impl AnyGroup {
     }
 
     /// The subset of `topics` that the group is or may be subscribed to.
-    pub(super) fn subscribed_among<'a>(
+    pub(super) fn filter_subscribed<'a>(
         &self,
         mut topics: SortedSet<&'a str>,
     ) -> SortedSet<&'a str> {
@@ -172,7 +172,7 @@ impl AnyGroup {
                 topics.retain(|topic| group.is_subscribed_to(topic));
                 topics
             }
-            Self::Consumer(group) => group.subscribed_among(&topics),
+            Self::Consumer(group) => group.filter_subscribed(&topics),
             Self::Share(_) => topics,
             Self::Streams(group) => {
                 topics.retain(|topic| !group.is_empty() && group.key_of(topic).is_some());
@@ -202,7 +202,7 @@ impl AnyGroup {
     }
 
     /// The error responses for all requests that wait in the group. Only classic groups have any.
-    pub(super) fn waiting(&self) -> Vec<(Token, Answer)> {
+    pub(super) fn waiting(&self) -> Vec<(Token, GroupResponse)> {
         match self {
             Self::Classic(group) => group.waiting(),
             Self::Consumer(_) | Self::Share(_) | Self::Streams(_) => Vec::new(),

@@ -1,8 +1,8 @@
 //! Responses that are held until the state they report is committed, and their conversion to errors
 //! if it is not. The responses themselves are computed elsewhere.
 
-use super::group::{Answer, Joined, Refused};
-use super::{Coordinator, Due, Mark};
+use super::group::{GroupResponse, JoinError, JoinResult};
+use super::{Coordinator, Mark, Timer};
 use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -92,13 +92,13 @@ impl Coordinator {
             self.shard_mut(*at).waits.insert((*mark, id));
         }
         let until = now.at.after(self.config.commit_timeout);
-        self.timers.insert((until, Due::Held(id)));
+        self.timers.insert((until, Timer::Held(id)));
         self.held.insert(id, Held { token, body, needs: unmet, until });
     }
 
     /// Notes that the append that a response waited for in this partition is committed.
-    pub(super) fn on_need_committed(&mut self, id: u64, partition: PartitionIndex) {
-        let held = self.held.get_mut(&id).expect("who waits is held");
+    pub(super) fn on_append_committed(&mut self, id: u64, partition: PartitionIndex) {
+        let held = self.held.get_mut(&id).expect("a waiting response is held");
         held.needs.remove(&partition);
         if held.needs.is_empty() {
             let held = self.take(id);
@@ -108,11 +108,13 @@ impl Coordinator {
 
     /// Fails a held response with a retriable error, because the high watermark did not advance in
     /// time.
-    pub(super) fn timed_out(&mut self, id: u64) {
-        probe!("an answer's records did not become safe in time");
+    pub(super) fn on_held_timeout(&mut self, id: u64) {
+        probe!("a held response timed out before its records were committed");
         // Old consumers treat no other `OffsetFetch` error as retriable (KAFKA-17267).
-        let is_fetch =
-            matches!(self.held.get(&id).expect("a timer of what is held").body, Body::Fetch(..));
+        let is_fetch = matches!(
+            self.held.get(&id).expect("the timer has a held response").body,
+            Body::Fetch(..)
+        );
         let error = if is_fetch {
             ErrorCode::NOT_COORDINATOR
         } else {
@@ -129,8 +131,8 @@ impl Coordinator {
     }
 
     fn take(&mut self, id: u64) -> Held {
-        let held = self.held.remove(&id).expect("it is held");
-        self.timers.remove(&(held.until, Due::Held(id)));
+        let held = self.held.remove(&id).expect("the response is held");
+        self.timers.remove(&(held.until, Timer::Held(id)));
         for (at, mark) in &held.needs {
             // The shard may have just been unloaded.
             if let Some(super::Slot::Active(shard)) = self.slots.get_mut(at) {
@@ -141,15 +143,16 @@ impl Coordinator {
     }
 
     /// Sends a `JoinGroup` or `SyncGroup` response. An error reports no state, so it is not held.
-    pub(super) fn answer_member(
+    pub(super) fn respond_to_member(
         &mut self,
         now: Now,
         token: Token,
-        answer: Answer,
+        response: GroupResponse,
         needs: (PartitionIndex, Mark),
     ) {
-        let is_success = matches!(answer, Answer::Join(Ok(_)) | Answer::Sync(Ok(_)));
-        let body = Body::member(answer);
+        let is_success =
+            matches!(response, GroupResponse::Join(Ok(_)) | GroupResponse::Sync(Ok(_)));
+        let body = Body::member(response);
         if is_success {
             self.hold(now, token, body, [needs])
         } else {
@@ -169,17 +172,17 @@ macro_rules! fail_groups {
 }
 
 impl Body {
-    pub(super) fn member(answer: Answer) -> Self {
-        match answer {
-            Answer::Join(Ok(joined)) => Self::Join(accepted(joined)),
-            Answer::Join(Err(refused)) => Self::Join(refusal(refused)),
-            Answer::Sync(Ok(synced)) => Self::Sync(SyncGroupResponse {
+    pub(super) fn member(response: GroupResponse) -> Self {
+        match response {
+            GroupResponse::Join(Ok(joined)) => Self::Join(join_response(joined)),
+            GroupResponse::Join(Err(rejection)) => Self::Join(join_error_response(rejection)),
+            GroupResponse::Sync(Ok(synced)) => Self::Sync(SyncGroupResponse {
                 protocol_type: synced.protocol_type,
                 protocol_name: synced.protocol,
                 assignment: synced.assignment,
                 ..SyncGroupResponse::default()
             }),
-            Answer::Sync(Err(error_code)) => {
+            GroupResponse::Sync(Err(error_code)) => {
                 Self::Sync(SyncGroupResponse { error_code, ..SyncGroupResponse::default() })
             }
         }
@@ -190,7 +193,10 @@ impl Body {
     fn fail(&mut self, error: ErrorCode) {
         match self {
             Self::Join(body) => {
-                *body = refusal(Refused { error, member: std::mem::take(&mut body.member_id) })
+                *body = join_error_response(JoinError {
+                    error,
+                    member: std::mem::take(&mut body.member_id),
+                })
             }
             Self::Sync(body) => {
                 *body = SyncGroupResponse { error_code: error, ..SyncGroupResponse::default() }
@@ -268,7 +274,7 @@ pub(super) fn set_fetch_error(body: &mut OffsetFetchResponse, version: i16, erro
     }
 }
 
-fn accepted(joined: Joined) -> JoinGroupResponse {
+fn join_response(joined: JoinResult) -> JoinGroupResponse {
     let member = |member: super::group::JoinedMember| JoinGroupResponseMember {
         member_id: member.id.to_string(),
         group_instance_id: member.instance,
@@ -286,10 +292,10 @@ fn accepted(joined: Joined) -> JoinGroupResponse {
     }
 }
 
-pub(super) fn refusal(refused: Refused) -> JoinGroupResponse {
+pub(super) fn join_error_response(rejection: JoinError) -> JoinGroupResponse {
     JoinGroupResponse {
-        error_code: refused.error,
-        member_id: refused.member,
+        error_code: rejection.error,
+        member_id: rejection.member,
         protocol_name: None,
         ..JoinGroupResponse::default()
     }

@@ -6,7 +6,7 @@ use super::entry::{AnyGroup, GroupEntry};
 use super::held::Body;
 use super::records::{self, Event};
 use super::shard::Shard;
-use super::{Coordinator, Due, Mark, Slot, Topics, share, streams};
+use super::{Coordinator, Mark, Slot, Timer, Topics, share, streams};
 use crate::groups::decision::Decision;
 use klamm_config::limits::Limit;
 use klamm_protocol::collections::SortedMap;
@@ -39,7 +39,7 @@ pub(super) struct Loading {
     /// Topics that were deleted during the load.
     deleted: Vec<(String, Uuid)>,
     /// The number of unreadable records.
-    broken: u64,
+    unreadable: u64,
 }
 
 /// The groups rebuilt from records of `__consumer_offsets`, for comparing a log with its compacted
@@ -69,12 +69,12 @@ impl Coordinator {
         for batch in batches {
             loading.replay(&batch);
         }
-        super::capacity::used_by(&loading.shard)
+        super::capacity::shard_usage(&loading.shard)
     }
 
     /// Starts loading a partition of `__consumer_offsets` that this broker now leads. Its log spans
     /// `start..end` and is committed up to `high`.
-    pub fn elected(
+    pub fn start_loading(
         &mut self,
         now: Now,
         partition: PartitionIndex,
@@ -82,9 +82,9 @@ impl Coordinator {
         end: Offset,
         high: Offset,
     ) {
-        self.lost(partition);
-        self.next_run += 1;
-        let mut loading = Loading::new(self.next_run, end);
+        self.unload(partition);
+        self.next_load += 1;
+        let mut loading = Loading::new(self.next_load, end);
         loading.shard.appends.set_high_watermark(high);
         self.load(now, partition, loading, start);
     }
@@ -111,12 +111,12 @@ impl Coordinator {
 
     /// Whether the partition is loaded or being loaded.
     #[must_use]
-    pub fn has(&self, partition: PartitionIndex) -> bool {
+    pub fn has_shard(&self, partition: PartitionIndex) -> bool {
         self.slots.contains_key(&partition)
     }
 
     /// Handles the result of a read. `batches` is empty if no records remain.
-    pub fn loaded(&mut self, now: Now, partition: PartitionIndex, run: u64, batches: &[Batch]) {
+    pub fn on_read(&mut self, now: Now, partition: PartitionIndex, run: u64, batches: &[Batch]) {
         let Some(Slot::Loading(loading)) = self.slots.get_mut(&partition) else { return };
         if loading.run != run {
             return;
@@ -126,14 +126,14 @@ impl Coordinator {
         }
         let next = batches.last().map_or(loading.end, |batch| batch.header().next_offset());
         let Some(Slot::Loading(loading)) = self.slots.remove(&partition) else {
-            unreachable!("looked at above")
+            unreachable!("checked above")
         };
         self.load(now, partition, loading, next);
     }
 
     /// Abandons the load after a failed read, so the partition is not served. Returns `false` if
     /// that load was obsolete.
-    pub fn not_loaded(&mut self, partition: PartitionIndex, run: u64) -> bool {
+    pub fn on_read_failed(&mut self, partition: PartitionIndex, run: u64) -> bool {
         let is_current = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
         if is_current {
             self.slots.remove(&partition);
@@ -143,15 +143,15 @@ impl Coordinator {
 
     /// Finishes a load: starts the sessions and begins serving requests.
     fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
-        let Loading { end, mut shard, deleted, broken, .. } = loading;
-        if broken > 0 {
+        let Loading { end, mut shard, deleted, unreadable, .. } = loading;
+        if unreadable > 0 {
             self.decisions.push_back(Decision::Warn(format!(
-                "skipping {broken} unreadable records in __consumer_offsets-{partition}"
+                "skipping {unreadable} unreadable records in __consumer_offsets-{partition}"
             )));
         }
         shard.appends.loaded_up_to(end);
         shard.next_expiry = now.at.after(self.config.retention_check);
-        self.timers.insert((shard.next_expiry, Due::Expiry(partition)));
+        self.timers.insert((shard.next_expiry, Timer::Expiry(partition)));
         let groups: Vec<String> = shard.groups.keys().cloned().collect();
         self.slots.insert(partition, Slot::Active(shard));
         for group in groups {
@@ -180,15 +180,15 @@ impl Coordinator {
     }
 
     /// Notes that the append `mark` is in the log and ends at `end`.
-    pub fn placed(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
+    pub fn on_appended(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
-            shard.appends.placed(mark, end);
+            shard.appends.on_appended(mark, end);
             self.release(partition);
         }
     }
 
     /// Handles an advance of the high watermark.
-    pub fn high(&mut self, partition: PartitionIndex, high: Offset) {
+    pub fn on_committed(&mut self, partition: PartitionIndex, high: Offset) {
         match self.slots.get_mut(&partition) {
             Some(Slot::Active(shard)) => {
                 shard.appends.set_high_watermark(high);
@@ -201,25 +201,25 @@ impl Coordinator {
 
     fn release(&mut self, partition: PartitionIndex) {
         for held in self.shard_mut(partition).released() {
-            self.on_need_committed(held, partition);
+            self.on_append_committed(held, partition);
         }
         self.release_share_tasks(partition);
     }
 
     /// Unloads a shard because the leadership ended or an append was lost, which invalidates its
     /// state. All waiting requests fail, so their clients rediscover the coordinator.
-    pub fn lost(&mut self, partition: PartitionIndex) {
+    pub fn unload(&mut self, partition: PartitionIndex) {
         // Queued appends were planned against the state that is being dropped.
         self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition: of, .. } if *of == partition));
         let Some(Slot::Active(shard)) = self.slots.remove(&partition) else { return };
         probe!("a coordinator's shard was dropped");
-        self.timers.remove(&(shard.next_expiry, Due::Expiry(partition)));
+        self.timers.remove(&(shard.next_expiry, Timer::Expiry(partition)));
         for (group, entry) in &shard.groups {
             if let Some(due) = entry.due {
-                self.timers.remove(&(due, Due::Group(partition, group.clone())));
+                self.timers.remove(&(due, Timer::Group(partition, group.clone())));
             }
-            for (token, answer) in entry.group.waiting() {
-                self.reply(token, Body::member(answer).into());
+            for (token, response) in entry.group.waiting() {
+                self.reply(token, Body::member(response).into());
             }
         }
         for (_, held) in &shard.waits {
@@ -233,9 +233,9 @@ impl Coordinator {
         while let Some((at, _)) = self.timers.first()
             && *at <= now.at
         {
-            let (at, due) = self.timers.pop_first().expect("looked at above");
+            let (at, due) = self.timers.pop_first().expect("checked above");
             match due {
-                Due::Group(partition, group) => {
+                Timer::Group(partition, group) => {
                     // A group that was deleted or changed its type leaves a stale timer, which can
                     // outlive the shard.
                     let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else {
@@ -262,9 +262,9 @@ impl Coordinator {
                         }
                     }
                 }
-                Due::Expiry(partition) => self.expire(now, partition),
-                Due::Held(held) => self.timed_out(held),
-                Due::ShareOperation(group) => {
+                Timer::Expiry(partition) => self.expire(now, partition),
+                Timer::Held(held) => self.on_held_timeout(held),
+                Timer::ShareOperation(group) => {
                     self.fail_share_operation(group, ErrorCode::COORDINATOR_NOT_AVAILABLE)
                 }
             }
@@ -288,13 +288,13 @@ impl Coordinator {
         for (group, entry) in groups {
             let mut expired = entry.offsets.expired(
                 &entry.group,
-                entry.offsets_age(),
+                entry.expiration_base(),
                 self.config.retention,
                 earliest,
             );
             // The tombstone would also delete the pending offset.
             expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
-            let all_gone =
+            let all_expired =
                 expired.len() == entry.offsets.len() && pending.of_group(group).next().is_none();
             let tombstone = |(topic, partition)| Event::Offset {
                 group: group.clone(),
@@ -303,8 +303,8 @@ impl Coordinator {
                 value: None,
             };
             events.extend(expired.into_iter().map(tombstone));
-            if all_gone && entry.group.is_idle() {
-                probe!("a group that nobody needs was deleted");
+            if all_expired && entry.group.is_idle() {
+                probe!("an empty group without offsets expired");
                 events.extend(tombstones(group, entry));
                 if entry.streams().is_some() {
                     streams_groups.push(group.clone());
@@ -324,7 +324,7 @@ impl Coordinator {
         }
         let next = now.at.after(pause);
         self.shard_mut(partition).next_expiry = next;
-        self.timers.insert((next, Due::Expiry(partition)));
+        self.timers.insert((next, Timer::Expiry(partition)));
     }
 
     /// Deletes all offsets of a deleted topic.
@@ -377,7 +377,7 @@ impl Coordinator {
 
 impl Loading {
     fn new(run: u64, end: Offset) -> Self {
-        Self { run, end, shard: Box::default(), deleted: Vec::new(), broken: 0 }
+        Self { run, end, shard: Box::default(), deleted: Vec::new(), unreadable: 0 }
     }
 
     fn replay(&mut self, batch: &Batch) {
@@ -389,12 +389,12 @@ impl Loading {
             return;
         }
         let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else {
-            self.broken += 1;
+            self.unreadable += 1;
             return;
         };
         for record in records {
             if !record.is_ok_and(|record| self.replay_record(header, &record.payload).is_ok()) {
-                self.broken += 1;
+                self.unreadable += 1;
             }
         }
     }

@@ -6,8 +6,8 @@ use super::capacity::Growth;
 use super::consumer::MemberIdentity;
 use super::consumers::consumer_events;
 use super::entry::GroupEntry;
-use super::group::{Group, Join, Protocol, Refused, Snapshot, Sync};
-use super::held::{Body, refusal};
+use super::group::{Group, Join, JoinError, Protocol, Snapshot, Sync};
+use super::held::{Body, join_error_response};
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use klamm_protocol::error::ErrorCode;
@@ -39,7 +39,9 @@ impl Coordinator {
                 self.classic_join_in_consumer_group(now, at, caller, body, topics);
             }
             Ok(at) => self.join_at(now, at, caller, body),
-            Err(error) => self.reply(token, refusal(Refused { error, member }).into()),
+            Err(error) => {
+                self.reply(token, join_error_response(JoinError { error, member }).into())
+            }
         }
     }
 
@@ -55,7 +57,7 @@ impl Coordinator {
         if body.protocols.len() > PROTOCOLS_MAX {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        let at = self.ready(&body.group_id)?;
+        let at = self.active_partition(&body.group_id)?;
         let entry = self.group_entry(at, &body.group_id);
         if entry.is_some_and(|entry| {
             entry.share().is_some() || entry.streams().is_some_and(|group| !group.is_empty())
@@ -84,8 +86,11 @@ impl Coordinator {
         if self.admit(now, at, &group, Growth::Members(more)).is_err() {
             return self.reply(
                 join.token,
-                refusal(Refused { error: ErrorCode::GROUP_MAX_SIZE_REACHED, member: join.member })
-                    .into(),
+                join_error_response(JoinError {
+                    error: ErrorCode::GROUP_MAX_SIZE_REACHED,
+                    member: join.member,
+                })
+                .into(),
             );
         }
         let former = self
@@ -229,13 +234,13 @@ impl Coordinator {
         };
         let members: Vec<_> = leaving.into_iter().zip(outcomes).map(member).collect();
         let error_code = if caller.version < 3 { members[0].error_code } else { ErrorCode::NONE };
-        let answer = Body::Leave(LeaveGroupResponse {
+        let response = Body::Leave(LeaveGroupResponse {
             error_code,
             members,
             ..LeaveGroupResponse::default()
         });
         let needs = found.ok().map(|at| (at, self.shard(at).last_append(&body.group_id)));
-        self.hold(now, caller.token, answer, needs);
+        self.hold(now, caller.token, response, needs);
     }
 
     /// The partition of a classic group or consumer group; `missing` if there is none.
@@ -247,7 +252,7 @@ impl Coordinator {
         if group.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        let at = self.ready(group)?;
+        let at = self.active_partition(group)?;
         self.group_entry(at, group)
             .filter(|entry| entry.classic().is_some() || entry.consumer().is_some())
             .map(|_| at)

@@ -7,14 +7,14 @@
 //! decides the assignments.
 
 use super::consumer::{
-    self, Change, Classic, Heartbeat, HeartbeatResult, MemberIdentity, Refused, convert,
+    self, ApiError, Change, Classic, Heartbeat, HeartbeatResult, MemberIdentity, convert,
 };
 use super::consumers::{consumer_events, not_a_consumer_group};
 use super::entry::GroupEntry;
 use super::group::{
-    self, Answer, CONSUMER, Joined, MemberId, Protocol, Refused as JoinRefused, State, Synced,
+    self, CONSUMER, GroupResponse, JoinError, JoinResult, MemberId, Protocol, State, SyncResult,
 };
-use super::held::{Body, refusal};
+use super::held::{Body, join_error_response};
 use super::records::Event;
 use super::{Caller, Coordinator, Topics};
 use klamm_protocol::collections::SortedSet;
@@ -39,17 +39,15 @@ impl Coordinator {
         id: &str,
         group: &group::Group,
         topics: &dyn Topics,
-    ) -> Result<(consumer::Group, Vec<Event>), Refused> {
+    ) -> Result<(consumer::Group, Vec<Event>), ApiError> {
         let fits = group.members().len() < self.config.consumer_max_size;
         if !self.config.migration.upgrades || !group.has_consumer_protocol() || !fits {
             return Err(not_a_consumer_group(id));
         }
         // Partition ownership is known only in a stable generation. All clients retry this error.
         if !matches!(group.state(), State::Stable(_)) {
-            probe!(
-                "a classic group rebalances, and must end that before it becomes a consumer group"
-            );
-            return Err(Refused::new(
+            probe!("the upgrade of a classic group waits for its rebalance");
+            return Err(ApiError::new(
                 ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
                 format!("Group {id} is rebalancing."),
             ));
@@ -107,9 +105,14 @@ impl Coordinator {
         match self.plan_join(now, at, caller, body, topics) {
             Ok(joined) => {
                 let last_append = self.shard(at).last_append(&group);
-                self.answer_member(now, token, Answer::Join(Ok(joined)), (at, last_append));
+                self.respond_to_member(
+                    now,
+                    token,
+                    GroupResponse::Join(Ok(joined)),
+                    (at, last_append),
+                );
             }
-            Err(refused) => self.reply(token, refusal(refused).into()),
+            Err(rejection) => self.reply(token, join_error_response(rejection).into()),
         }
     }
 
@@ -120,11 +123,12 @@ impl Coordinator {
         caller: Caller,
         body: JoinGroupRequest,
         topics: &dyn Topics,
-    ) -> Result<Joined, JoinRefused> {
-        let refuse = |error| JoinRefused { error, member: String::new() };
+    ) -> Result<JoinResult, JoinError> {
+        let refuse = |error| JoinError { error, member: String::new() };
         let sent = parse_subscription(&body).map_err(refuse)?;
-        let lacks_member_id = body.member_id.is_empty();
-        let id = if lacks_member_id { Uuid(self.rng.random()).to_string() } else { body.member_id };
+        let is_unknown_member = body.member_id.is_empty();
+        let id =
+            if is_unknown_member { Uuid(self.rng.random()).to_string() } else { body.member_id };
         let protocols: Vec<Protocol> = body
             .protocols
             .into_iter()
@@ -141,12 +145,12 @@ impl Coordinator {
             return Err(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
         }
         // KIP-394
-        if lacks_member_id && body.group_instance_id.is_none() && caller.version >= 4 {
-            return Err(JoinRefused { error: ErrorCode::MEMBER_ID_REQUIRED, member: id });
+        if is_unknown_member && body.group_instance_id.is_none() && caller.version >= 4 {
+            return Err(JoinError { error: ErrorCode::MEMBER_ID_REQUIRED, member: id });
         }
         let heartbeat = Heartbeat {
             member,
-            epoch: if lacks_member_id { 0 } else { -1 },
+            epoch: if is_unknown_member { 0 } else { -1 },
             instance: body.group_instance_id,
             rack: sent.rack_id,
             rebalance_ms: Some(if caller.version == 0 {
@@ -162,8 +166,9 @@ impl Coordinator {
             classic: Some(classic),
         };
         let ctx = self.context_for(now, &body.group_id, topics);
-        let (changes, HeartbeatResult { member, epoch, .. }) =
-            consumers.plan_heartbeat(&heartbeat, ctx).map_err(|refused| refuse(refused.error))?;
+        let (changes, HeartbeatResult { member, epoch, .. }) = consumers
+            .plan_heartbeat(&heartbeat, ctx)
+            .map_err(|rejection| refuse(rejection.error))?;
         let growth = consumers.growth(&body.group_id, &changes);
         self.admit(now, at, &body.group_id, growth)
             .map_err(|_| refuse(ErrorCode::GROUP_MAX_SIZE_REACHED))?;
@@ -172,7 +177,7 @@ impl Coordinator {
             group.classic_joined(&member, ctx.now.at)
         });
 
-        Ok(Joined {
+        Ok(JoinResult {
             member,
             generation: epoch,
             protocol_type: Some(CONSUMER.to_owned()),
@@ -205,20 +210,25 @@ impl Coordinator {
                 let consumers = self
                     .group_entry(at, &body.group_id)
                     .and_then(GroupEntry::consumer)
-                    .expect("asked above");
+                    .expect("checked above");
                 let id = consumers
                     .classic_id(&body.member_id, body.group_instance_id.as_deref())
-                    .expect("it has just spoken");
+                    .expect("the sync validated the member");
                 let classic =
-                    consumers.members()[&id].subscription.classic.as_ref().expect("it is one");
+                    consumers.members()[&id].subscription.classic.as_ref().expect("checked above");
                 let assignment = convert::assignment(&parts, classic, topics);
-                let synced = Synced {
+                let synced = SyncResult {
                     protocol_type: body.protocol_type.clone(),
                     protocol: body.protocol_name.clone(),
                     assignment,
                 };
                 let last_append = self.shard(at).last_append(&body.group_id);
-                self.answer_member(now, caller.token, Answer::Sync(Ok(synced)), (at, last_append));
+                self.respond_to_member(
+                    now,
+                    caller.token,
+                    GroupResponse::Sync(Ok(synced)),
+                    (at, last_append),
+                );
             }
             Err(error_code) => self.reply(
                 caller.token,
@@ -257,7 +267,7 @@ impl Coordinator {
         leaving: &[(String, Option<String>)],
         topics: &dyn Topics,
     ) -> Vec<Result<(), ErrorCode>> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         let mut seen = SortedSet::new();
         let mut outcomes = Vec::new();
         let consumers = self
@@ -269,12 +279,12 @@ impl Coordinator {
             if let Ok(id) = &found
                 && seen.insert(id.clone())
             {
-                gone.push(id.clone());
+                removed.push(id.clone());
             }
             outcomes.push(found.map(drop));
         }
         let changes: Vec<Change> =
-            consumers.plan_removal(&gone, self.context_for(now, group, topics));
+            consumers.plan_removal(&removed, self.context_for(now, group, topics));
         self.write(now, at, &consumer_events(group, changes));
         self.on_consumer_group((now, topics), at, group, |_, _| ());
         outcomes

@@ -182,7 +182,7 @@ impl Default for GroupConfig {
 
 /// A timer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
+enum Timer {
     /// A group's session or rebalance timeout.
     Group(PartitionIndex, String),
     /// The periodic check for expired offsets.
@@ -218,8 +218,8 @@ pub struct Coordinator {
     uncertainty_ms: i64,
     held: SortedMap<u64, Held>,
     next_held: u64,
-    next_run: u64,
-    timers: SortedSet<(Instant, Due)>,
+    next_load: u64,
+    timers: SortedSet<(Instant, Timer)>,
     decisions: VecDeque<decision::Decision>,
 }
 
@@ -240,7 +240,7 @@ impl Coordinator {
             uncertainty_ms: 0,
             held: SortedMap::new(),
             next_held: 0,
-            next_run: 0,
+            next_load: 0,
             timers: SortedSet::new(),
             decisions: VecDeque::new(),
         }
@@ -284,12 +284,12 @@ impl Coordinator {
     }
 
     /// The group's partition, if its shard is loaded.
-    fn ready(&self, group: &str) -> Result<PartitionIndex, ErrorCode> {
+    fn active_partition(&self, group: &str) -> Result<PartitionIndex, ErrorCode> {
         let at = self.partition_of(group);
         match self.slots.get(&at) {
             Some(Slot::Active(_)) => Ok(at),
             Some(Slot::Loading(_)) => {
-                probe!("a group was asked for while its shard loads");
+                probe!("a group request arrived while its shard was loading");
                 Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
             }
             None => Err(ErrorCode::NOT_COORDINATOR),
@@ -299,14 +299,14 @@ impl Coordinator {
     fn shard(&self, at: PartitionIndex) -> &Shard {
         match self.slots.get(&at) {
             Some(Slot::Active(shard)) => shard,
-            Some(Slot::Loading(_)) | None => unreachable!("asked only after `ready`"),
+            Some(Slot::Loading(_)) | None => unreachable!("the shard is active"),
         }
     }
 
     fn shard_mut(&mut self, at: PartitionIndex) -> &mut Shard {
         match self.slots.get_mut(&at) {
             Some(Slot::Active(shard)) => shard,
-            Some(Slot::Loading(_)) | None => unreachable!("asked only after `ready`"),
+            Some(Slot::Loading(_)) | None => unreachable!("the shard is active"),
         }
     }
 
@@ -325,11 +325,11 @@ impl Coordinator {
     ) -> T {
         let mut out = Outcome::default();
         let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
-            unreachable!("asked only after `ready`")
+            unreachable!("the shard is active")
         };
         let entry = shard.groups.get_mut(group).expect("the caller found it");
         let AnyGroup::Classic(called) = &mut entry.group else {
-            unreachable!("the caller found a classic one")
+            unreachable!("the caller found a classic group")
         };
         let mut ctx = Context { now, config: &self.config, rng: &mut self.rng, out: &mut out };
         let before = called.bytes();
@@ -343,8 +343,8 @@ impl Coordinator {
         }
         self.schedule(at, group);
         let last_append = self.shard(at).last_append(group);
-        for (token, answer) in out.answers {
-            self.answer_member(now, token, answer, (at, last_append));
+        for (token, response) in out.responses {
+            self.respond_to_member(now, token, response, (at, last_append));
         }
         result
     }
@@ -372,10 +372,10 @@ impl Coordinator {
         }
         let before = std::mem::replace(&mut entry.due, due);
         if let Some(before) = before {
-            self.timers.remove(&(before, Due::Group(at, group.to_owned())));
+            self.timers.remove(&(before, Timer::Group(at, group.to_owned())));
         }
         if let Some(due) = due {
-            self.timers.insert((due, Due::Group(at, group.to_owned())));
+            self.timers.insert((due, Timer::Group(at, group.to_owned())));
         }
     }
 

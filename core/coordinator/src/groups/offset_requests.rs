@@ -1,6 +1,6 @@
 //! Offset requests: commit, fetch and delete. Membership checks are delegated to the group.
 
-use super::capacity::{Allowance, Full, Growth, OFFSET_BYTES, TOPIC_BYTES};
+use super::capacity::{Growth, LimitExceeded, OFFSET_BYTES, ResponseBudget, TOPIC_BYTES};
 use super::entry::{AnyGroup, GroupEntry};
 use super::held::{Body, set_fetch_error};
 use super::offsets::{Committed, Offsets};
@@ -27,10 +27,10 @@ use klamm_protocol::{guard, mutant, probe};
 
 /// How much the offsets accepted so far in one request grow their group.
 #[derive(Default)]
-struct Grown {
+struct CommitGrowth {
     bytes: usize,
     /// The limit for which an offset was rejected.
-    full: Option<Full>,
+    full: Option<LimitExceeded>,
 }
 
 impl Coordinator {
@@ -42,10 +42,10 @@ impl Coordinator {
         body: &OffsetCommitRequest,
         topics: &dyn Topics,
     ) {
-        let may = self.may_commit(caller.version, body);
-        let (answer, events) = self.plan_commits(now, caller.version, body, may, topics);
+        let validated = self.validate_commit(caller.version, body);
+        let (response, events) = self.plan_commits(now, caller.version, body, validated, topics);
         let mut needs = None;
-        if let Ok(at) = may
+        if let Ok(at) = validated
             && !events.is_empty()
         {
             self.write(now, at, &events);
@@ -56,24 +56,25 @@ impl Coordinator {
             }
             needs = Some((at, self.shard(at).last_append(&body.group_id)));
         }
-        self.hold(now, caller.token, Body::Commit(answer), needs);
+        self.hold(now, caller.token, Body::Commit(response), needs);
     }
 
-    /// The response to a commit, and the events of the offsets that it accepts. `may` is the
+    /// The response to a commit, and the events of the offsets that it accepts. `validated` is the
     /// group's partition, if the sender may commit at all.
     pub(super) fn plan_commits(
         &mut self,
         now: Now,
         version: i16,
         body: &OffsetCommitRequest,
-        may: Result<PartitionIndex, ErrorCode>,
+        validated: Result<PartitionIndex, ErrorCode>,
         topics: &dyn Topics,
     ) -> (OffsetCommitResponse, Vec<Event>) {
-        let may = may.and_then(|at| self.check_ownership(at, version, body, topics).map(|()| at));
+        let validated =
+            validated.and_then(|at| self.check_ownership(at, version, body, topics).map(|()| at));
         let fits_batch = written_bytes(version, body, topics) <= COMMIT_BYTES_MAX;
         let mut events = Vec::new();
-        let mut answer = OffsetCommitResponse::default();
-        let mut grown = Grown::default();
+        let mut response = OffsetCommitResponse::default();
+        let mut growth = CommitGrowth::default();
         for topic in &body.topics {
             let known = resolve(version, topic, topics);
             let decide = |partition: &OffsetCommitRequestPartition| {
@@ -81,12 +82,12 @@ impl Coordinator {
                     if !(0..partitions).contains(&partition.partition_index.0) {
                         return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
                     }
-                    let at = may?;
+                    let at = validated?;
                     let event = self.plan_commit(now, body, (name, id), partition)?;
                     if !fits_batch {
                         return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
                     }
-                    self.fit_offset(at, &event, events.last(), &mut grown)?;
+                    self.check_offset_capacity(at, &event, events.last(), &mut growth)?;
                     events.push(event);
                     Ok(())
                 });
@@ -96,26 +97,26 @@ impl Coordinator {
                 }
             };
             let partitions = topic.partitions.iter().map(decide).collect();
-            answer.topics.push(OffsetCommitResponseTopic {
+            response.topics.push(OffsetCommitResponseTopic {
                 name: topic.name.clone(),
                 topic_id: topic.topic_id,
                 partitions,
             });
         }
-        if let Some(full) = grown.full {
+        if let Some(full) = growth.full {
             self.warn_limit_reached(now, &body.group_id, full);
         }
-        (answer, events)
+        (response, events)
     }
 
     /// Whether there is room for the offset of `event`, which follows `previous` in its request.
     /// One that replaces another always fits.
-    fn fit_offset(
+    fn check_offset_capacity(
         &self,
         at: PartitionIndex,
         event: &Event,
         previous: Option<&Event>,
-        grown: &mut Grown,
+        growth: &mut CommitGrowth,
     ) -> Result<(), ErrorCode> {
         let Event::Offset { group, topic, partition, value: Some(value) } = event else {
             return Ok(());
@@ -131,21 +132,21 @@ impl Coordinator {
         {
             more += TOPIC_BYTES;
         }
-        if let Err(full) = self.room_for(at, group, Growth::Offsets(grown.bytes + more)) {
-            grown.full = Some(full);
+        if let Err(full) = self.check_capacity(at, group, Growth::Offsets(growth.bytes + more)) {
+            growth.full = Some(full);
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
-        grown.bytes += more;
+        growth.bytes += more;
         Ok(())
     }
 
-    pub(super) fn may_commit(
+    pub(super) fn validate_commit(
         &self,
         version: i16,
         body: &OffsetCommitRequest,
     ) -> Result<PartitionIndex, ErrorCode> {
         // For compatibility with old clients, the empty group id may have offsets, but no members.
-        let at = self.ready(&body.group_id)?;
+        let at = self.active_partition(&body.group_id)?;
         let generation = body.generation_id_or_member_epoch;
         let Some(entry) = self.group_entry(at, &body.group_id) else {
             return match version {
@@ -249,33 +250,33 @@ impl Coordinator {
     ) {
         let version = caller.version;
         let require_stable = guard!(PendingOffsetRead, body.require_stable);
-        let asked = if version >= 8 {
+        let requested = if version >= 8 {
             body.groups
         } else {
             vec![to_batched_request(body.group_id, body.topics)]
         };
         let mut needs: Vec<(PartitionIndex, Mark)> = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance(asked.iter().map(|group| &group.group_id));
-        for group in asked {
-            let found = self.ready(&group.group_id);
+        let mut budget = self.budget(requested.iter().map(|group| &group.group_id));
+        for group in requested {
+            let found = self.active_partition(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group.group_id))));
             groups.push(match found {
                 Ok(at) if require_stable => self.withhold_unstable(
                     at,
-                    self.fetch_group(at, version, group, topics, &mut allowance),
+                    self.fetch_group(at, version, group, topics, &mut budget),
                     topics,
                 ),
-                Ok(at) => self.fetch_group(at, version, group, topics, &mut allowance),
+                Ok(at) => self.fetch_group(at, version, group, topics, &mut budget),
                 Err(code) => failed_group(group, code),
             });
         }
-        let answer = if version >= 8 {
+        let response = if version >= 8 {
             batched_response(groups)
         } else {
             single_group_response(version, groups.remove(0))
         };
-        self.hold(now, caller.token, Body::Fetch(answer, version), needs);
+        self.hold(now, caller.token, Body::Fetch(response, version), needs);
     }
 
     /// KIP-447: a consumer must not start from an offset that an open transaction may be about to
@@ -309,22 +310,23 @@ impl Coordinator {
         &self,
         at: PartitionIndex,
         version: i16,
-        asked: OffsetFetchRequestGroup,
+        requested: OffsetFetchRequestGroup,
         topics: &dyn Topics,
-        allowance: &mut Allowance,
+        budget: &mut ResponseBudget,
     ) -> OffsetFetchResponseGroup {
-        let OffsetFetchRequestGroup { group_id, topics: wanted, member_id, member_epoch } = asked;
+        let OffsetFetchRequestGroup { group_id, topics: requested_topics, member_id, member_epoch } =
+            requested;
         if let Some(group) = self.group_entry(at, &group_id).and_then(GroupEntry::members)
             && let Err(error_code) = group.validate_fetch(member_id.as_deref(), member_epoch)
         {
             return OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code };
         }
-        let topics = match wanted {
-            Some(wanted) => wanted
+        let topics = match requested_topics {
+            Some(requested_topics) => requested_topics
                 .into_iter()
-                .map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, allowance))
+                .map(|topic| self.fetch_topic(at, version, &group_id, topic, topics, budget))
                 .collect(),
-            None => match allowance.take(
+            None => match budget.take(
                 self.group_entry(at, &group_id).map_or(0, |entry| entry.offsets.bytes(&group_id)),
             ) {
                 Ok(()) => self.fetch_all(at, version, &group_id, topics),
@@ -341,11 +343,11 @@ impl Coordinator {
         at: PartitionIndex,
         version: i16,
         group: &str,
-        asked: OffsetFetchRequestTopics,
+        requested: OffsetFetchRequestTopics,
         topics: &dyn Topics,
-        allowance: &mut Allowance,
+        budget: &mut ResponseBudget,
     ) -> OffsetFetchResponseTopics {
-        let OffsetFetchRequestTopics { name, topic_id, partition_indexes } = asked;
+        let OffsetFetchRequestTopics { name, topic_id, partition_indexes } = requested;
         let known = if version >= 10 {
             topics
                 .by_id(topic_id)
@@ -369,7 +371,7 @@ impl Coordinator {
             let Some(committed) = committed.filter(|committed| committed.is_of(*id)) else {
                 return no_offset(index);
             };
-            match allowance.take(OFFSET_BYTES + committed.metadata.len()) {
+            match budget.take(OFFSET_BYTES + committed.metadata.len()) {
                 Ok(()) => fetched_offset(index, committed),
                 Err(error_code) => OffsetFetchResponsePartitions { error_code, ..no_offset(index) },
             }
@@ -389,9 +391,9 @@ impl Coordinator {
         let mut all = Vec::new();
         for (name, partitions) in entry.offsets.iter() {
             let topic_id = topics.by_name(name).map_or(Uuid::ZERO, |(id, _)| id);
-            let of_this = partitions.iter().filter(|(_, committed)| committed.is_of(topic_id));
+            let current = partitions.iter().filter(|(_, committed)| committed.is_of(topic_id));
             let partitions: Vec<_> =
-                of_this.map(|(index, committed)| fetched_offset(*index, committed)).collect();
+                current.map(|(index, committed)| fetched_offset(*index, committed)).collect();
             // A deleted topic has no id for the response.
             if partitions.is_empty() || (version >= 10 && topic_id == Uuid::ZERO) {
                 continue;
@@ -412,7 +414,7 @@ impl Coordinator {
         let found = if body.group_id.is_empty() {
             Err(ErrorCode::INVALID_GROUP_ID)
         } else {
-            self.ready(&body.group_id)
+            self.active_partition(&body.group_id)
         };
         let found = found.and_then(|at| {
             let group = &self
@@ -443,59 +445,59 @@ impl Coordinator {
             .map(|topic| topic.name.as_str())
             .filter(|name| topics.by_name(name).is_some())
             .collect();
-        let read = self
+        let subscribed = self
             .group_entry(at, &body.group_id)
             .expect("found above")
             .group
-            .subscribed_among(named);
+            .filter_subscribed(named);
         let delete = |topic: &OffsetDeleteRequestTopic| {
-            self.plan_delete(at, &body.group_id, topic, &read, topics, &mut events)
+            self.plan_delete(at, &body.group_id, topic, &subscribed, topics, &mut events)
         };
-        let answer = OffsetDeleteResponse {
+        let response = OffsetDeleteResponse {
             topics: body.topics.iter().map(delete).collect(),
             ..OffsetDeleteResponse::default()
         };
         self.write(now, at, &events);
         let last_append = self.shard(at).last_append(&body.group_id);
-        self.hold(now, caller.token, Body::DeleteOffsets(answer), [(at, last_append)]);
+        self.hold(now, caller.token, Body::DeleteOffsets(response), [(at, last_append)]);
     }
 
     fn plan_delete(
         &self,
         at: PartitionIndex,
         group: &str,
-        asked: &OffsetDeleteRequestTopic,
-        read: &SortedSet<&str>,
+        requested: &OffsetDeleteRequestTopic,
+        subscribed: &SortedSet<&str>,
         topics: &dyn Topics,
         events: &mut Vec<Event>,
     ) -> OffsetDeleteResponseTopic {
         let entry = self.group_entry(at, group).expect("the caller found it");
-        let known = topics.by_name(&asked.name).map_or(0, |(_, partitions)| partitions);
-        let mut answer =
-            OffsetDeleteResponseTopic { name: asked.name.clone(), partitions: Vec::new() };
-        for partition in asked.partitions.iter().map(|partition| partition.partition_index) {
+        let known = topics.by_name(&requested.name).map_or(0, |(_, partitions)| partitions);
+        let mut response =
+            OffsetDeleteResponseTopic { name: requested.name.clone(), partitions: Vec::new() };
+        for partition in requested.partitions.iter().map(|partition| partition.partition_index) {
             let error_code = if !(0..known).contains(&partition.0) {
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-            } else if read.contains(asked.name.as_str()) {
+            } else if subscribed.contains(requested.name.as_str()) {
                 ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC
             } else {
                 ErrorCode::NONE
             };
-            let exists = entry.offsets.get(&asked.name, partition).is_some()
-                || self.shard(at).pending.contains(group, &asked.name, partition);
+            let exists = entry.offsets.get(&requested.name, partition).is_some()
+                || self.shard(at).pending.contains(group, &requested.name, partition);
             if error_code == ErrorCode::NONE && exists {
                 events.push(Event::Offset {
                     group: group.to_owned(),
-                    topic: asked.name.clone(),
+                    topic: requested.name.clone(),
                     partition,
                     value: None,
                 });
             }
-            answer
+            response
                 .partitions
                 .push(OffsetDeleteResponsePartition { partition_index: partition, error_code });
         }
-        answer
+        response
     }
 }
 
@@ -591,11 +593,11 @@ fn single_group_response(version: i16, group: OffsetFetchResponseGroup) -> Offse
         partitions: topic.partitions.into_iter().map(partition).collect(),
     };
     let topics = group.topics.into_iter().map(topic).collect();
-    let mut answer = OffsetFetchResponse { topics, ..OffsetFetchResponse::default() };
+    let mut response = OffsetFetchResponse { topics, ..OffsetFetchResponse::default() };
     if group.error_code != ErrorCode::NONE {
-        set_fetch_error(&mut answer, version, group.error_code);
+        set_fetch_error(&mut response, version, group.error_code);
     }
-    answer
+    response
 }
 
 /// The maximum size of a commit in the log, where each record repeats the group and topic. Kafka's

@@ -2,7 +2,7 @@
 
 use super::capacity::{OFFSET_BYTES, TOPIC_BYTES};
 use super::entry::AnyGroup;
-use super::group::Age;
+use super::group::ExpirationBase;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
@@ -37,14 +37,14 @@ impl Committed {
     }
 
     /// Kafka's `OffsetExpirationCondition`: an explicit expiration time from an old client takes
-    /// precedence over the retention measured from `age`.
-    fn has_expired(&self, age: Age, retention: Duration, now: Timestamp) -> bool {
+    /// precedence over the retention measured from `base`.
+    fn has_expired(&self, base: ExpirationBase, retention: Duration, now: Timestamp) -> bool {
         if self.expires != Timestamp::NONE {
             return now >= self.expires;
         }
-        let from = match age {
-            Age::OfCommit => self.at,
-            Age::Since(at) => at,
+        let from = match base {
+            ExpirationBase::CommitTime => self.at,
+            ExpirationBase::EmptySince(at) => at,
         };
         now.0.saturating_sub(from.0) >= i64::try_from(retention.as_millis()).unwrap_or(i64::MAX)
     }
@@ -162,23 +162,23 @@ impl Offsets {
     pub(super) fn expired(
         &self,
         group: &AnyGroup,
-        age: Option<Age>,
+        base: Option<ExpirationBase>,
         retention: Duration,
         now: Timestamp,
     ) -> Vec<(String, PartitionIndex)> {
         // No offset expires while the group rebalances or its subscriptions are unknown
         // (KAFKA-8069, KAFKA-13636).
-        let Some(age) = age else { return Vec::new() };
+        let Some(base) = base else { return Vec::new() };
         let mut expired = Vec::new();
         let names = self.topics.keys().map(String::as_str).collect();
-        let read = guard!(OffsetsExpireLive, group.subscribed_among(names));
+        let subscribed = guard!(OffsetsExpireLive, group.filter_subscribed(names));
         for (topic, partitions) in
-            self.topics.iter().filter(|(topic, _)| !read.contains(topic.as_str()))
+            self.topics.iter().filter(|(topic, _)| !subscribed.contains(topic.as_str()))
         {
-            let gone = partitions
+            let due = partitions
                 .iter()
-                .filter(|(_, committed)| committed.has_expired(age, retention, now));
-            expired.extend(gone.map(|(partition, _)| (topic.clone(), *partition)));
+                .filter(|(_, committed)| committed.has_expired(base, retention, now));
+            expired.extend(due.map(|(partition, _)| (topic.clone(), *partition)));
         }
         expired
     }

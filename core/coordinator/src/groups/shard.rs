@@ -172,7 +172,7 @@ impl Shard {
         if matches!(change, Change::Member(_, Some(_))) {
             entry.mark_used();
         }
-        let AnyGroup::Consumer(state) = &mut entry.group else { unreachable!("made so above") };
+        let AnyGroup::Consumer(state) = &mut entry.group else { unreachable!("converted above") };
         state.replay(change);
         if *change == Change::Epoch(None) {
             self.remove_group(group, mark);
@@ -197,7 +197,7 @@ impl Shard {
         let GroupEntry { group: AnyGroup::Share(share), last_append, .. } =
             self.group_or_new(group, Timestamp::NONE)
         else {
-            unreachable!("see above")
+            unreachable!("converted above")
         };
         *last_append = mark;
         share.replay(change);
@@ -231,7 +231,7 @@ impl Shard {
         if matches!(change, StreamsChange::Member(..)) {
             entry.mark_used();
         }
-        let AnyGroup::Streams(streams) = &mut entry.group else { unreachable!("see above") };
+        let AnyGroup::Streams(streams) = &mut entry.group else { unreachable!("converted above") };
         streams.replay(change);
         if *change == StreamsChange::Membership(Change::Epoch(None)) {
             self.remove_group(group, mark);

@@ -12,7 +12,7 @@ pub trait Topics {
     /// The name and partition count of the topic with this id.
     fn by_id(&self, id: Uuid) -> Option<(&str, i32)>;
     /// The configs that are set for this group.
-    fn set_for(&self, _group: &str) -> &Properties {
+    fn group_config(&self, _group: &str) -> &Properties {
         static NONE: Properties = Properties::new();
         &NONE
     }
@@ -29,7 +29,7 @@ impl Topics for Image {
         self.topic(name).map(|topic| (topic.id, topic.partition_count()))
     }
 
-    fn set_for(&self, group: &str) -> &Properties {
+    fn group_config(&self, group: &str) -> &Properties {
         self.properties(&Resource { kind: ResourceKind::Group, name: group.to_owned() })
     }
 

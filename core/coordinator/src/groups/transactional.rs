@@ -34,17 +34,18 @@ impl Coordinator {
         let identity =
             Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
         let body = as_offset_commit(body);
-        let may = self
-            .ready(&body.group_id)
-            .and_then(|at| verified.and_then(|()| self.may_commit_in_transaction(at, &body)));
-        let (mut answer, events) = self.plan_commits(now, COMMIT_VERSION, &body, may, topics);
+        let validated = self
+            .active_partition(&body.group_id)
+            .and_then(|at| verified.and_then(|()| self.validate_transactional_commit(at, &body)));
+        let (mut response, events) =
+            self.plan_commits(now, COMMIT_VERSION, &body, validated, topics);
         let mut needs = None;
-        if let Ok(at) = may
+        if let Ok(at) = validated
             && !events.is_empty()
         {
-            if let Err(full) = self.room_for_pending(&events) {
+            if let Err(full) = self.check_pending_capacity(&events) {
                 self.warn_limit_reached(now, &body.group_id, full);
-                let accepted = answer
+                let accepted = response
                     .topics
                     .iter_mut()
                     .flat_map(|topic| &mut topic.partitions)
@@ -56,12 +57,12 @@ impl Coordinator {
                 needs = Some((at, self.write_pending(now, at, identity, events)));
             }
         }
-        let topics = answer.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
+        let topics = response.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
             name: topic.name,
             partitions: (topic.partitions.iter())
                 .map(|p| TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
-                    error_code: code_in(caller.version, p.error_code),
+                    error_code: error_for_version(caller.version, p.error_code),
                 })
                 .collect(),
         });
@@ -78,7 +79,7 @@ impl Coordinator {
 
     /// A producer that does not name a member is not fenced by the group. One that does may commit
     /// while the group is completing a rebalance.
-    fn may_commit_in_transaction(
+    fn validate_transactional_commit(
         &self,
         at: PartitionIndex,
         body: &OffsetCommitRequest,
@@ -86,7 +87,7 @@ impl Coordinator {
         let is_anonymous = body.generation_id_or_member_epoch < 0
             && body.member_id.is_empty()
             && body.group_instance_id.is_none();
-        match self.may_commit(COMMIT_VERSION, body) {
+        match self.validate_commit(COMMIT_VERSION, body) {
             Err(ErrorCode::UNKNOWN_MEMBER_ID) if is_anonymous => Ok(at),
             Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(at),
             outcome => outcome,
@@ -115,7 +116,7 @@ impl Coordinator {
         let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
         let mark = shard.appends.plan();
         shard.end_transaction(marker.producer, marker.is_commit, mark);
-        self.placed(partition, mark, end);
+        self.on_appended(partition, mark, end);
     }
 }
 
@@ -142,7 +143,7 @@ fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
 }
 
 /// Maps an error to one that clients of this `TxnOffsetCommit` version understand.
-fn code_in(version: i16, code: ErrorCode) -> ErrorCode {
+fn error_for_version(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => {
             ErrorCode::ILLEGAL_GENERATION

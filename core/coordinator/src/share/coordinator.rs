@@ -6,7 +6,7 @@
 //! snapshot of each share partition, and then has the records before them deleted.
 
 use super::protocol;
-use super::shard::{Room, Shard};
+use super::shard::{Capacity, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
 use crate::groups::appends::InFlightAppends;
 use crate::groups::decision::Decision;
@@ -114,12 +114,12 @@ impl ShareCoordinator {
             if !seen.insert(key.id) {
                 continue;
             }
-            let room = Room {
+            let capacity = Capacity {
                 for_new: used < share_of_new(self.bytes_max),
                 for_growth: used < self.bytes_max,
             };
             let result = self.shard_of(&key).and_then(|(at, shard)| {
-                let record = shard.plan(now.wall, &key, &op, room)?;
+                let record = shard.plan(now.wall, &key, &op, capacity)?;
                 let before = shard.bytes();
                 if !exists(key.id) {
                     return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -338,7 +338,7 @@ impl ShareCoordinator {
 
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(slot) = self.slots.get_mut(&at) {
-            slot.appends.placed(mark, end);
+            slot.appends.set_end_offset(mark, end);
             slot.end = end;
         }
     }

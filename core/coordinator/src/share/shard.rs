@@ -34,7 +34,7 @@ impl Entry {
 
 /// What the coordinator's memory limit still allows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct Capacity {
     pub(super) for_new: bool,
     pub(super) for_growth: bool,
 }
@@ -61,7 +61,7 @@ impl Shard {
         now: Timestamp,
         key: &ShareKey,
         op: &StateOp,
-        room: Room,
+        capacity: Capacity,
     ) -> Result<Option<ShareStateRecord>, ErrorCode> {
         let entry = self.entries.get(key);
         match op {
@@ -79,7 +79,7 @@ impl Shard {
                     {
                         return Ok(None);
                     }
-                    None if !room.for_new => return Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
+                    None if !capacity.for_new => return Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
                     Some(_) | None => {}
                 }
                 let state = State {
@@ -100,7 +100,7 @@ impl Shard {
                 entry.plan_update(
                     key,
                     &State { leader_epoch: *epoch, batches: Vec::new(), ..entry.state },
-                    room,
+                    capacity,
                 )
             }
             StateOp::Write(new) => {
@@ -112,7 +112,7 @@ impl Shard {
                     probe!("a write of share state from before a reset is fenced");
                     return Err(ErrorCode::FENCED_STATE_EPOCH);
                 }
-                entry.plan_update(key, new, room)
+                entry.plan_update(key, new, capacity)
             }
             StateOp::Delete => Ok(entry.map(|_| ShareStateRecord::Snapshot(record_key(key), None))),
             StateOp::Summary | StateOp::EndOffset => Ok(None),
@@ -205,7 +205,7 @@ impl Entry {
         &self,
         key: &ShareKey,
         new: &State,
-        room: Room,
+        capacity: Capacity,
     ) -> Result<Option<ShareStateRecord>, ErrorCode> {
         let old = &self.state;
         // A write that has timed out can arrive after a later one.
@@ -218,7 +218,7 @@ impl Entry {
         if batches.len() > BATCHES_MAX || !new.batches.iter().all(state::is_valid) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        if batches.len() > old.batches.len() && !room.for_growth {
+        if batches.len() > old.batches.len() && !capacity.for_growth {
             return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
         }
         let position = |first| old.batches.binary_search_by_key(&first, |batch| batch.first_offset);

@@ -1,4 +1,4 @@
-use super::shard::{Room, Shard};
+use super::shard::{Capacity, Shard};
 use super::state::{ACKNOWLEDGED, AVAILABLE, merge};
 use super::*;
 use klamm_config::Properties;
@@ -146,7 +146,7 @@ fn apply(shard: &mut Shard, op: StateOp) -> StateResult {
         group: "g".into(),
     };
     shard
-        .plan(Timestamp(0), &key, &op, Room { for_new: true, for_growth: true })?
+        .plan(Timestamp(0), &key, &op, Capacity { for_new: true, for_growth: true })?
         .inspect(|record| shard.replay(record));
     shard.result(&key, &op)
 }

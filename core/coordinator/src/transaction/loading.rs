@@ -91,7 +91,7 @@ impl TransactionCoordinator {
 
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(shard) = self.shards.get_mut(&at) {
-            shard.appends.placed(mark, end);
+            shard.appends.set_end_offset(mark, end);
             self.release(at);
         }
     }

@@ -36,7 +36,7 @@ impl TransactionCoordinator {
     /// Starts an operation on the id in shard `at`. `Event::Completed` follows.
     ///
     /// Kafka fails an operation with `CONCURRENT_TRANSACTIONS` while the previous transaction
-    /// completes, and the client backs off. Here it first waits up to `patience`, which is usually
+    /// completes, and the client backs off. Here it first waits up to `max_wait`, which is usually
     /// enough.
     pub fn submit(
         &mut self,
@@ -44,7 +44,7 @@ impl TransactionCoordinator {
         part: Part,
         (at, id): (PartitionIndex, &str),
         operation: Operation,
-        patience: Duration,
+        max_wait: Duration,
     ) {
         let is_timeout_invalid = matches!(operation, Operation::Init { timeout_ms, .. } if !(1..=self.config.timeout_max_ms).contains(&timeout_ms.into()));
         let code = if id.is_empty() {
@@ -62,7 +62,7 @@ impl TransactionCoordinator {
                     part,
                     shard: at,
                     id: id.into(),
-                    deadline: now.at.after(patience),
+                    deadline: now.at.after(max_wait),
                     stage: Stage::Blocked(operation),
                 },
             );

@@ -136,7 +136,7 @@ impl Transaction {
             next_producer_id: self.next_id,
             producer_epoch: self.producer.epoch,
             transaction_timeout_ms: self.timeout_ms,
-            transaction_status: i8::try_from(self.status.number()).expect("there are six"),
+            transaction_status: i8::try_from(self.status.number()).expect("the number fits"),
             transaction_partitions: (self.status != Status::Empty)
                 .then(|| self.partitions.iter().map(topic).collect()),
             transaction_last_update_timestamp_ms: self.updated,

@@ -49,22 +49,23 @@ impl Assignor {
     ) -> BTreeMap<MemberId, PartitionSet> {
         let members: Vec<_> = members.into_iter().collect();
         let matches = Matches::of(members.iter().map(|(_, subscription, _)| *subscription), topics);
-        let wants: Vec<SortedSet<&str>> = members
+        let subscribed: Vec<SortedSet<&str>> = members
             .iter()
             .map(|(_, subscription, _)| matches.subscribed_topics(subscription))
             .collect();
-        let known = Known::of(wants.iter().flatten().copied(), topics);
-        let ask = |((id, subscription, before), wants): (
-            &(&MemberId, &Subscription, Option<&PartitionSet>),
-            &SortedSet<&str>,
-        )| { (id.to_string(), known.member(subscription, wants, *before)) };
-        let asked = members.iter().zip(&wants).map(ask).collect();
+        let known = SubscribedTopics::of(subscribed.iter().flatten().copied(), topics);
+        let to_member =
+            |((id, subscription, before), subscribed): (
+                &(&MemberId, &Subscription, Option<&PartitionSet>),
+                &SortedSet<&str>,
+            )| { (id.to_string(), known.member(subscription, subscribed, *before)) };
+        let inputs = members.iter().zip(&subscribed).map(to_member).collect();
         let algorithm = match self {
             // Balance takes priority over stickiness, even if subscriptions differ.
             Self::Uniform => Algorithm::Sticky,
             Self::Range => Algorithm::Range,
         };
-        let mut found = algorithm.assign(&known.counts, &asked);
+        let mut found = algorithm.assign(&known.counts, &inputs);
         members
             .iter()
             .map(|(id, _, _)| {
@@ -75,17 +76,17 @@ impl Assignor {
 }
 
 /// The subscribed topics that exist.
-struct Known {
+struct SubscribedTopics {
     counts: BTreeMap<Topic, u32>,
     ids: SortedMap<Topic, Uuid>,
     names: SortedMap<Uuid, Topic>,
 }
 
-impl Known {
-    fn of<'a>(wanted: impl Iterator<Item = &'a str>, topics: &dyn Topics) -> Self {
+impl SubscribedTopics {
+    fn of<'a>(names: impl Iterator<Item = &'a str>, topics: &dyn Topics) -> Self {
         let mut known =
             Self { counts: BTreeMap::new(), ids: SortedMap::new(), names: SortedMap::new() };
-        for name in wanted.collect::<SortedSet<_>>() {
+        for name in names.collect::<SortedSet<_>>() {
             let Some((id, count)) = topics.by_name(name) else { continue };
             let topic = Topic::from(name);
             known.counts.insert(Topic::clone(&topic), u32::try_from(count).unwrap_or(0));
@@ -98,21 +99,21 @@ impl Known {
     fn member(
         &self,
         subscription: &Subscription,
-        wants: &SortedSet<&str>,
+        subscribed: &SortedSet<&str>,
         before: Option<&PartitionSet>,
     ) -> Member {
-        let wanted = wants.iter().filter_map(|name| self.ids.get_key_value(*name));
+        let names = subscribed.iter().filter_map(|name| self.ids.get_key_value(*name));
         // A deleted and recreated topic has a new id, so it has no previous owners.
-        let had = before
+        let previous = before
             .into_iter()
             .flatten()
             .filter_map(|(id, indexes)| self.names.get(id).map(|topic| (topic, indexes)));
         let part =
             |topic: &Topic, partition| TopicPartition { topic: Topic::clone(topic), partition };
         Member {
-            topics: wanted.map(|(topic, _)| Topic::clone(topic)).collect(),
+            topics: names.map(|(topic, _)| Topic::clone(topic)).collect(),
             instance: subscription.instance.clone(),
-            owned: had
+            owned: previous
                 .flat_map(|(topic, indexes)| indexes.iter().map(move |index| part(topic, *index)))
                 .collect(),
             // All previous targets come from the same assignment, so no claim is older than
@@ -135,11 +136,11 @@ impl Known {
 /// Kafka uses a different function, which is compatible because only changes of the hash matter.
 #[must_use]
 pub(in crate::groups) fn metadata_hash<'a>(
-    wanted: impl IntoIterator<Item = &'a str>,
+    names: impl IntoIterator<Item = &'a str>,
     topics: &dyn Topics,
 ) -> i64 {
-    let wanted: SortedSet<&str> = wanted.into_iter().collect();
-    let found: Vec<_> = wanted
+    let names: SortedSet<&str> = names.into_iter().collect();
+    let found: Vec<_> = names
         .into_iter()
         .filter_map(|name| topics.by_name(name).map(|topic| (name, topic)))
         .collect();

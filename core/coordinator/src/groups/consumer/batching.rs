@@ -31,7 +31,7 @@ pub(super) struct LastAssignment {
 
 impl Group {
     /// Starts the interval if the group is large and has a new assignment.
-    pub(super) fn note_assignment(&mut self, now: Instant) {
+    pub(super) fn record_assignment(&mut self, now: Instant) {
         if self.members.len() > SMALL_GROUP_MAX && self.assignment_epoch == self.epoch.epoch {
             self.last_assignment.get_or_insert(LastAssignment {
                 at: now,
@@ -64,7 +64,7 @@ impl Group {
         ctx: Context<'_>,
     ) -> bool {
         self.members.len() > SMALL_GROUP_MAX
-            && self.topics_seen == Some(ctx.topics_version)
+            && self.checked_topics_version == Some(ctx.topics_version)
             && self
                 .subscriptions(None, Some(member))
                 .any(|(_, other)| subscription_key(other) == subscription_key(subscription))

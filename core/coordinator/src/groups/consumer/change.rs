@@ -93,7 +93,7 @@ impl Group {
                 // After a removal, the hash may cover topics that the remaining members may not
                 // describe.
                 if before.metadata_hash != self.epoch.metadata_hash {
-                    self.topics_seen = None;
+                    self.checked_topics_version = None;
                 }
             }
             Change::Topics(topics) => self.has_topics_record = topics.is_some(),
@@ -120,21 +120,21 @@ impl Group {
     fn set_subscription(&mut self, id: &MemberId, subscription: &Subscription) {
         let member = self.members.entry(id.clone()).or_default();
         if let Some(instance) = &member.subscription.instance
-            && self.statics.get(instance) == Some(id)
+            && self.static_members.get(instance) == Some(id)
         {
-            self.statics.remove(instance);
+            self.static_members.remove(instance);
         }
         member.subscription.clone_from(subscription);
         if let Some(instance) = &subscription.instance {
-            self.statics.insert(instance.clone(), id.clone());
+            self.static_members.insert(instance.clone(), id.clone());
         }
     }
 
     fn set_current(&mut self, id: &MemberId, current: Current) {
         let member = self.members.entry(id.clone()).or_default();
         let before = std::mem::replace(&mut member.current, current);
-        self.holders.release(&before);
-        self.holders.take(&self.members[id].current);
+        self.owners.release(&before);
+        self.owners.take(&self.members[id].current);
     }
 
     fn remove(&mut self, id: &MemberId) {
@@ -144,12 +144,12 @@ impl Group {
         self.assignment_unsent.remove(id);
         self.unconfirmed_subscriptions.remove(id);
         let Some(member) = self.members.remove(id) else { return };
-        self.holders.release(&member.current);
+        self.owners.release(&member.current);
         // A static member's replacement may already own the instance id.
         if let Some(instance) = member.subscription.instance
-            && self.statics.get(&instance) == Some(id)
+            && self.static_members.get(&instance) == Some(id)
         {
-            self.statics.remove(&instance);
+            self.static_members.remove(&instance);
         }
     }
 }
@@ -157,19 +157,19 @@ impl Group {
 /// The number of owners of each partition. More than one means that the log's writer had a bug,
 /// which must not free the partition too early.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Holders(SortedMap<(Uuid, PartitionIndex), usize>);
+pub(super) struct Owners(SortedMap<(Uuid, PartitionIndex), usize>);
 
-impl Holders {
+impl Owners {
     /// Whether the partition has no owner.
     pub(super) fn is_free(&self, topic: Uuid, index: PartitionIndex) -> bool {
         !self.0.contains_key(&(topic, index))
     }
 
-    pub(super) fn most(&self, is_counted: fn(Uuid) -> bool) -> usize {
+    pub(super) fn max_count(&self, is_counted: fn(Uuid) -> bool) -> usize {
         self.0
             .iter()
             .filter(|((topic, _), _)| is_counted(*topic))
-            .map(|(_, holders)| *holders)
+            .map(|(_, owners)| *owners)
             .max()
             .unwrap_or(0)
     }
@@ -182,7 +182,7 @@ impl Holders {
 
     fn release(&mut self, current: &Current) {
         for part in current.held() {
-            let count = self.0.get_mut(&part).expect("it was counted when it was taken");
+            let count = self.0.get_mut(&part).expect("an owned partition is counted");
             *count -= 1;
             if *count == 0 {
                 self.0.remove(&part);

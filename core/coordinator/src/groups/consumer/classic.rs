@@ -6,8 +6,8 @@
 //! its next reconciliation step. The wire messages are converted elsewhere.
 
 use super::heartbeat::{Heartbeat, ResolvedMember};
-use super::member::{Classic, Member, PartitionSet, Progress, parts};
-use super::{Group, Refused};
+use super::member::{Classic, Member, MemberState, PartitionSet, parts};
+use super::{ApiError, Group};
 use crate::groups::group::{CONSUMER, MemberId};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
@@ -41,30 +41,30 @@ impl Group {
     pub(super) fn resolve_classic_member(
         &self,
         heartbeat: &Heartbeat,
-    ) -> Result<ResolvedMember, Refused> {
-        let plain =
+    ) -> Result<ResolvedMember, ApiError> {
+        let resolved =
             |member: Member| Ok(ResolvedMember { member, replaces: None, changes: Vec::new() });
         let known = || self.members.get(&heartbeat.member).cloned().unwrap_or_default();
-        let Some(instance) = heartbeat.instance.as_deref() else { return plain(known()) };
-        let Some((holder, held)) =
-            self.statics.get(instance).and_then(|id| self.members.get_key_value(id))
+        let Some(instance) = heartbeat.instance.as_deref() else { return resolved(known()) };
+        let Some((owner, existing)) =
+            self.static_members.get(instance).and_then(|id| self.members.get_key_value(id))
         else {
             return if heartbeat.epoch == 0 {
-                plain(known())
+                resolved(known())
             } else {
-                Err(Refused::new(
+                Err(ApiError::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     format!("Instance id {instance} is unknown."),
                 ))
             };
         };
-        if *holder == heartbeat.member {
-            return plain(held.clone());
+        if *owner == heartbeat.member {
+            return resolved(existing.clone());
         }
         if heartbeat.epoch != 0 {
-            self.validate_instance(holder, &heartbeat.member, instance)?;
+            self.validate_instance(owner, &heartbeat.member, instance)?;
         }
-        Ok(self.replace(holder, held, &heartbeat.member))
+        Ok(self.replace(owner, existing, &heartbeat.member))
     }
 
     /// Whether `classic` has a protocol that all other classic members support, so that they could
@@ -109,10 +109,10 @@ impl Group {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         let assigned = parts(&member.current.assigned);
-        let progress = member.current.progress;
+        let state = member.current.state;
         let epoch = member.current.epoch;
         self.extend_session(&id, now, Duration::ZERO);
-        if epoch < self.epoch.epoch && progress != Progress::Unrevoked {
+        if epoch < self.epoch.epoch && state != MemberState::Unrevoked {
             self.request_rejoin(&id, now);
             return Err(ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -131,16 +131,16 @@ impl Group {
     ) -> Result<(), ErrorCode> {
         let (id, member) = self.classic_member(identity)?;
         let is_behind = member.current.epoch < self.epoch.epoch;
-        let has_next = match member.current.progress {
-            Progress::Unrevoked | Progress::Unknown => true,
-            Progress::Unreleased => !self.waits_for_others(&id),
-            Progress::Stable => false,
+        let has_next = match member.current.state {
+            MemberState::Unrevoked | MemberState::Unknown => true,
+            MemberState::Unreleased => !self.waits_for_others(&id),
+            MemberState::Stable => false,
         };
         self.extend_session(&id, now, Duration::ZERO);
         if !is_behind && !has_next {
             return Ok(());
         }
-        probe!("a classic member of a consumer group was sent to join again");
+        probe!("a classic member of a consumer group must rejoin");
         self.request_rejoin(&id, now);
         Err(ErrorCode::REBALANCE_IN_PROGRESS)
     }
@@ -161,7 +161,7 @@ impl Group {
             target.iter().flat_map(|(topic, indexes)| indexes.iter().map(|index| (*topic, *index)));
         missing.any(|(topic, index)| {
             member.current.assigned_epoch(topic, index).is_none()
-                && !self.holders.is_free(topic, index)
+                && !self.owners.is_free(topic, index)
         })
     }
 
@@ -201,12 +201,12 @@ impl Group {
     /// # Errors
     /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
     pub fn id_of(&self, member: &str, instance: Option<&str>) -> Result<MemberId, ErrorCode> {
-        let id = match instance.map(|instance| self.statics.get(instance)) {
+        let id = match instance.map(|instance| self.static_members.get(instance)) {
             Some(None) => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
-            Some(Some(holder)) if !member.is_empty() && *holder.0 != *member => {
+            Some(Some(owner)) if !member.is_empty() && *owner.0 != *member => {
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
-            Some(Some(holder)) => holder.clone(),
+            Some(Some(owner)) => owner.clone(),
             None => MemberId::new(member),
         };
         if self.members.contains_key(&id) { Ok(id) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) }

@@ -5,7 +5,7 @@
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
 use super::member::{
-    Classic, Current, Holding, Member, PartitionSet, Progress, Subscription, parts,
+    Classic, Current, Member, MemberState, OwnedPartitions, PartitionSet, Subscription, parts,
 };
 use super::{Change, Epoch, Group};
 use crate::groups::Topics;
@@ -50,20 +50,20 @@ pub(crate) fn from_classic(group: &ClassicGroup, topics: &dyn Topics) -> Option<
     ];
     for (id, subscription, parts, owned) in members {
         let hold = |parts: Vec<(Uuid, PartitionIndex)>| {
-            let mut holding = Holding::new();
+            let mut holding = OwnedPartitions::new();
             for (topic, index) in parts {
                 holding.entry(topic).or_default().insert(index, epoch);
             }
             holding
         };
         let revoking = hold(flat(&owned).filter(|part| taken.insert(*part)).collect());
-        let progress = if revoking.is_empty() { Progress::Stable } else { Progress::Unrevoked };
+        let state = if revoking.is_empty() { MemberState::Stable } else { MemberState::Unrevoked };
         let assigned = hold(flat(&parts).collect());
         changes.push(Change::Member(id.clone(), Some(subscription)));
         changes.push(Change::Target(id.clone(), Some(parts)));
         changes.push(Change::Current(
             id,
-            Some(Current { epoch, previous: epoch, progress, assigned, revoking }),
+            Some(Current { epoch, previous: epoch, state, assigned, revoking }),
         ));
     }
     Some(changes)
@@ -143,14 +143,13 @@ impl Group {
         let classic_of = |member: &Member| member.subscription.classic.clone();
         let classics: Vec<Classic> =
             self.members.values().map(classic_of).collect::<Option<_>>()?;
-        let knows = |classic: &Classic, name: &str| {
+        let supports = |classic: &Classic, name: &str| {
             classic.protocols.iter().any(|protocol| protocol.name == name)
         };
-        let protocol = classics
-            .first()?
-            .protocols
-            .iter()
-            .find(|protocol| classics.iter().all(|classic| knows(classic, &protocol.name)))?;
+        let protocol =
+            classics.first()?.protocols.iter().find(|protocol| {
+                classics.iter().all(|classic| supports(classic, &protocol.name))
+            })?;
         let member = |((id, member), classic): ((&MemberId, &Member), &Classic)| SnapshotMember {
             id: id.to_string(),
             instance: member.subscription.instance.clone(),

@@ -4,12 +4,12 @@
 use super::assign::metadata_hash;
 use super::batching::INTERVAL;
 use super::member::{
-    Classic, Current, Member, PartitionSet, Progress, STATIC_LEAVE_EPOCH, Subscription, is_within,
-    parts,
+    Classic, Current, Member, MemberState, PartitionSet, STATIC_LEAVE_EPOCH, Subscription,
+    is_within, parts,
 };
 use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
 use super::subscriptions::{subscribed_topics, validate};
-use super::{Change, Context, Epoch, Group, Refused, preferred};
+use super::{ApiError, Change, Context, Epoch, Group, preferred};
 use crate::groups::Client;
 use crate::groups::group::MemberId;
 use klamm_protocol::error::ErrorCode;
@@ -100,7 +100,7 @@ impl Group {
     /// # Errors
     /// `NotCoordinator` if the heartbeat lacks the subscription. The member then keeps its
     /// partitions, rediscovers the coordinator and sends a full heartbeat.
-    pub(crate) fn confirm_subscription(&mut self, heartbeat: &Heartbeat) -> Result<(), Refused> {
+    pub(crate) fn confirm_subscription(&mut self, heartbeat: &Heartbeat) -> Result<(), ApiError> {
         if heartbeat.epoch == 0 {
             let changes = |known: &Member| {
                 subscription_key(&heartbeat.update(&known.subscription))
@@ -112,8 +112,8 @@ impl Group {
         } else if heartbeat.topics.is_some() || heartbeat.regex.is_some() {
             self.unconfirmed_subscriptions.remove(&heartbeat.member);
         } else if self.unconfirmed_subscriptions.contains(&heartbeat.member) {
-            probe!("a consumer is asked whether it wants what its join said");
-            return Err(Refused::new(
+            probe!("a consumer must confirm the subscription of its rejoin");
+            return Err(ApiError::new(
                 ErrorCode::NOT_COORDINATOR,
                 "The member must send its whole subscription again.",
             ));
@@ -129,7 +129,7 @@ impl Group {
         &self,
         heartbeat: &Heartbeat,
         ctx: Context<'_>,
-    ) -> Result<(Vec<Change>, HeartbeatResult), Refused> {
+    ) -> Result<(Vec<Change>, HeartbeatResult), ApiError> {
         let ResolvedMember { member, replaces, mut changes } = match &heartbeat.classic {
             Some(_) => self.resolve_classic_member(heartbeat)?,
             None => self.resolve_member(heartbeat)?,
@@ -140,7 +140,7 @@ impl Group {
                 "The consumer group has reached its maximum capacity of {} members.",
                 ctx.config.consumer_max_size
             );
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+            return Err(ApiError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
         self.validate_regex(heartbeat, ctx)?;
         let subscription = heartbeat.update(&member.subscription);
@@ -149,7 +149,7 @@ impl Group {
         }
         let has_changed =
             is_new || subscription_key(&subscription) != subscription_key(&member.subscription);
-        let as_updated = Updated {
+        let as_updated = UpdatedMember {
             id: &heartbeat.member,
             subscription: &subscription,
             replaces: replaces.as_ref(),
@@ -173,7 +173,7 @@ impl Group {
             &target,
             &is_free,
         )?;
-        if has_changed && current.progress == Progress::Unrevoked {
+        if has_changed && current.state == MemberState::Unrevoked {
             let names = subscribed_topics(std::iter::once(&subscription), ctx.topics);
             revoke_unsubscribed(&mut current, |topic| {
                 ctx.topics.by_id(topic).is_some_and(|(name, _)| names.contains(name))
@@ -184,7 +184,7 @@ impl Group {
     }
 
     /// Validates the heartbeat's regular expression, if it differs from the member's current one.
-    fn validate_regex(&self, heartbeat: &Heartbeat, ctx: Context<'_>) -> Result<(), Refused> {
+    fn validate_regex(&self, heartbeat: &Heartbeat, ctx: Context<'_>) -> Result<(), ApiError> {
         let others =
             self.subscriptions(None, Some(&heartbeat.member)).map(|(_, subscription)| subscription);
         let differs = |regex: &&str| {
@@ -199,7 +199,7 @@ impl Group {
                 "SubscribedTopicRegex `{}` is not a valid regular expression: {bad}.",
                 heartbeat.regex.as_deref().unwrap_or_default()
             );
-            return Err(Refused::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message));
+            return Err(ApiError::new(ErrorCode::INVALID_REGULAR_EXPRESSION, message));
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl Group {
         }
     }
 
-    fn resolve_member(&self, heartbeat: &Heartbeat) -> Result<ResolvedMember, Refused> {
+    fn resolve_member(&self, heartbeat: &Heartbeat) -> Result<ResolvedMember, ApiError> {
         let Some(instance) = heartbeat.instance.as_deref() else {
             return Ok(ResolvedMember {
                 member: self.validate_dynamic_member(heartbeat)?,
@@ -240,51 +240,51 @@ impl Group {
                 changes: Vec::new(),
             });
         };
-        let plain = |member: &Member| ResolvedMember {
+        let resolved = |member: &Member| ResolvedMember {
             member: member.clone(),
             replaces: None,
             changes: Vec::new(),
         };
-        let Some((holder, held)) =
-            self.statics.get(instance).and_then(|id| self.members.get_key_value(id))
+        let Some((owner, existing)) =
+            self.static_members.get(instance).and_then(|id| self.members.get_key_value(id))
         else {
             if heartbeat.epoch != 0 {
-                return Err(Refused::new(
+                return Err(ApiError::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     format!("Instance id {instance} is unknown."),
                 ));
             }
-            return Ok(plain(&Member::default()));
+            return Ok(resolved(&Member::default()));
         };
         if heartbeat.epoch != 0 {
-            self.validate_instance(holder, &heartbeat.member, instance)?;
-            validate_epoch(held, heartbeat)?;
-            return Ok(plain(held));
+            self.validate_instance(owner, &heartbeat.member, instance)?;
+            validate_epoch(existing, heartbeat)?;
+            return Ok(resolved(existing));
         }
         let is_released =
-            held.current.epoch == STATIC_LEAVE_EPOCH || held.subscription.classic.is_some();
-        mutant!(UnreleasedReplaced, let is_released = is_released || *holder != heartbeat.member);
+            existing.current.epoch == STATIC_LEAVE_EPOCH || existing.subscription.classic.is_some();
+        mutant!(UnreleasedReplaced, let is_released = is_released || *owner != heartbeat.member);
         if is_released {
-            return Ok(self.replace(holder, held, &heartbeat.member));
+            return Ok(self.replace(owner, existing, &heartbeat.member));
         }
-        if *holder == heartbeat.member {
+        if *owner == heartbeat.member {
             // Its join response was lost, or it was fenced.
-            return Ok(plain(held));
+            return Ok(resolved(existing));
         }
-        probe!("a static consumer's place was not free yet");
+        probe!("a static consumer joined with an unreleased instance id");
         let message = format!(
             "Static member {} with instance id {instance} cannot join the group because the \
-             instance id is owned by {holder} member.",
+             instance id is owned by {owner} member.",
             heartbeat.member
         );
-        Err(Refused::new(ErrorCode::UNRELEASED_INSTANCE_ID, message))
+        Err(ApiError::new(ErrorCode::UNRELEASED_INSTANCE_ID, message))
     }
 
     /// The member without an instance id that sent a heartbeat, or a new one if it joins.
     pub(in crate::groups) fn validate_dynamic_member(
         &self,
         heartbeat: &Heartbeat,
-    ) -> Result<Member, Refused> {
+    ) -> Result<Member, ApiError> {
         Ok(match self.members.get(&heartbeat.member) {
             // A known member rejoins if it was fenced or its join response was lost (KAFKA-19233).
             Some(known) if heartbeat.epoch == 0 => known.clone(),
@@ -294,7 +294,7 @@ impl Group {
             }
             None if heartbeat.epoch == 0 => Member::default(),
             None => {
-                return Err(Refused::new(
+                return Err(ApiError::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     format!("Member {} is not a member of the group.", heartbeat.member),
                 ));
@@ -307,20 +307,20 @@ impl Group {
     pub(super) fn replace(
         &self,
         former: &MemberId,
-        held: &Member,
+        existing: &Member,
         id: &MemberId,
     ) -> ResolvedMember {
-        probe!("a static consumer came back to its place");
-        let current = Current { epoch: 0, previous: 0, ..held.current.clone() };
+        probe!("a static consumer replaced its previous member id");
+        let current = Current { epoch: 0, previous: 0, ..existing.current.clone() };
         let mut changes = removal(former);
-        changes.push(Change::Member(id.clone(), Some(held.subscription.clone())));
+        changes.push(Change::Member(id.clone(), Some(existing.subscription.clone())));
         changes.push(Change::Target(
             id.clone(),
             Some(self.targets.get(former).cloned().unwrap_or_default()),
         ));
         changes.push(Change::Current(id.clone(), Some(current.clone())));
         ResolvedMember {
-            member: Member { subscription: held.subscription.clone(), current },
+            member: Member { subscription: existing.subscription.clone(), current },
             replaces: Some(former.clone()),
             changes,
         }
@@ -330,11 +330,11 @@ impl Group {
     fn plan_epoch(
         &self,
         has_changed: bool,
-        updated: &Updated<'_>,
+        updated: &UpdatedMember<'_>,
         ctx: Context<'_>,
         changes: &mut Vec<Change>,
     ) -> Epoch {
-        if !has_changed && self.topics_seen == Some(ctx.topics_version) {
+        if !has_changed && self.checked_topics_version == Some(ctx.topics_version) {
             return self.epoch;
         }
         let is_new = updated.replaces.is_none() && !self.members.contains_key(updated.id);
@@ -362,7 +362,7 @@ impl Group {
     fn plan_targets(
         &self,
         epoch: i32,
-        updated: &Updated<'_>,
+        updated: &UpdatedMember<'_>,
         ctx: Context<'_>,
         changes: &mut Vec<Change>,
     ) -> PartitionSet {
@@ -394,9 +394,9 @@ impl Group {
         epoch: i32,
         parts: &PartitionSet,
         is_free: &dyn Fn(Uuid, PartitionIndex) -> bool,
-    ) -> Result<Current, Refused> {
+    ) -> Result<Current, ApiError> {
         let none = PartitionSet::new();
-        let has_joined = current.epoch > 0 && current.progress != Progress::Unknown;
+        let has_joined = current.epoch > 0 && current.state != MemberState::Unknown;
         let owned = match heartbeat.epoch {
             _ if heartbeat.classic.is_some() => heartbeat.owned.as_ref(),
             // This join may be a delayed one whose sender has already joined with another. Only a
@@ -409,25 +409,25 @@ impl Group {
         reconcile(current, &Target { epoch, parts }, owned, is_free).map_err(|MustRejoin| {
             let message = "The consumer group member is in a unknown state. The member must abandon \
                          all its partitions and rejoin.";
-            Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message)
+            ApiError::new(ErrorCode::FENCED_MEMBER_EPOCH, message)
         })
     }
 
     /// Fences any member other than the owner of the instance id.
     pub(super) fn validate_instance(
         &self,
-        holder: &MemberId,
+        owner: &MemberId,
         member: &MemberId,
         instance: &str,
-    ) -> Result<(), Refused> {
-        if holder == member {
+    ) -> Result<(), ApiError> {
+        if owner == member {
             return Ok(());
         }
         probe!("a static consumer was fenced by its successor");
         let message = format!(
-            "Static member {member} with instance id {instance} was fenced by member {holder}."
+            "Static member {member} with instance id {instance} was fenced by member {owner}."
         );
-        Err(Refused::new(ErrorCode::FENCED_INSTANCE_ID, message))
+        Err(ApiError::new(ErrorCode::FENCED_INSTANCE_ID, message))
     }
 
     /// Updates timers and acknowledgement tracking after a heartbeat's plan was replayed. It
@@ -443,22 +443,22 @@ impl Group {
         has_new_assignment: bool,
         ctx: Context<'_>,
     ) {
-        self.topics_seen = Some(ctx.topics_version);
-        self.note_assignment(ctx.now.at);
+        self.checked_topics_version = Some(ctx.topics_version);
+        self.record_assignment(ctx.now.at);
         self.assignment_unsent.remove(id);
         if *is_unacknowledged {
             if !self.unacknowledged.insert(id.clone()) {
-                probe!("a consumer was told again what to read");
+                probe!("an unacknowledged assignment was resent");
             }
         } else {
             self.unacknowledged.remove(id);
         }
         self.extend_session(id, ctx.now.at, ctx.session);
         let Some(member) = self.members.get(id) else { return };
-        match member.current.progress {
-            Progress::Unrevoked if has_new_assignment => self.begin_revocation(id, ctx.now.at),
-            Progress::Unrevoked => {}
-            Progress::Stable | Progress::Unreleased | Progress::Unknown => {
+        match member.current.state {
+            MemberState::Unrevoked if has_new_assignment => self.begin_revocation(id, ctx.now.at),
+            MemberState::Unrevoked => {}
+            MemberState::Stable | MemberState::Unreleased | MemberState::Unknown => {
                 self.revocations.cancel(&id.0)
             }
         }
@@ -466,13 +466,13 @@ impl Group {
 }
 
 /// A member with the heartbeat applied.
-struct Updated<'a> {
+struct UpdatedMember<'a> {
     id: &'a MemberId,
     subscription: &'a Subscription,
     replaces: Option<&'a MemberId>,
 }
 
-impl<'a> Updated<'a> {
+impl<'a> UpdatedMember<'a> {
     fn own(&self) -> Option<(&'a MemberId, &'a Subscription)> {
         Some((self.id, self.subscription))
     }
@@ -495,7 +495,7 @@ pub(in crate::groups) fn removal(id: &MemberId) -> Vec<Change> {
     ]
 }
 
-fn validate_epoch(member: &Member, heartbeat: &Heartbeat) -> Result<(), Refused> {
+fn validate_epoch(member: &Member, heartbeat: &Heartbeat) -> Result<(), ApiError> {
     let known = member.current.epoch;
     if heartbeat.epoch == known {
         return Ok(());
@@ -505,7 +505,7 @@ fn validate_epoch(member: &Member, heartbeat: &Heartbeat) -> Result<(), Refused>
     let is_behind = heartbeat.epoch == member.current.previous
         && heartbeat.owned.as_ref().is_some_and(|owned| is_within(owned, &member.current.assigned));
     if is_behind && heartbeat.epoch < known {
-        probe!("a consumer came with its former epoch, because an answer was lost");
+        probe!("a consumer sent its previous epoch after a lost response");
         return Ok(());
     }
     probe!("a consumer was fenced by its epoch");
@@ -515,5 +515,5 @@ fn validate_epoch(member: &Member, heartbeat: &Heartbeat) -> Result<(), Refused>
          coordinator ({known}). The member must abandon all its partitions and rejoin.",
         heartbeat.epoch
     );
-    Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
+    Err(ApiError::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
 }

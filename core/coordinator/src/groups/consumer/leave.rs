@@ -2,9 +2,9 @@
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
-use super::member::{Current, Holding, STATIC_LEAVE_EPOCH};
+use super::member::{Current, OwnedPartitions, STATIC_LEAVE_EPOCH};
 use super::subscriptions::subscribed_topics;
-use super::{Change, Context, Epoch, Group, Refused};
+use super::{ApiError, Change, Context, Epoch, Group};
 use crate::groups::group::MemberId;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -30,19 +30,19 @@ impl Group {
         &self,
         leave: &Leave,
         ctx: Context<'_>,
-    ) -> Result<Vec<Change>, Refused> {
+    ) -> Result<Vec<Change>, ApiError> {
         if let Some(instance) = leave.instance.as_deref() {
             let unknown = || {
-                Refused::new(
+                ApiError::new(
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     format!("Instance id {instance} is unknown."),
                 )
             };
-            let holder = self.statics.get(instance).ok_or_else(unknown)?;
-            self.validate_instance(holder, &leave.member, instance)?;
+            let owner = self.static_members.get(instance).ok_or_else(unknown)?;
+            self.validate_instance(owner, &leave.member, instance)?;
         }
         let unknown = || {
-            Refused::new(
+            ApiError::new(
                 ErrorCode::UNKNOWN_MEMBER_ID,
                 format!("Member {} is not a member of the group.", leave.member),
             )
@@ -51,10 +51,10 @@ impl Group {
         if !leave.is_temporary {
             return Ok(self.plan_removal(std::slice::from_ref(&leave.member), ctx));
         }
-        probe!("a static consumer left for a while");
+        probe!("a static consumer left temporarily");
         let current = Current {
             epoch: STATIC_LEAVE_EPOCH,
-            revoking: Holding::new(),
+            revoking: OwnedPartitions::new(),
             ..member.current.clone()
         };
         Ok(vec![Change::Current(leave.member.clone(), Some(current))])
@@ -62,12 +62,12 @@ impl Group {
 
     /// Removes members. The next heartbeat recomputes the targets.
     #[must_use]
-    pub(crate) fn plan_removal(&self, gone: &[MemberId], ctx: Context<'_>) -> Vec<Change> {
-        if gone.is_empty() {
+    pub(crate) fn plan_removal(&self, removed: &[MemberId], ctx: Context<'_>) -> Vec<Change> {
+        if removed.is_empty() {
             return Vec::new();
         }
-        let mut changes: Vec<Change> = gone.iter().flat_map(removal).collect();
-        let metadata_hash = if let [id] = gone
+        let mut changes: Vec<Change> = removed.iter().flat_map(removal).collect();
+        let metadata_hash = if let [id] = removed
             && self
                 .members
                 .get(id)
@@ -75,8 +75,8 @@ impl Group {
         {
             self.epoch.metadata_hash
         } else {
-            let gone: SortedSet<&MemberId> = gone.iter().collect();
-            let left = self.subscriptions(None, None).filter(|(id, _)| !gone.contains(id));
+            let removed: SortedSet<&MemberId> = removed.iter().collect();
+            let left = self.subscriptions(None, None).filter(|(id, _)| !removed.contains(id));
             metadata_hash(
                 subscribed_topics(left.map(|(_, subscription)| subscription), ctx.topics),
                 ctx.topics,

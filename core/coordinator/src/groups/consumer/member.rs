@@ -11,7 +11,7 @@ pub type PartitionSet = BTreeMap<Uuid, BTreeSet<PartitionIndex>>;
 
 /// The partitions that a member owns, each with the member epoch in which it was assigned
 /// (KIP-1251).
-pub type Holding = BTreeMap<Uuid, BTreeMap<PartitionIndex, i32>>;
+pub type OwnedPartitions = BTreeMap<Uuid, BTreeMap<PartitionIndex, i32>>;
 
 /// The epoch of a removed member.
 pub(super) const REMOVED_EPOCH: i32 = -1;
@@ -49,7 +49,7 @@ pub struct Subscription {
 
 /// A member's reconciliation state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Progress {
+pub enum MemberState {
     /// It owns the target of its epoch.
     #[default]
     Stable,
@@ -69,11 +69,11 @@ pub struct Current {
     /// The previous epoch. A member that sends it may have missed the response with the current
     /// one.
     pub previous: i32,
-    pub progress: Progress,
+    pub state: MemberState,
     /// The partitions that it may consume.
-    pub assigned: Holding,
+    pub assigned: OwnedPartitions,
     /// The partitions that it must revoke and may still own.
-    pub revoking: Holding,
+    pub revoking: OwnedPartitions,
 }
 
 impl Default for Current {
@@ -81,9 +81,9 @@ impl Default for Current {
         Self {
             epoch: 0,
             previous: REMOVED_EPOCH,
-            progress: Progress::Stable,
-            assigned: Holding::new(),
-            revoking: Holding::new(),
+            state: MemberState::Stable,
+            assigned: OwnedPartitions::new(),
+            revoking: OwnedPartitions::new(),
         }
     }
 }
@@ -92,7 +92,7 @@ impl Current {
     /// Whether it owns its target of that epoch.
     #[must_use]
     pub(crate) fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
-        self.progress == Progress::Stable && self.epoch == assignment_epoch
+        self.state == MemberState::Stable && self.epoch == assignment_epoch
     }
 
     /// The partitions that no other member may get: those assigned and those pending revocation.
@@ -103,7 +103,7 @@ impl Current {
 
     /// [`Self::held`], grouped by topic.
     #[must_use]
-    pub(crate) fn held_parts(&self) -> PartitionSet {
+    pub(crate) fn owned_partitions(&self) -> PartitionSet {
         let mut held = PartitionSet::new();
         for (topic, index) in self.held() {
             held.entry(topic).or_default().insert(index);
@@ -117,7 +117,7 @@ impl Current {
         topic: Uuid,
         index: PartitionIndex,
     ) -> Option<i32> {
-        let of = |holding: &Holding| holding.get(&topic)?.get(&index).copied();
+        let of = |holding: &OwnedPartitions| holding.get(&topic)?.get(&index).copied();
         of(&self.assigned).or_else(|| of(&self.revoking))
     }
 }
@@ -131,7 +131,7 @@ pub struct Member {
 
 /// The partitions of a holding, without their epochs.
 #[must_use]
-pub fn parts(holding: &Holding) -> PartitionSet {
+pub fn parts(holding: &OwnedPartitions) -> PartitionSet {
     holding
         .iter()
         .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
@@ -139,7 +139,7 @@ pub fn parts(holding: &Holding) -> PartitionSet {
 }
 
 /// Whether all of `some` are among the partitions held.
-pub(super) fn is_within(some: &PartitionSet, holding: &Holding) -> bool {
+pub(super) fn is_within(some: &PartitionSet, holding: &OwnedPartitions) -> bool {
     some.iter().all(|(topic, indexes)| {
         let of_topic = holding.get(topic);
         indexes
@@ -149,7 +149,7 @@ pub(super) fn is_within(some: &PartitionSet, holding: &Holding) -> bool {
 }
 
 /// Whether any of `some` is among the partitions held.
-pub(super) fn overlaps(some: &PartitionSet, holding: &Holding) -> bool {
+pub(super) fn overlaps(some: &PartitionSet, holding: &OwnedPartitions) -> bool {
     some.iter().any(|(topic, indexes)| {
         holding
             .get(topic)

@@ -38,12 +38,14 @@ pub use classic::{MemberIdentity, SyncProtocol};
 pub(super) use heartbeat::removal;
 pub use heartbeat::{Heartbeat, HeartbeatResult};
 pub use leave::Leave;
-pub use member::{Classic, Current, Holding, Member, PartitionSet, Progress, Subscription, parts};
+pub use member::{
+    Classic, Current, Member, MemberState, OwnedPartitions, PartitionSet, Subscription, parts,
+};
 
 use super::group::{MemberId, Sessions};
 use super::{GroupConfig, Topics};
 use batching::LastAssignment;
-use change::Holders;
+use change::Owners;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
@@ -67,13 +69,13 @@ pub struct Context<'a> {
 
 /// A rejected request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ApiError {
     pub error: ErrorCode,
     /// The error message for the response.
     pub message: String,
 }
 
-impl Refused {
+impl ApiError {
     pub fn new(error: ErrorCode, message: impl Into<String>) -> Self {
         Self { error, message: message.into() }
     }
@@ -113,16 +115,16 @@ pub struct Group {
     assignment_epoch: i32,
     members: BTreeMap<MemberId, Member>,
     /// The static members, by instance id.
-    statics: SortedMap<String, MemberId>,
+    static_members: SortedMap<String, MemberId>,
     targets: BTreeMap<MemberId, PartitionSet>,
-    holders: Holders,
+    owners: Owners,
     /// Estimated memory of members and targets, without the group id.
     bytes: usize,
     /// Whether the log has a partition metadata record, which Kafka wrote before 4.1.
     has_topics_record: bool,
     /// The version of the topics that the epoch's hash was last compared with; `None` after
     /// loading.
-    topics_seen: Option<u64>,
+    checked_topics_version: Option<u64>,
     /// `None` after loading, and if the last assignment was that of a small group.
     last_assignment: Option<LastAssignment>,
     /// Members that have not acknowledged their latest assignment.
@@ -166,7 +168,7 @@ impl Group {
 
     /// Whether no member holds the partition.
     pub(super) fn is_free(&self, topic: Uuid, index: PartitionIndex) -> bool {
-        self.holders.is_free(topic, index)
+        self.owners.is_free(topic, index)
     }
 
     /// The group epoch for which the targets were computed.
@@ -214,11 +216,11 @@ impl Group {
     /// Whether any member subscribes to `topic`.
     #[must_use]
     pub fn is_subscribed_to(&self, topic: &str) -> bool {
-        !self.subscribed_among(&SortedSet::from([topic])).is_empty()
+        !self.filter_subscribed(&SortedSet::from([topic])).is_empty()
     }
 
     /// The subset of `topics` that any member subscribes to.
-    pub(super) fn subscribed_among<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
+    pub(super) fn filter_subscribed<'a>(&self, topics: &SortedSet<&'a str>) -> SortedSet<&'a str> {
         subscriptions::covered(self.members.values().map(|member| &member.subscription), topics)
     }
 
@@ -274,7 +276,7 @@ impl Group {
         {
             return Ok(());
         }
-        probe!("a commit of a partition that a consumer no longer holds was refused");
+        probe!("a commit for a partition that the consumer no longer owns was rejected");
         Err(ErrorCode::STALE_MEMBER_EPOCH)
     }
 
@@ -320,29 +322,32 @@ impl Group {
         if !cfg!(debug_assertions) && !IS_SIMULATED {
             return;
         }
-        assert!(self.assignment_epoch <= self.epoch.epoch, "targets are of an epoch that has been");
-        assert!(self.holders.most(is_exclusive) <= 1, "a partition has two owners");
+        assert!(
+            self.assignment_epoch <= self.epoch.epoch,
+            "the assignment is ahead of the group epoch"
+        );
+        assert!(self.owners.max_count(is_exclusive) <= 1, "a partition has two owners");
         for (id, member) in &self.members {
             let current = &member.current;
             assert!(current.epoch <= self.assignment_epoch, "{id} is ahead of the targets");
-            let may_revoke = matches!(current.progress, Progress::Unrevoked | Progress::Unknown);
+            let may_revoke = matches!(current.state, MemberState::Unrevoked | MemberState::Unknown);
             assert!(
                 may_revoke || current.revoking.is_empty(),
-                "{id} gives up partitions, and nobody waits for it"
+                "{id} has partitions pending revocation in the wrong state"
             );
             let instance = member.subscription.instance.as_ref();
             assert!(
-                instance.is_none_or(|instance| self.statics.get(instance) == Some(id)),
-                "{id} holds its instance"
+                instance.is_none_or(|instance| self.static_members.get(instance) == Some(id)),
+                "{id} does not own its instance id"
             );
         }
         assert!(
-            self.statics.values().all(|id| self.members.contains_key(id)),
-            "an instance is held by a member"
+            self.static_members.values().all(|id| self.members.contains_key(id)),
+            "an instance id belongs to an unknown member"
         );
         assert!(
             self.targets.keys().all(|id| self.members.contains_key(id)),
-            "a target is a member's"
+            "a target assignment belongs to an unknown member"
         );
     }
 
@@ -374,11 +379,11 @@ fn preferred<'a>(
         *votes.entry(vote).or_default() += 1;
     }
     let votes_for = |assignor: &Assignor| votes.get(assignor).copied().unwrap_or(0);
-    let most = config.assignors.iter().map(votes_for).max().unwrap_or(0);
+    let max_count = config.assignors.iter().map(votes_for).max().unwrap_or(0);
     config
         .assignors
         .iter()
         .copied()
-        .find(|assignor| votes_for(assignor) == most)
+        .find(|assignor| votes_for(assignor) == max_count)
         .unwrap_or(Assignor::Uniform)
 }

@@ -12,7 +12,7 @@
 //! A partition never has two owners: the old owner must acknowledge its revocation before it is
 //! assigned to the new one.
 
-use super::member::{Current, Holding, PartitionSet, Progress, overlaps};
+use super::member::{Current, MemberState, OwnedPartitions, PartitionSet, overlaps};
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::{guard, probe};
 
@@ -36,43 +36,45 @@ pub(super) fn reconcile(
     owned: Option<&PartitionSet>,
     is_free: impl Fn(Uuid, PartitionIndex) -> bool,
 ) -> Result<Current, MustRejoin> {
-    let owns = |holding: &Holding| owned.is_none_or(|owned| overlaps(owned, holding));
-    let epoch = match current.progress {
-        Progress::Stable if current.epoch == target.epoch => return Ok(current.clone()),
-        Progress::Stable | Progress::Unreleased => current.epoch,
-        Progress::Unrevoked if guard!(RevokedUnheard, owns(&current.revoking)) => {
+    let owns = |holding: &OwnedPartitions| owned.is_none_or(|owned| overlaps(owned, holding));
+    let epoch = match current.state {
+        MemberState::Stable if current.epoch == target.epoch => return Ok(current.clone()),
+        MemberState::Stable | MemberState::Unreleased => current.epoch,
+        MemberState::Unrevoked if guard!(RevokedUnheard, owns(&current.revoking)) => {
             return Ok(current.clone());
         }
         // If it must revoke more, the next epoch fences its delayed commits for what it has just
         // revoked.
-        Progress::Unrevoked => current.epoch + 1,
-        Progress::Unknown if owned.is_none_or(|owned| !owned.is_empty()) => return Err(MustRejoin),
-        Progress::Unknown => target.epoch,
+        MemberState::Unrevoked => current.epoch + 1,
+        MemberState::Unknown if owned.is_none_or(|owned| !owned.is_empty()) => {
+            return Err(MustRejoin);
+        }
+        MemberState::Unknown => target.epoch,
     };
     // What the member has just revoked is still counted as held, but is free for the member itself.
     let is_free =
         |topic, index| is_free(topic, index) || current.assigned_epoch(topic, index).is_some();
-    let mut split = Split::of(&current.assigned, target, is_free);
-    if !split.revoking.is_empty() && owns(&split.revoking) {
-        probe!("a consumer was told to give up partitions");
+    let mut diff = AssignmentDiff::of(&current.assigned, target, is_free);
+    if !diff.revoking.is_empty() && owns(&diff.revoking) {
+        probe!("a consumer must revoke partitions");
         return Ok(Current {
             epoch,
             previous: current.epoch,
-            progress: Progress::Unrevoked,
-            assigned: split.kept,
-            revoking: split.revoking,
+            state: MemberState::Unrevoked,
+            assigned: diff.retained,
+            revoking: diff.revoking,
         });
     }
-    for (topic, index) in split.free {
-        split.kept.entry(topic).or_default().insert(index, target.epoch);
+    for (topic, index) in diff.free {
+        diff.retained.entry(topic).or_default().insert(index, target.epoch);
     }
-    let progress = if split.waits { Progress::Unreleased } else { Progress::Stable };
+    let state = if diff.has_unreleased { MemberState::Unreleased } else { MemberState::Stable };
     Ok(Current {
         epoch: target.epoch,
         previous: current.epoch,
-        progress,
-        assigned: split.kept,
-        revoking: Holding::new(),
+        state,
+        assigned: diff.retained,
+        revoking: OwnedPartitions::new(),
     })
 }
 
@@ -89,31 +91,35 @@ pub(super) fn revoke_unsubscribed(current: &mut Current, is_subscribed: impl Fn(
 }
 
 /// The difference between a member's assignment and its target.
-struct Split {
+struct AssignmentDiff {
     /// Assigned and in the target.
-    kept: Holding,
+    retained: OwnedPartitions,
     /// No longer in its target.
-    revoking: Holding,
+    revoking: OwnedPartitions,
     /// New in the target, and without an owner.
     free: Vec<(Uuid, PartitionIndex)>,
     /// Whether another member still owns a partition of the target.
-    waits: bool,
+    has_unreleased: bool,
 }
 
-impl Split {
+impl AssignmentDiff {
     fn of(
-        assigned: &Holding,
+        assigned: &OwnedPartitions,
         target: &Target<'_>,
         is_free: impl Fn(Uuid, PartitionIndex) -> bool,
     ) -> Self {
-        let mut split =
-            Self { kept: Holding::new(), revoking: Holding::new(), free: Vec::new(), waits: false };
+        let mut diff = Self {
+            retained: OwnedPartitions::new(),
+            revoking: OwnedPartitions::new(),
+            free: Vec::new(),
+            has_unreleased: false,
+        };
         for (topic, partitions) in assigned {
             let wanted = target.parts.get(topic);
-            for (index, given) in partitions {
+            for (index, assigned_epoch) in partitions {
                 let stays = wanted.is_some_and(|wanted| wanted.contains(index));
-                let side = if stays { &mut split.kept } else { &mut split.revoking };
-                side.entry(*topic).or_default().insert(*index, *given);
+                let side = if stays { &mut diff.retained } else { &mut diff.revoking };
+                side.entry(*topic).or_default().insert(*index, *assigned_epoch);
             }
         }
         for (topic, wanted) in target.parts {
@@ -122,14 +128,14 @@ impl Split {
                 wanted.iter().filter(|index| has.is_none_or(|has| !has.contains_key(index)))
             {
                 if is_free(*topic, *index) {
-                    split.free.push((*topic, *index));
+                    diff.free.push((*topic, *index));
                 } else {
-                    probe!("a consumer waits for a partition that another has not given up");
-                    split.waits = true;
+                    probe!("a consumer waits for an unreleased partition");
+                    diff.has_unreleased = true;
                 }
             }
         }
-        split
+        diff
     }
 }
 
@@ -147,11 +153,14 @@ mod tests {
         }
     }
 
-    fn holding(indexes: &[i32], epoch: i32) -> Holding {
+    fn holding(indexes: &[i32], epoch: i32) -> OwnedPartitions {
         if indexes.is_empty() {
-            Holding::new()
+            OwnedPartitions::new()
         } else {
-            Holding::from([(T, indexes.iter().map(|i| (PartitionIndex(*i), epoch)).collect())])
+            OwnedPartitions::from([(
+                T,
+                indexes.iter().map(|i| (PartitionIndex(*i), epoch)).collect(),
+            )])
         }
     }
 
@@ -181,27 +190,31 @@ mod tests {
     #[test]
     fn new_partitions_are_assigned_with_the_new_epoch() {
         let next = step(&stable(5, &[1]), 6, &[1, 2], None, &[]);
-        assert_eq!((next.epoch, next.previous, next.progress), (6, 5, Progress::Stable));
+        assert_eq!((next.epoch, next.previous, next.state), (6, 5, MemberState::Stable));
         assert_eq!(
             next.assigned,
-            Holding::from([(T, [(PartitionIndex(1), 5), (PartitionIndex(2), 6)].into())])
+            OwnedPartitions::from([(T, [(PartitionIndex(1), 5), (PartitionIndex(2), 6)].into())])
         );
     }
 
     #[test]
     fn revocation_precedes_new_assignments() {
         let revoking = step(&stable(5, &[1, 2]), 6, &[2, 3], Some(&[1, 2]), &[]);
-        assert_eq!((revoking.epoch, revoking.progress), (5, Progress::Unrevoked));
+        assert_eq!((revoking.epoch, revoking.state), (5, MemberState::Unrevoked));
         assert_eq!(
             (&revoking.assigned, &revoking.revoking),
             (&holding(&[2], 5), &holding(&[1], 5))
         );
-        assert_eq!(step(&revoking, 6, &[2, 3], None, &[]), revoking, "silence gives nothing up");
+        assert_eq!(
+            step(&revoking, 6, &[2, 3], None, &[]),
+            revoking,
+            "no owned partitions, no revocation"
+        );
         assert_eq!(step(&revoking, 6, &[2, 3], Some(&[1]), &[]), revoking);
         let done = step(&revoking, 6, &[2, 3], Some(&[2]), &[]);
         assert_eq!(
-            (done.epoch, done.progress, done.revoking.is_empty()),
-            (6, Progress::Stable, true)
+            (done.epoch, done.state, done.revoking.is_empty()),
+            (6, MemberState::Stable, true)
         );
         assert_eq!(super::super::member::parts(&done.assigned), parts(&[2, 3]));
     }
@@ -210,20 +223,23 @@ mod tests {
     fn target_may_change_during_a_revocation() {
         let revoking = step(&stable(5, &[1, 2]), 6, &[2], Some(&[1, 2]), &[]);
         let again = step(&revoking, 9, &[3], Some(&[2]), &[]);
-        assert_eq!((again.epoch, again.progress), (6, Progress::Unrevoked));
+        assert_eq!((again.epoch, again.state), (6, MemberState::Unrevoked));
         assert_eq!((again.assigned.is_empty(), again.revoking), (true, holding(&[2], 5)));
     }
 
     #[test]
     fn member_waits_for_unreleased_partitions() {
-        let waits = step(&stable(5, &[1]), 6, &[1, 2, 3], None, &[2]);
-        assert_eq!((waits.epoch, waits.progress), (6, Progress::Unreleased));
-        assert_eq!(super::super::member::parts(&waits.assigned), parts(&[1, 3]));
-        assert_eq!(step(&waits, 6, &[1, 2, 3], None, &[2]).assigned, waits.assigned);
-        let done = step(&waits, 6, &[1, 2, 3], None, &[]);
+        let has_unreleased = step(&stable(5, &[1]), 6, &[1, 2, 3], None, &[2]);
+        assert_eq!((has_unreleased.epoch, has_unreleased.state), (6, MemberState::Unreleased));
+        assert_eq!(super::super::member::parts(&has_unreleased.assigned), parts(&[1, 3]));
         assert_eq!(
-            (done.progress, super::super::member::parts(&done.assigned)),
-            (Progress::Stable, parts(&[1, 2, 3]))
+            step(&has_unreleased, 6, &[1, 2, 3], None, &[2]).assigned,
+            has_unreleased.assigned
+        );
+        let done = step(&has_unreleased, 6, &[1, 2, 3], None, &[]);
+        assert_eq!(
+            (done.state, super::super::member::parts(&done.assigned)),
+            (MemberState::Stable, parts(&[1, 2, 3]))
         );
     }
 
@@ -231,14 +247,14 @@ mod tests {
     fn member_that_owns_nothing_skips_revocation() {
         let next = step(&stable(5, &[1]), 6, &[2], Some(&[]), &[]);
         assert_eq!(
-            (next.epoch, next.progress, next.assigned),
-            (6, Progress::Stable, holding(&[2], 6))
+            (next.epoch, next.state, next.assigned),
+            (6, MemberState::Stable, holding(&[2], 6))
         );
     }
 
     #[test]
     fn unknown_state_makes_the_member_rejoin_without_partitions() {
-        let unknown = Current { progress: Progress::Unknown, ..stable(5, &[1]) };
+        let unknown = Current { state: MemberState::Unknown, ..stable(5, &[1]) };
         let target = parts(&[1]);
         let at = |owned: Option<&PartitionSet>| {
             reconcile(&unknown, &Target { epoch: 7, parts: &target }, owned, |_, _| true)
@@ -246,8 +262,8 @@ mod tests {
         assert_eq!(at(None), Err(MustRejoin));
         assert_eq!(at(Some(&parts(&[1]))), Err(MustRejoin));
         assert_eq!(
-            at(Some(&PartitionSet::new())).map(|next| (next.epoch, next.progress)),
-            Ok((7, Progress::Stable))
+            at(Some(&PartitionSet::new())).map(|next| (next.epoch, next.state)),
+            Ok((7, MemberState::Stable))
         );
     }
 }

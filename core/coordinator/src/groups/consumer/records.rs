@@ -1,6 +1,8 @@
 //! Converts between the records of consumer groups in `__consumer_offsets` and their changes.
 
-use super::{Change, Classic, Current, Epoch, Holding, PartitionSet, Progress, Subscription};
+use super::{
+    Change, Classic, Current, Epoch, MemberState, OwnedPartitions, PartitionSet, Subscription,
+};
 use crate::groups::Client;
 use crate::groups::group::{MemberId, Protocol};
 use klamm_protocol::id::PartitionIndex;
@@ -162,11 +164,11 @@ fn read_target(value: wire::ConsumerGroupTargetAssignmentMemberValue) -> Partiti
 }
 
 fn current_value(current: Current) -> wire::ConsumerGroupCurrentMemberAssignmentValue {
-    let state = match current.progress {
-        Progress::Stable => STABLE,
-        Progress::Unrevoked => UNREVOKED,
-        Progress::Unreleased => UNRELEASED,
-        Progress::Unknown => UNKNOWN,
+    let state = match current.state {
+        MemberState::Stable => STABLE,
+        MemberState::Unrevoked => UNREVOKED,
+        MemberState::Unreleased => UNRELEASED,
+        MemberState::Unknown => UNKNOWN,
     };
     wire::ConsumerGroupCurrentMemberAssignmentValue {
         member_epoch: current.epoch,
@@ -177,8 +179,8 @@ fn current_value(current: Current) -> wire::ConsumerGroupCurrentMemberAssignment
     }
 }
 
-fn holding_value(holding: Holding) -> Vec<wire::TopicPartitions> {
-    mutant!(HoldingUnwritten, let holding = Holding::new());
+fn holding_value(holding: OwnedPartitions) -> Vec<wire::TopicPartitions> {
+    mutant!(HoldingUnwritten, let holding = OwnedPartitions::new());
     let topic = |(topic_id, partitions): (_, std::collections::BTreeMap<PartitionIndex, i32>)| {
         wire::TopicPartitions {
             topic_id,
@@ -190,16 +192,16 @@ fn holding_value(holding: Holding) -> Vec<wire::TopicPartitions> {
 }
 
 fn read_current(value: wire::ConsumerGroupCurrentMemberAssignmentValue) -> Current {
-    let progress = match value.state {
-        STABLE => Progress::Stable,
-        UNREVOKED => Progress::Unrevoked,
-        UNRELEASED => Progress::Unreleased,
-        _ => Progress::Unknown,
+    let state = match value.state {
+        STABLE => MemberState::Stable,
+        UNREVOKED => MemberState::Unrevoked,
+        UNRELEASED => MemberState::Unreleased,
+        _ => MemberState::Unknown,
     };
     Current {
         epoch: value.member_epoch,
         previous: value.previous_member_epoch,
-        progress,
+        state,
         assigned: read_holding(value.assigned_partitions, value.member_epoch),
         revoking: read_holding(value.partitions_pending_revocation, value.member_epoch),
     }
@@ -207,8 +209,8 @@ fn read_current(value: wire::ConsumerGroupCurrentMemberAssignmentValue) -> Curre
 
 /// Before KIP-1251, Kafka did not record the epoch in which a partition was assigned. The member
 /// epoch is used then, so older commits are rejected as they were there.
-fn read_holding(topics: Vec<wire::TopicPartitions>, member_epoch: i32) -> Holding {
-    let mut holding = Holding::new();
+fn read_holding(topics: Vec<wire::TopicPartitions>, member_epoch: i32) -> OwnedPartitions {
+    let mut holding = OwnedPartitions::new();
     for topic in topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let epochs =
             topic.assignment_epochs.filter(|epochs| epochs.len() == topic.partitions.len());

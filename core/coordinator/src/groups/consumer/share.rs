@@ -3,9 +3,9 @@
 //! revokes nothing.
 
 use super::assign::metadata_hash;
-use super::member::{Current, Holding, PartitionSet, Subscription};
+use super::member::{Current, OwnedPartitions, PartitionSet, Subscription};
 use super::subscriptions::subscribed_topics;
-use super::{Change, Context, Epoch, Group, Refused};
+use super::{ApiError, Change, Context, Epoch, Group};
 use crate::groups::Client;
 use crate::groups::group::MemberId;
 use klamm_protocol::collections::SortedMap;
@@ -36,7 +36,7 @@ impl Group {
         members_max: usize,
         assignable: Assignable<'_>,
         ctx: Context<'_>,
-    ) -> Result<Vec<Change>, Refused> {
+    ) -> Result<Vec<Change>, ApiError> {
         self.validate_share_member(&heartbeat, members_max)?;
         let id = &heartbeat.member;
         let known = self.members.get(&heartbeat.member);
@@ -57,7 +57,7 @@ impl Group {
         let mut epoch = self.epoch;
         let has_changed =
             known.is_none_or(|member| member.subscription.topics != subscription.topics);
-        if has_changed || self.topics_seen != Some(ctx.topics_version) {
+        if has_changed || self.checked_topics_version != Some(ctx.topics_version) {
             let metadata_hash = metadata_hash(
                 subscribed_topics(subscriptions.clone().map(|(_, it)| it), ctx.topics),
                 ctx.topics,
@@ -99,9 +99,9 @@ impl Group {
         &self,
         ShareHeartbeat { member: id, epoch, .. }: &ShareHeartbeat,
         members_max: usize,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApiError> {
         match self.members.get(id).map(|member| &member.current) {
-            None if *epoch != 0 => Err(Refused::new(
+            None if *epoch != 0 => Err(ApiError::new(
                 ErrorCode::UNKNOWN_MEMBER_ID,
                 format!("Member {id} is not a member of the group."),
             )),
@@ -109,7 +109,7 @@ impl Group {
                 let message = format!(
                     "The share group has reached its maximum capacity of {members_max} members."
                 );
-                Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message))
+                Err(ApiError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message))
             }
             // A member with its previous epoch has missed a response.
             Some(current) if ![0, current.epoch, current.previous].contains(epoch) => {
@@ -117,7 +117,7 @@ impl Group {
                     "The share group member has the epoch {epoch} instead of {}, and must rejoin.",
                     current.epoch
                 );
-                Err(Refused::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
+                Err(ApiError::new(ErrorCode::FENCED_MEMBER_EPOCH, message))
             }
             Some(_) | None => Ok(()),
         }
@@ -131,7 +131,7 @@ impl Group {
         session: Duration,
         topics_version: u64,
     ) {
-        self.topics_seen = Some(topics_version);
+        self.checked_topics_version = Some(topics_version);
         self.extend_session(id, now, session);
     }
 
@@ -146,7 +146,7 @@ impl Group {
 /// A share group has no epochs for single partitions.
 pub(in crate::groups) fn holding<I: Iterator<Item = PartitionIndex>>(
     topics: impl Iterator<Item = (Uuid, I)>,
-) -> Holding {
+) -> OwnedPartitions {
     topics.map(|(topic, indexes)| (topic, indexes.map(|index| (index, 0)).collect())).collect()
 }
 
@@ -166,7 +166,7 @@ fn assign<'a>(
             subscribers.entry(name).or_default().push(id);
         }
     }
-    let mut dealt = 0;
+    let mut assigned = 0;
     for (topic, members) in subscribers
         .iter()
         .filter_map(|(name, members)| Some((ctx.topics.by_name(name)?.0, members)))
@@ -175,12 +175,12 @@ fn assign<'a>(
         let rounds = members.len().div_ceil(partitions.len().max(1));
         for index in partitions.iter().cycle().take(rounds * partitions.len()) {
             targets
-                .entry(members[dealt % members.len()])
+                .entry(members[assigned % members.len()])
                 .or_default()
                 .entry(topic)
                 .or_default()
                 .insert(*index);
-            dealt += 1;
+            assigned += 1;
         }
     }
     targets

@@ -138,7 +138,7 @@ mod tests {
             .collect();
         let all = || names.iter().map(String::as_str);
         assert_eq!(matching(&names.join("|"), 1, all()).len(), names.len());
-        let mut matcher = Matcher::new(".*1.{20}", EXPRESSIONS_MAX).expect("it is one");
+        let mut matcher = Matcher::new(".*1.{20}", EXPRESSIONS_MAX).expect("checked above");
         assert!(all().any(|name| matcher.is_match(name).is_none()));
     }
 }

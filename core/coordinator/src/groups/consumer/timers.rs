@@ -1,6 +1,6 @@
 //! The session and revocation timeouts of a consumer group. The caller supplies the time.
 
-use super::{Context, Group, Progress};
+use super::{Context, Group, MemberState};
 use crate::groups::GroupConfig;
 use crate::groups::group::MemberId;
 use klamm_protocol::id::Uuid;
@@ -25,11 +25,11 @@ impl Group {
     fn start_timers(&mut self, now: Instant, config: &GroupConfig) {
         self.assignment_unsent = self.members.keys().cloned().collect();
         mutant!(SessionsUnresumed, return);
-        let ids: Vec<(MemberId, Progress)> =
-            self.members.iter().map(|(id, member)| (id.clone(), member.current.progress)).collect();
-        for (id, progress) in ids {
+        let ids: Vec<(MemberId, MemberState)> =
+            self.members.iter().map(|(id, member)| (id.clone(), member.current.state)).collect();
+        for (id, state) in ids {
             self.extend_session(&id, now, config.consumer_session);
-            if progress == Progress::Unrevoked {
+            if state == MemberState::Unrevoked {
                 self.begin_revocation(&id, now);
             }
         }
@@ -66,12 +66,12 @@ impl Group {
     pub fn take_expired(&mut self, now: Instant) -> Vec<MemberId> {
         let mut expired = Vec::new();
         while let Some(id) = self.sessions.pop(now) {
-            probe!("a consumer's session ended");
+            probe!("a consumer's session expired");
             self.revocations.cancel(&id.0);
             expired.push(id);
         }
         while let Some(id) = self.revocations.pop(now) {
-            probe!("a consumer did not give up its partitions in time");
+            probe!("a consumer did not revoke its partitions in time");
             expired.push(id);
         }
         expired

@@ -1,7 +1,8 @@
 //! `JoinGroup`: admits members and assigns their ids. `rebalance` completes the join.
 
 use super::{
-    Answer, Context, Group, Joined, Member, MemberId, Preparing, Protocol, Refused, State,
+    Context, Group, GroupResponse, JoinError, JoinResult, Member, MemberId, Preparing, Protocol,
+    State,
 };
 use crate::groups::Client;
 use bytes::Bytes;
@@ -39,12 +40,12 @@ pub struct Join {
 impl Join {
     /// KIP-394: a dynamic member must rejoin with the id that it is issued, so a client that
     /// disappears leaves no member behind.
-    fn needs_id_first(&self) -> bool {
+    fn requires_known_member_id(&self) -> bool {
         self.version >= 4
     }
 
     /// KIP-814
-    fn knows_skip_assignment(&self) -> bool {
+    fn supports_skip_assignment(&self) -> bool {
         self.version >= 9
     }
 
@@ -66,21 +67,21 @@ impl Join {
 impl Group {
     /// Handles a join request.
     pub fn join(&mut self, join: Join, ctx: &mut Context<'_>) {
-        if !self.has_room_for(&join.member, ctx) {
-            probe!("a member was refused for the group's size");
+        if !self.has_capacity_for(&join.member, ctx) {
+            probe!("a join was rejected because the group is full");
             self.remove_member(&join.member, ctx);
             self.try_complete_join_unless_delayed(ctx);
-            return refuse(&join, ErrorCode::GROUP_MAX_SIZE_REACHED, "", ctx);
+            return reject(&join, ErrorCode::GROUP_MAX_SIZE_REACHED, "", ctx);
         }
         if !self.accepts(&join) {
-            return refuse(&join, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, &join.member, ctx);
+            return reject(&join, ErrorCode::INCONSISTENT_GROUP_PROTOCOL, &join.member, ctx);
         }
         if join.member.is_empty() { self.join_new(join, ctx) } else { self.join_known(join, ctx) }
     }
 
     /// Whether the group has room for the member. During a rebalance only members that have
     /// rejoined count, so the last to rejoin are rejected.
-    fn has_room_for(&self, member: &str, ctx: &Context<'_>) -> bool {
+    fn has_capacity_for(&self, member: &str, ctx: &Context<'_>) -> bool {
         let found = self.members.get(member);
         match self.state {
             State::Empty => true,
@@ -106,7 +107,7 @@ impl Group {
     fn join_new(&mut self, join: Join, ctx: &mut Context<'_>) {
         let id = new_id(join.instance.as_deref().unwrap_or(&join.client.id), ctx.rng);
         if let Some(instance) = &join.instance {
-            return match self.members.holder(instance).cloned() {
+            return match self.members.owner(instance).cloned() {
                 Some(old) => {
                     mutant!(StaticNotFenced, let id = old.clone());
                     self.replace_static(&old, id, join, ctx)
@@ -114,12 +115,12 @@ impl Group {
                 None => self.add(id, join, ctx),
             };
         }
-        if !join.needs_id_first() {
+        if !join.requires_known_member_id() {
             return self.add(id, join, ctx);
         }
         self.pending.insert(id.clone());
         self.begin_pending_session(id.clone(), join.session, ctx);
-        refuse(&join, ErrorCode::MEMBER_ID_REQUIRED, &id.0, ctx);
+        reject(&join, ErrorCode::MEMBER_ID_REQUIRED, &id.0, ctx);
     }
 
     fn join_known(&mut self, join: Join, ctx: &mut Context<'_>) {
@@ -129,7 +130,7 @@ impl Group {
             return self.add(id, join, ctx);
         }
         if let Err(error) = self.validate_member(&join.member, join.instance.as_deref()) {
-            return refuse(&join, error, &join.member, ctx);
+            return reject(&join, error, &join.member, ctx);
         }
         let member = self.members.get(&id.0).expect("validated above");
         let changed = member.protocols != join.protocols;
@@ -143,7 +144,7 @@ impl Group {
         };
         if keeps_generation {
             let joined = self.joined(&id);
-            return ctx.out.answers.push((join.token, Answer::Join(Ok(joined))));
+            return ctx.out.responses.push((join.token, GroupResponse::Join(Ok(joined))));
         }
         self.update(&id, join, ctx);
         self.rebalance(ctx);
@@ -173,23 +174,23 @@ impl Group {
         });
         if let Some(token) = before.expect("the caller found it") {
             probe!("a member joined again while its join waited");
-            let refused =
-                Refused { error: ErrorCode::REBALANCE_IN_PROGRESS, member: id.to_string() };
-            ctx.out.answers.push((token, Answer::Join(Err(refused))));
+            let rejection =
+                JoinError { error: ErrorCode::REBALANCE_IN_PROGRESS, member: id.to_string() };
+            ctx.out.responses.push((token, GroupResponse::Join(Err(rejection))));
         }
     }
 
     /// Replaces a static member that rejoined without its member id (KIP-345). It gets a new id,
     /// and the old one is fenced.
     fn replace_static(&mut self, old: &MemberId, id: MemberId, join: Join, ctx: &mut Context<'_>) {
-        probe!("a static member took its place under a new id");
+        probe!("a static member rejoined with a new member id");
         let previous_leader = self.leader.clone().expect("a group with members has a leader");
         self.rename_member(old, &id, &join.client, ctx);
         let token = join.token;
-        let skips = join.knows_skip_assignment();
+        let skips = join.supports_skip_assignment();
         self.update(&id, join, ctx);
         match self.state {
-            State::Stable(_) if self.protocol == Some(self.members.elect_protocol()) => {}
+            State::Stable(_) if self.protocol == Some(self.members.select_protocol()) => {}
             State::Stable(_) | State::Completing(_) => return self.prepare_rebalance(ctx),
             State::Preparing(_) => return self.try_complete_join_unless_delayed(ctx),
             State::Empty => unreachable!("an empty group has no static members"),
@@ -203,11 +204,11 @@ impl Group {
         // An old client would compute an assignment as the leader, and be rejected. So it gets the
         // previous leader's id.
         let joined = if skips {
-            Joined { skip_assignment: is_leader, ..joined }
+            JoinResult { skip_assignment: is_leader, ..joined }
         } else {
-            Joined { leader: previous_leader, members: Vec::new(), ..joined }
+            JoinResult { leader: previous_leader, members: Vec::new(), ..joined }
         };
-        ctx.out.answers.push((token, Answer::Join(Ok(joined))));
+        ctx.out.responses.push((token, GroupResponse::Join(Ok(joined))));
     }
 
     fn rename_member(
@@ -217,16 +218,17 @@ impl Group {
         client: &Client,
         ctx: &mut Context<'_>,
     ) {
-        let mut member = self.members.remove(&old.0).expect("it holds its instance");
-        let refused = Refused { error: ErrorCode::FENCED_INSTANCE_ID, member: old.to_string() };
-        ctx.out
-            .answers
-            .extend(member.joining.take().map(|token| (token, Answer::Join(Err(refused)))));
-        ctx.out.answers.extend(
+        let mut member =
+            self.members.remove(&old.0).expect("the owner of an instance id is a member");
+        let rejection = JoinError { error: ErrorCode::FENCED_INSTANCE_ID, member: old.to_string() };
+        ctx.out.responses.extend(
+            member.joining.take().map(|token| (token, GroupResponse::Join(Err(rejection)))),
+        );
+        ctx.out.responses.extend(
             member
                 .syncing
                 .take()
-                .map(|token| (token, Answer::Sync(Err(ErrorCode::FENCED_INSTANCE_ID)))),
+                .map(|token| (token, GroupResponse::Sync(Err(ErrorCode::FENCED_INSTANCE_ID)))),
         );
         member.client = client.clone();
         self.members.insert(new.clone(), member);
@@ -249,10 +251,11 @@ impl Group {
     }
 }
 
-fn refuse(join: &Join, error: ErrorCode, member: &str, ctx: &mut Context<'_>) {
-    ctx.out
-        .answers
-        .push((join.token, Answer::Join(Err(Refused { error, member: member.to_owned() }))));
+fn reject(join: &Join, error: ErrorCode, member: &str, ctx: &mut Context<'_>) {
+    ctx.out.responses.push((
+        join.token,
+        GroupResponse::Join(Err(JoinError { error, member: member.to_owned() })),
+    ));
 }
 
 /// Generates a member id in Kafka's format: the client or instance id, a dash, and a random UUID

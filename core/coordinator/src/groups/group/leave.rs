@@ -35,7 +35,7 @@ impl Group {
         if member.is_empty() {
             // An operator removes a static member without knowing its id.
             let id = instance
-                .and_then(|i| self.members.holder(i))
+                .and_then(|i| self.members.owner(i))
                 .cloned()
                 .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             self.remove_member(&id.0, ctx);

@@ -95,7 +95,7 @@ impl Member {
 pub struct Members {
     all: BTreeMap<MemberId, Member>,
     /// The static members, by instance id.
-    statics: SortedMap<String, MemberId>,
+    static_members: SortedMap<String, MemberId>,
     /// The number of members that support each protocol. No count is zero.
     support: BTreeMap<String, usize>,
     /// The number of members with a waiting join.
@@ -149,8 +149,8 @@ impl Members {
 
     /// The member that owns an instance id.
     #[must_use]
-    pub fn holder(&self, instance: &str) -> Option<&MemberId> {
-        self.statics.get(instance)
+    pub fn owner(&self, instance: &str) -> Option<&MemberId> {
+        self.static_members.get(instance)
     }
 
     /// Adds a member.
@@ -159,7 +159,7 @@ impl Members {
     /// If its id or instance id is taken.
     pub fn insert(&mut self, id: MemberId, member: Member) {
         if let Some(instance) = &member.instance {
-            let before = self.statics.insert(instance.clone(), id.clone());
+            let before = self.static_members.insert(instance.clone(), id.clone());
             assert!(before.is_none(), "instance {instance} is held by {before:?}");
         }
         self.count(&id, &member);
@@ -172,7 +172,7 @@ impl Members {
     pub fn remove(&mut self, id: &str) -> Option<Member> {
         let (id, member) = self.all.remove_entry(id)?;
         if let Some(instance) = &member.instance {
-            self.statics.remove(instance);
+            self.static_members.remove(instance);
         }
         self.discount(&id, &member);
         self.id_lengths.entry(id.0.len()).and_modify(|count| *count -= 1);
@@ -194,7 +194,7 @@ impl Members {
 
     /// The longest rebalance timeout of any member.
     #[must_use]
-    pub(crate) fn longest_rebalance(&self) -> Duration {
+    pub(crate) fn max_rebalance_timeout(&self) -> Duration {
         self.all.values().map(|m| m.rebalance).max().unwrap_or_default()
     }
 
@@ -210,7 +210,7 @@ impl Members {
     /// # Panics
     /// If the members have no protocol in common, which `Group::join` prevents.
     #[must_use]
-    pub(crate) fn elect_protocol(&self) -> String {
+    pub(crate) fn select_protocol(&self) -> String {
         let mut votes: SortedMap<&str, usize> = SortedMap::new();
         for member in self.all.values() {
             let vote = member.protocols.iter().find(|p| self.all_support(&p.name));
@@ -220,11 +220,11 @@ impl Members {
                 )
                 .or_default() += 1;
         }
-        let most = votes.values().copied().max().expect("a group that elects has members");
+        let most = votes.values().copied().max().expect("the group has members");
         let (winner, _) = votes
             .into_iter()
             .find(|(_, count)| *count == most)
-            .expect("the largest is one of them");
+            .expect("a protocol has the most votes");
         winner.to_owned()
     }
 

@@ -60,21 +60,21 @@ pub struct Context<'a> {
 pub struct Outcome {
     /// The responses to send. Successful ones are held until the group's latest record is
     /// committed.
-    pub answers: Vec<(Token, Answer)>,
+    pub responses: Vec<(Token, GroupResponse)>,
     /// Whether the group's current state must be written.
     pub store: bool,
 }
 
 /// The response to a request that may have waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Join(Result<Joined, Refused>),
-    Sync(Result<Synced, ErrorCode>),
+pub enum GroupResponse {
+    Join(Result<JoinResult, JoinError>),
+    Sync(Result<SyncResult, ErrorCode>),
 }
 
 /// The result of a successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinResult {
     pub member: MemberId,
     pub generation: i32,
     pub protocol_type: Option<String>,
@@ -101,7 +101,7 @@ pub struct JoinedMember {
 
 /// A rejected join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct JoinError {
     pub error: ErrorCode,
     /// The member id to rejoin with, or empty to rejoin without one.
     pub member: String,
@@ -109,7 +109,7 @@ pub struct Refused {
 
 /// A member's assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Synced {
+pub struct SyncResult {
     pub protocol_type: Option<String>,
     /// The selected protocol.
     pub protocol: Option<String>,
@@ -149,13 +149,13 @@ pub struct Preparing {
     /// When the join completes without the missing members.
     until: Instant,
     /// Set in the first rebalance of an empty group, which waits for more members.
-    initial: Option<Initial>,
+    initial: Option<InitialDelay>,
 }
 
 /// `group.initial.rebalance.delay.ms`, extended while members keep joining, up to the rebalance
 /// timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Initial {
+struct InitialDelay {
     delay: std::time::Duration,
     remaining: std::time::Duration,
     /// Whether a member has joined since the delay began.
@@ -214,7 +214,7 @@ pub struct Group {
     generation: i32,
     /// The member epochs from before a downgrade. They are accepted as generations until the next
     /// generation begins.
-    former: BTreeMap<String, i32>,
+    previous_epochs: BTreeMap<String, i32>,
     leader: Option<MemberId>,
     members: Members,
     /// Member ids that were issued but not used to join yet (KIP-394).
@@ -234,7 +234,7 @@ impl Group {
             protocol_type: None,
             protocol: None,
             generation: 0,
-            former: BTreeMap::new(),
+            previous_epochs: BTreeMap::new(),
             leader: None,
             members: Members::default(),
             pending: BTreeSet::new(),
@@ -254,7 +254,7 @@ impl Group {
         for member in &snapshot.members {
             let id = MemberId::new(&member.id);
             if group.members.get(&id.0).is_some()
-                || member.instance.as_deref().is_some_and(|i| group.members.holder(i).is_some())
+                || member.instance.as_deref().is_some_and(|i| group.members.owner(i).is_some())
             {
                 continue;
             }
@@ -335,18 +335,18 @@ impl Group {
 
     /// The point from which offset retention is measured. `None` if the offsets cannot expire now.
     #[must_use]
-    pub(crate) fn offsets_age(&self) -> Option<Age> {
-        mutant!(OffsetsExpireLive, return Some(Age::OfCommit));
+    pub(crate) fn expiration_base(&self) -> Option<ExpirationBase> {
+        mutant!(OffsetsExpireLive, return Some(ExpirationBase::CommitTime));
         if self.protocol_type.is_none() {
-            return Some(Age::OfCommit);
+            return Some(ExpirationBase::CommitTime);
         }
         match self.state {
             State::Empty if required!(EmptiedExpires, self.since == Timestamp::NONE) => {
-                Some(Age::OfCommit)
+                Some(ExpirationBase::CommitTime)
             }
-            State::Empty => Some(Age::Since(self.since)),
+            State::Empty => Some(ExpirationBase::EmptySince(self.since)),
             State::Stable(_) if self.has_consumer_protocol() && self.subscribed.is_some() => {
-                Some(Age::OfCommit)
+                Some(ExpirationBase::CommitTime)
             }
             State::Preparing(_) | State::Completing(_) | State::Stable(_) => None,
         }
@@ -360,16 +360,19 @@ impl Group {
 
     /// `NOT_COORDINATOR` responses for all waiting requests, for when the group is unloaded.
     #[must_use]
-    pub fn waiting(&self) -> Vec<(Token, Answer)> {
-        let refuse = |member: &MemberId| Refused {
+    pub fn waiting(&self) -> Vec<(Token, GroupResponse)> {
+        let refuse = |member: &MemberId| JoinError {
             error: ErrorCode::NOT_COORDINATOR,
             member: member.to_string(),
         };
         let mut waiting = Vec::new();
         for (id, member) in self.members.iter() {
-            waiting.extend(member.joining.map(|token| (token, Answer::Join(Err(refuse(id))))));
+            waiting
+                .extend(member.joining.map(|token| (token, GroupResponse::Join(Err(refuse(id))))));
             waiting.extend(
-                member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::NOT_COORDINATOR)))),
+                member
+                    .syncing
+                    .map(|token| (token, GroupResponse::Sync(Err(ErrorCode::NOT_COORDINATOR)))),
             );
         }
         waiting
@@ -392,7 +395,7 @@ impl Group {
             State::Preparing(_) => {}
             State::Completing(_) | State::Stable(_) => {
                 assert!(members > 0, "a generation has members");
-                assert_eq!(self.members.joining(), 0, "nobody joins a complete generation");
+                assert_eq!(self.members.joining(), 0, "a completed join has no waiting requests");
             }
         }
         if cfg!(debug_assertions) || IS_SIMULATED {
@@ -413,12 +416,12 @@ impl Group {
         let syncing = self.members.iter().any(|(_, m)| m.syncing.is_some());
         assert!(
             !syncing || matches!(self.state, State::Completing(_)),
-            "syncs wait for the leader's only"
+            "syncs wait only in CompletingRebalance"
         );
         if let State::Completing(unsynced) | State::Stable(unsynced) = &self.state {
             assert!(
                 unsynced.members.iter().all(|id| self.members.get(&id.0).is_some()),
-                "who is to sync is a member"
+                "every unsynced id is a member"
             );
         }
     }
@@ -442,8 +445,8 @@ impl Group {
         instance: Option<&str>,
     ) -> Result<(), ErrorCode> {
         if let Some(instance) = instance {
-            let holder = self.members.holder(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
-            if &*holder.0 != member {
+            let owner = self.members.owner(instance).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+            if &*owner.0 != member {
                 probe!("a static member was fenced by its successor");
                 return Err(ErrorCode::FENCED_INSTANCE_ID);
             }
@@ -472,7 +475,7 @@ impl Group {
         }
         self.validate_member(member, instance)?;
         if guard!(StaleGenerationCommit, !self.is_current(member, generation)) {
-            probe!("a commit of another generation was refused");
+            probe!("a commit with an illegal generation was rejected");
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
         match self.state {
@@ -484,7 +487,7 @@ impl Group {
 
     /// Whether `generation` is valid for this member.
     fn is_current(&self, member: &str, generation: i32) -> bool {
-        generation == self.generation || self.former.get(member) == Some(&generation)
+        generation == self.generation || self.previous_epochs.get(member) == Some(&generation)
     }
 
     /// Parses the members' subscriptions, if they are consumers and a protocol is selected.
@@ -506,9 +509,9 @@ impl Group {
 
 /// The point from which an offset's retention is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Age {
+pub enum ExpirationBase {
     /// Each offset's own commit.
-    OfCommit,
+    CommitTime,
     /// The time at which the group became empty.
-    Since(Timestamp),
+    EmptySince(Timestamp),
 }

@@ -1,8 +1,8 @@
 //! The steps of a rebalance, from its start to the new generation. Requests are handled elsewhere.
 
 use super::{
-    Answer, Context, Group, Initial, Joined, JoinedMember, Member, MemberId, Preparing, Refused,
-    State, Synced, Unsynced,
+    Context, Group, GroupResponse, InitialDelay, JoinError, JoinResult, JoinedMember, Member,
+    MemberId, Preparing, State, SyncResult, Unsynced,
 };
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
@@ -25,10 +25,10 @@ impl Group {
         if matches!(self.state, State::Completing(_)) {
             self.abort_syncs(ctx);
         }
-        let longest = self.members.longest_rebalance();
+        let longest = self.members.max_rebalance_timeout();
         let initial = matches!(self.state, State::Empty).then(|| {
             let delay = ctx.config.initial_delay;
-            Initial { delay, remaining: longest.saturating_sub(delay), has_new_member: false }
+            InitialDelay { delay, remaining: longest.saturating_sub(delay), has_new_member: false }
         });
         let until = ctx.now.at.after(initial.as_ref().map_or(longest, |initial| initial.delay));
         let first = initial.is_some();
@@ -46,7 +46,9 @@ impl Group {
                 member.syncing.take()
             });
             if let Some(token) = token.flatten() {
-                ctx.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
+                ctx.out
+                    .responses
+                    .push((token, GroupResponse::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
                 self.extend_session(&id, ctx);
             }
         }
@@ -109,15 +111,17 @@ impl Group {
             self.remove_member(&id.0, ctx);
         }
         if !self.members.is_empty() && !self.elect_joined_leader() {
-            probe!("nobody joined but absent static members");
+            probe!("a rebalance has only static members that have not rejoined");
             // The rebalance continues until they rejoin or their sessions expire.
-            let until =
-                ctx.now.at.after(self.members.longest_rebalance().max(Duration::from_millis(1)));
+            let until = ctx
+                .now
+                .at
+                .after(self.members.max_rebalance_timeout().max(Duration::from_millis(1)));
             self.state = State::Preparing(Preparing { until, initial: None });
             return;
         }
         self.generation = self.generation.checked_add(1).unwrap_or(0);
-        self.former.clear();
+        self.previous_epochs.clear();
         if self.members.is_empty() {
             self.protocol = None;
             self.subscribed = self.subscriptions();
@@ -143,10 +147,10 @@ impl Group {
     }
 
     fn begin_generation(&mut self, ctx: &mut Context<'_>) {
-        self.protocol = Some(self.members.elect_protocol());
+        self.protocol = Some(self.members.select_protocol());
         self.subscribed = self.subscriptions();
         let ids = self.members.ids();
-        let until = ctx.now.at.after(self.members.longest_rebalance());
+        let until = ctx.now.at.after(self.members.max_rebalance_timeout());
         self.enter(
             State::Completing(Unsynced { members: ids.iter().cloned().collect(), until }),
             ctx.now,
@@ -157,17 +161,17 @@ impl Group {
                 member.joining.take()
             });
             if let Some(token) = token.flatten() {
-                ctx.out.answers.push((token, Answer::Join(Ok(self.joined(id)))));
+                ctx.out.responses.push((token, GroupResponse::Join(Ok(self.joined(id)))));
             }
             self.extend_session(id, ctx);
         }
     }
 
     /// The join response for `member`.
-    pub(super) fn joined(&self, member: &MemberId) -> Joined {
+    pub(super) fn joined(&self, member: &MemberId) -> JoinResult {
         let leader = self.leader.clone().expect("a generation has a leader");
         let members = if leader == *member { self.joined_members() } else { Vec::new() };
-        Joined {
+        JoinResult {
             member: member.clone(),
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
@@ -188,8 +192,8 @@ impl Group {
         self.members.iter().map(member).collect()
     }
 
-    pub(super) fn synced(&self, member: &Member) -> Synced {
-        Synced {
+    pub(super) fn synced(&self, member: &Member) -> SyncResult {
+        SyncResult {
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
             assignment: member.assignment.clone(),
@@ -206,10 +210,14 @@ impl Group {
         }
         let Some(member) = self.members.remove(id) else { return };
         // If its client is still alive, it rejoins as a new member.
-        let refused = Refused { error: ErrorCode::UNKNOWN_MEMBER_ID, member: String::new() };
-        ctx.out.answers.extend(member.joining.map(|token| (token, Answer::Join(Err(refused)))));
-        ctx.out.answers.extend(
-            member.syncing.map(|token| (token, Answer::Sync(Err(ErrorCode::UNKNOWN_MEMBER_ID)))),
+        let rejection = JoinError { error: ErrorCode::UNKNOWN_MEMBER_ID, member: String::new() };
+        ctx.out
+            .responses
+            .extend(member.joining.map(|token| (token, GroupResponse::Join(Err(rejection)))));
+        ctx.out.responses.extend(
+            member
+                .syncing
+                .map(|token| (token, GroupResponse::Sync(Err(ErrorCode::UNKNOWN_MEMBER_ID)))),
         );
         if self.is_leader(id) {
             self.leader = self.members.iter().next().map(|(next, _)| next.clone());

@@ -97,7 +97,7 @@ impl Group {
         let id = join
             .instance
             .as_deref()
-            .and_then(|instance| self.members.holder(instance))
+            .and_then(|instance| self.members.owner(instance))
             .map_or(join.member.as_str(), |id| &*id.0);
         if let Some(old) = self.members.get(id) {
             let old =

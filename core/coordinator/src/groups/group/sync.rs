@@ -1,7 +1,7 @@
 //! `SyncGroup` and `Heartbeat`: members fetch their assignment and keep their session alive.
 //! Neither starts a rebalance.
 
-use super::{Answer, Context, Group, MemberId, State};
+use super::{Context, Group, GroupResponse, MemberId, State};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
@@ -29,7 +29,7 @@ impl Group {
     /// Handles a sync request.
     pub fn sync(&mut self, mut sync: Sync, ctx: &mut Context<'_>) {
         if let Err(error) = self.validate_sync(&sync) {
-            return ctx.out.answers.push((sync.token, Answer::Sync(Err(error))));
+            return ctx.out.responses.push((sync.token, GroupResponse::Sync(Err(error))));
         }
         let (State::Completing(unsynced) | State::Stable(unsynced)) = &mut self.state else {
             unreachable!("validated: members have joined this generation");
@@ -38,7 +38,9 @@ impl Group {
         let before = self.members.change(&sync.member, |member| member.syncing.replace(sync.token));
         if let Some(token) = before.expect("validated above") {
             probe!("a member synced again while its sync waited");
-            ctx.out.answers.push((token, Answer::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
+            ctx.out
+                .responses
+                .push((token, GroupResponse::Sync(Err(ErrorCode::REBALANCE_IN_PROGRESS))));
         }
         match &self.state {
             State::Completing(unsynced) if self.is_leader(&sync.member) => {
@@ -48,10 +50,10 @@ impl Group {
                 ctx.out.store = true;
                 let waiting = self.members.iter().filter(|(_, m)| m.syncing.is_some());
                 for id in waiting.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-                    self.answer_sync(&id, ctx);
+                    self.respond_to_sync(&id, ctx);
                 }
             }
-            State::Stable(_) => self.answer_sync(&MemberId::new(&sync.member), ctx),
+            State::Stable(_) => self.respond_to_sync(&MemberId::new(&sync.member), ctx),
             State::Empty | State::Preparing(_) | State::Completing(_) => {}
         }
     }
@@ -86,14 +88,14 @@ impl Group {
         }
     }
 
-    fn answer_sync(&mut self, id: &MemberId, ctx: &mut Context<'_>) {
+    fn respond_to_sync(&mut self, id: &MemberId, ctx: &mut Context<'_>) {
         let token = self
             .members
             .change(&id.0, |member| member.syncing.take())
             .flatten()
-            .expect("its sync waits");
+            .expect("the member has a waiting sync");
         let synced = self.synced(self.members.get(&id.0).expect("changed above"));
-        ctx.out.answers.push((token, Answer::Sync(Ok(synced))));
+        ctx.out.responses.push((token, GroupResponse::Sync(Ok(synced))));
         // Its session timer may have fired, and been ignored, while it waited.
         self.extend_session(id, ctx);
     }

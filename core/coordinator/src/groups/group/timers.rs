@@ -47,7 +47,7 @@ impl Sessions {
         if self.first()? > now {
             return None;
         }
-        let (_, member) = self.by_time.pop_first().expect("looked at above");
+        let (_, member) = self.by_time.pop_first().expect("checked above");
         self.by_member.remove(&member);
         self.id_bytes -= member.0.len();
         Some(member)
@@ -107,7 +107,7 @@ impl Group {
     /// Starts a rebalance after a downgrade from a consumer group. Until they have rejoined, the
     /// members commit with their old member epochs.
     pub fn resume_after_downgrade(&mut self, epochs: BTreeMap<String, i32>, ctx: &mut Context<'_>) {
-        self.former = epochs;
+        self.previous_epochs = epochs;
         for id in self.members.ids() {
             self.extend_session(&id, ctx);
         }
@@ -137,7 +137,7 @@ impl Group {
 
     fn on_session_timeout(&mut self, member: &MemberId, ctx: &mut Context<'_>) {
         if self.pending.remove(member) {
-            probe!("a pending member never came");
+            probe!("a pending member expired");
             return self.try_complete_join(ctx);
         }
         let Some(found) = self.members.get(&member.0) else { return };
@@ -145,7 +145,7 @@ impl Group {
         if found.is_waiting() {
             return;
         }
-        probe!("a member's session ended");
+        probe!("a member's session expired");
         self.remove_member(&member.0, ctx);
         self.after_removal(ctx);
     }

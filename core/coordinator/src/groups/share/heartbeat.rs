@@ -4,7 +4,7 @@ use super::operations::Request;
 use super::{ShareChange, ShareGroup, records};
 use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
 use crate::groups::consumer::share::ShareHeartbeat;
-use crate::groups::consumer::{Leave, Member, Refused};
+use crate::groups::consumer::{ApiError, Leave, Member};
 use crate::groups::consumers::described;
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
@@ -48,7 +48,7 @@ impl Coordinator {
                 Body::ShareHeartbeat(response),
                 [(at, self.shard(at).last_append(&group))],
             ),
-            Err(Refused { error: error_code, message }) => {
+            Err(ApiError { error: error_code, message }) => {
                 self.reply(
                     token,
                     ShareGroupHeartbeatResponse {
@@ -69,7 +69,7 @@ impl Coordinator {
         caller: Caller,
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
-    ) -> Result<ShareGroupHeartbeatResponse, Refused> {
+    ) -> Result<ShareGroupHeartbeatResponse, ApiError> {
         let ShareGroupHeartbeatRequest {
             group_id: group,
             member_id,
@@ -107,7 +107,7 @@ impl Coordinator {
         self.admit(now, at, &group, growth)?;
         self.write_share(now, at, &group, changes.into_iter().map(ShareChange::Membership));
 
-        let settings = self.share.of(topics.set_for(&group));
+        let settings = self.share.of(topics.group_config(&group));
         let members = self.share_members_mut(at, &group);
         members.on_share_heartbeat(&id, now.at, settings.session, topics_version);
         let current = &members.members()[&id].current;
@@ -132,7 +132,7 @@ impl Coordinator {
         at: PartitionIndex,
         (group, id): (&str, &MemberId),
         topics: &dyn Topics,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApiError> {
         let share = self.existing_share_group(at, group)?;
         let mut missing = Vec::new();
         for (topic, count) in share.members.members()[id]
@@ -171,7 +171,7 @@ impl Coordinator {
         at: PartitionIndex,
         body: ShareGroupHeartbeatRequest,
         topics: &dyn Topics,
-    ) -> Result<ShareGroupHeartbeatResponse, Refused> {
+    ) -> Result<ShareGroupHeartbeatResponse, ApiError> {
         let group = &body.group_id;
         let leave =
             Leave { member: MemberId::new(&body.member_id), instance: None, is_temporary: false };
@@ -218,16 +218,18 @@ impl Coordinator {
     ) {
         let mut needs = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance(body.group_ids.iter());
+        let mut budget = self.budget(body.group_ids.iter());
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in limit_repeats(body.group_ids) {
             needs.extend(
-                self.ready(&group_id).ok().map(|at| (at, self.shard(at).last_append(&group_id))),
+                self.active_partition(&group_id)
+                    .ok()
+                    .map(|at| (at, self.shard(at).last_append(&group_id))),
             );
             let found = self.locate_share_group(&group_id).and_then(|at| {
-                self.allow_description(at, &group_id, &mut allowance)
-                    .map_err(|error| Refused::new(error, error.message()))?;
+                self.charge_description(at, &group_id, &mut budget)
+                    .map_err(|error| ApiError::new(error, error.message()))?;
                 self.existing_share_group(at, &group_id)
             });
             groups.push(match found {
@@ -236,7 +238,7 @@ impl Coordinator {
                     authorized_operations,
                     ..describe_group(share, topics)
                 },
-                Err(Refused { error, message }) => DescribedGroup {
+                Err(ApiError { error, message }) => DescribedGroup {
                     group_id,
                     error_code: error,
                     error_message: Some(message),
@@ -253,7 +255,7 @@ impl Coordinator {
     }
 }
 
-fn validate(body: &ShareGroupHeartbeatRequest) -> Result<(), Refused> {
+fn validate(body: &ShareGroupHeartbeatRequest) -> Result<(), ApiError> {
     let message = if body.member_id.trim().is_empty() || body.member_id.len() > MEMBER_ID_MAX {
         "Invalid member id in the request."
     } else if body.group_id.trim().is_empty() {
@@ -269,7 +271,7 @@ fn validate(body: &ShareGroupHeartbeatRequest) -> Result<(), Refused> {
     } else {
         return Ok(());
     };
-    Err(Refused::new(ErrorCode::INVALID_REQUEST, message))
+    Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
 }
 
 fn describe_group(share: &ShareGroup, topics: &dyn Topics) -> DescribedGroup {
@@ -280,7 +282,7 @@ fn describe_group(share: &ShareGroup, topics: &dyn Topics) -> DescribedGroup {
         client_id: subscription.client.id.clone(),
         client_host: subscription.client.host.clone(),
         subscribed_topic_names: subscription.topics.iter().cloned().collect(),
-        assignment: described(&current.held_parts(), topics),
+        assignment: described(&current.owned_partitions(), topics),
     };
     DescribedGroup {
         group_state: share.state_name().to_owned(),

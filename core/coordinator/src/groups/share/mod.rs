@@ -13,7 +13,7 @@ pub(super) use operations::Operations;
 pub use operations::ShareTask;
 
 use super::capacity::ENTRY_BYTES;
-use super::consumer::{self, Change, Refused};
+use super::consumer::{self, ApiError, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use super::{Coordinator, Topics};
 use crate::groups::decision::Decision;
@@ -158,16 +158,17 @@ impl ShareGroup {
 
 impl Coordinator {
     /// The partition of `__consumer_offsets` for a share group, which need not exist.
-    fn locate_share_group(&self, group: &str) -> Result<PartitionIndex, Refused> {
+    fn locate_share_group(&self, group: &str) -> Result<PartitionIndex, ApiError> {
         if group.is_empty() || group.len() > GROUP_ID_MAX {
-            return Err(Refused::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_GROUP_ID,
                 format!("The id of a share group must have 1 to {GROUP_ID_MAX} bytes."),
             ));
         }
-        let at = self.ready(group).map_err(|error| Refused::new(error, error.message()))?;
+        let at =
+            self.active_partition(group).map_err(|error| ApiError::new(error, error.message()))?;
         if self.group_entry(at, group).is_some_and(|entry| entry.share().is_none()) {
-            return Err(Refused::new(
+            return Err(ApiError::new(
                 ErrorCode::GROUP_ID_NOT_FOUND,
                 format!("Group {group} is not a share group."),
             ));
@@ -183,9 +184,9 @@ impl Coordinator {
         &self,
         at: PartitionIndex,
         group: &str,
-    ) -> Result<&ShareGroup, Refused> {
+    ) -> Result<&ShareGroup, ApiError> {
         self.share_group(at, group).ok_or_else(|| {
-            Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
+            ApiError::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {group} not found."))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::operations::{Request, busy};
 use super::{ShareChange, ShareGroup};
-use crate::groups::consumer::Refused;
+use crate::groups::consumer::ApiError;
 use crate::groups::{Caller, Coordinator, Topics};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -29,8 +29,9 @@ impl Coordinator {
         &self,
         group: &str,
     ) -> Result<impl Iterator<Item = PartitionId>, ErrorCode> {
-        let partitions =
-            self.share_group(self.ready(group)?, group).and_then(|share| share.partitions.as_ref());
+        let partitions = self
+            .share_group(self.active_partition(group)?, group)
+            .and_then(|share| share.partitions.as_ref());
         let topics = partitions.into_iter().flat_map(|partitions| &partitions.initialized);
         Ok(topics.flat_map(|(&topic, (_, indexes))| {
             indexes.iter().map(move |&index| PartitionId { topic, index })
@@ -38,10 +39,10 @@ impl Coordinator {
     }
 
     /// Like `locate_share_group`, for a group that must have no members and no operation.
-    fn locate_idle_share_group(&self, group: &str) -> Result<PartitionIndex, Refused> {
+    fn locate_idle_share_group(&self, group: &str) -> Result<PartitionIndex, ApiError> {
         let at = self.locate_share_group(group)?;
         if self.share_group(at, group).is_some_and(|share| !share.is_empty()) {
-            return Err(Refused::new(ErrorCode::NON_EMPTY_GROUP, "The group is not empty."));
+            return Err(ApiError::new(ErrorCode::NON_EMPTY_GROUP, "The group is not empty."));
         }
         if self.share_operations.is_running(group) { Err(busy()) } else { Ok(at) }
     }
@@ -54,7 +55,7 @@ impl Coordinator {
         body: &AlterShareGroupOffsetsRequest,
         topics: &dyn Topics,
     ) {
-        if let Err(Refused { error: error_code, message }) =
+        if let Err(ApiError { error: error_code, message }) =
             self.start_altering(now, token, body, topics)
         {
             self.reply(
@@ -75,7 +76,7 @@ impl Coordinator {
         token: Token,
         body: &AlterShareGroupOffsetsRequest,
         topics: &dyn Topics,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApiError> {
         let group = &body.group_id;
         let at = self.locate_idle_share_group(&body.group_id)?;
         let mut response = AlterShareGroupOffsetsResponse::default();
@@ -135,7 +136,7 @@ impl Coordinator {
             .and_then(|at| self.existing_share_group(at, group).map(|_| at))
         {
             Ok(at) => at,
-            Err(Refused { error: error_code, message }) => {
+            Err(ApiError { error: error_code, message }) => {
                 let response = DeleteShareGroupOffsetsResponse {
                     error_code,
                     error_message: Some(message),

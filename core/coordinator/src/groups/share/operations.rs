@@ -9,9 +9,9 @@
 
 use super::{Partitions, ShareChange};
 use crate::groups::capacity::Growth;
-use crate::groups::consumer::Refused;
+use crate::groups::consumer::ApiError;
 use crate::groups::held::Body;
-use crate::groups::{Caller, Coordinator, Due, Mark, Topics};
+use crate::groups::{Caller, Coordinator, Mark, Timer, Topics};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
@@ -74,7 +74,7 @@ impl Operations {
     }
 
     /// An operator's request needs the group to stay empty.
-    pub(super) fn check_no_admin_request(&self, group: &str) -> Result<(), Refused> {
+    pub(super) fn check_no_admin_request(&self, group: &str) -> Result<(), ApiError> {
         if self.by_group.get(group).is_some_and(|it| !matches!(it.request, Request::None)) {
             Err(busy())
         } else {
@@ -84,8 +84,8 @@ impl Operations {
 }
 
 /// Clients retry this error.
-pub(super) fn busy() -> Refused {
-    Refused::new(
+pub(super) fn busy() -> ApiError {
+    ApiError::new(
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
         "The state of the share group is being changed.",
     )
@@ -100,7 +100,7 @@ impl Coordinator {
         group: &str,
         starts: &[(PartitionId, Offset)],
         topics: &dyn Topics,
-    ) -> Result<ShareChange, Refused> {
+    ) -> Result<ShareChange, ApiError> {
         let mut partitions = self.share_partitions(at, group, topics);
         let before = partitions.bytes();
         for (id, _) in starts {
@@ -157,7 +157,7 @@ impl Coordinator {
     ) {
         let group = Arc::<str>::from(group);
         let deadline = now.at.after(self.config.commit_timeout);
-        self.timers.insert((deadline, Due::ShareOperation(group.clone())));
+        self.timers.insert((deadline, Timer::ShareOperation(group.clone())));
         self.share_operations.uncommitted.insert((
             at,
             self.shard(at).last_append(&group),
@@ -181,7 +181,7 @@ impl Coordinator {
             self.share_operations.uncommitted.remove(&entry);
             let (.., group) = entry;
             let Operation { task, deadline, .. } = &self.share_operations.by_group[&group];
-            self.timers.remove(&(*deadline, Due::ShareOperation(group.clone())));
+            self.timers.remove(&(*deadline, Timer::ShareOperation(group.clone())));
             self.share_operations.tasks.push_back((group, task.clone()));
         }
     }
@@ -262,7 +262,7 @@ impl Coordinator {
         else {
             return;
         };
-        self.timers.remove(&(deadline, Due::ShareOperation(group.clone())));
+        self.timers.remove(&(deadline, Timer::ShareOperation(group.clone())));
         self.share_operations.uncommitted.retain(|(.., other)| *other != group);
         self.share_operations.tasks.push_back((group, ShareTask::Cancel));
         match request {

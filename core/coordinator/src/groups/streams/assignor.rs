@@ -69,7 +69,7 @@ fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
     }
     for (member, (_, previous)) in members.iter().enumerate() {
         for (key, indexes) in previous.iter().copied().flatten() {
-            let Some(range) = ranges.get(&Role::Active.instead_of(*key)) else { continue };
+            let Some(range) = ranges.get(&Role::Active.convert_key(*key)) else { continue };
             for at in
                 indexes.iter().filter_map(|index| range.clone().nth(usize::try_from(index.0).ok()?))
             {
@@ -195,7 +195,7 @@ impl Loads {
         process.tasks += 1;
         process.members.insert((self.counts[member], member));
         self.ranking.insert((process.rank(), number));
-        self.targets[member].entry(role.instead_of(task.key)).or_default().insert(task.index);
+        self.targets[member].entry(role.convert_key(task.key)).or_default().insert(task.index);
         task.processes.push(number);
     }
 }
@@ -218,7 +218,7 @@ mod tests {
         let of_role = target.iter().filter(|(key, _)| Role::of(**key) == role);
         of_role
             .flat_map(|(key, indexes)| {
-                indexes.iter().map(|index| (Role::Active.instead_of(*key), *index))
+                indexes.iter().map(|index| (Role::Active.convert_key(*key), *index))
             })
             .collect()
     }
@@ -250,10 +250,10 @@ mod tests {
             let after = run(&groups, &processes, &before, replicas);
             let distinct = processes.iter().collect::<SortedSet<_>>().len();
             for (group, index) in groups.iter().flat_map(|group| (0..group.count).map(move |index| (group, PartitionIndex(index)))) {
-                let holders = |role| after.iter().zip(&processes).filter(move |(it, _)| of_role(it, role).contains(&(group.key, index)));
+                let owners = |role| after.iter().zip(&processes).filter(move |(it, _)| of_role(it, role).contains(&(group.key, index)));
                 let standbys = if group.is_stateful { replicas.min(distinct - 1) } else { 0 };
-                prop_assert_eq!((holders(Role::Active).count(), holders(Role::Standby).count()), (1, standbys));
-                let all: SortedSet<_> = holders(Role::Active).chain(holders(Role::Standby)).map(|(_, process)| process).collect();
+                prop_assert_eq!((owners(Role::Active).count(), owners(Role::Standby).count()), (1, standbys));
+                let all: SortedSet<_> = owners(Role::Active).chain(owners(Role::Standby)).map(|(_, process)| process).collect();
                 prop_assert_eq!(all.len(), 1 + standbys);
             }
             let sizes: Vec<_> = after.iter().map(|it| of_role(it, Role::Active).len()).collect();

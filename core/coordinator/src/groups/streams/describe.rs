@@ -5,7 +5,7 @@ use super::layout::Layout;
 use super::tasks::to_assignment;
 use super::topology::Topology;
 use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
-use crate::groups::consumer::{Member, Refused, parts};
+use crate::groups::consumer::{ApiError, Member, parts};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
 use crate::groups::{Caller, Coordinator};
@@ -26,23 +26,23 @@ impl Coordinator {
     ) {
         let mut needs = Vec::new();
         let mut groups = Vec::new();
-        let mut allowance = self.allowance(body.group_ids.iter());
+        let mut budget = self.budget(body.group_ids.iter());
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
         for group_id in limit_repeats(body.group_ids) {
             let found = if group_id.is_empty() {
                 Err(ErrorCode::INVALID_GROUP_ID)
             } else {
-                self.ready(&group_id)
+                self.active_partition(&group_id)
             };
             needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group_id))));
             groups.push(
-                match found.and_then(|at| self.allow_description(at, &group_id, &mut allowance)) {
+                match found.and_then(|at| self.charge_description(at, &group_id, &mut budget)) {
                     Ok(at) => match self.streams_group(at, &group_id) {
                         Ok(group) => {
                             DescribedGroup { group_id, authorized_operations, ..group.describe() }
                         }
-                        Err(Refused { error, message }) => DescribedGroup {
+                        Err(ApiError { error, message }) => DescribedGroup {
                             group_id,
                             error_code: error,
                             error_message: Some(message),
@@ -71,7 +71,7 @@ impl StreamsGroup {
     fn describe(&self) -> DescribedGroup {
         let topology = self.topology.clone().unwrap_or_default();
         let layout = self
-            .unstored
+            .transient
             .layout
             .as_ref()
             .map(|(_, layout)| &**layout)

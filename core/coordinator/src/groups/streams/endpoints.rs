@@ -22,7 +22,7 @@ impl StreamsGroup {
         topology: &Topology,
         topics: &dyn Topics,
     ) -> (i32, Option<Vec<EndpointToPartitions>>) {
-        if self.unstored.endpoints_epoch == Some(known) {
+        if self.transient.endpoints_epoch == Some(known) {
             return (known, None);
         }
         let all = self.list_endpoints(topology, topics);
@@ -31,7 +31,7 @@ impl StreamsGroup {
         } else {
             (BuildHasherDefault::<DefaultHasher>::new().hash_one(&all) >> 33).max(1) as i32
         };
-        self.unstored.endpoints_epoch = Some(epoch);
+        self.transient.endpoints_epoch = Some(epoch);
         (epoch, (epoch != known).then_some(all))
     }
 

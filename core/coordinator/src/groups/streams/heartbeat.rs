@@ -4,11 +4,11 @@ use super::assignor::{self, TaskGroup};
 use super::layout::Layout;
 use super::tasks::{self, Role};
 use super::topology::Topology;
-use super::{Details, Inputs, StreamsChange, StreamsGroup, complete};
+use super::{AssignmentInputs, MemberDetails, StreamsChange, StreamsGroup, complete};
 use crate::groups::Client;
 use crate::groups::capacity::Growth;
 use crate::groups::consumer::{
-    Change, Context, Current, Epoch, Heartbeat, HeartbeatResult, PartitionSet, Refused,
+    ApiError, Change, Context, Current, Epoch, Heartbeat, HeartbeatResult, PartitionSet,
     Subscription, removal,
 };
 use crate::groups::group::MemberId;
@@ -45,16 +45,16 @@ impl StreamsGroup {
         client: Client,
         settings: &StreamsSettings,
         ctx: Context<'_>,
-    ) -> Result<Plan, Refused> {
+    ) -> Result<Plan, ApiError> {
         let heartbeat = membership_part(&mut body, client);
         let now = ctx.now.at;
         let id = &heartbeat.member;
         let member = self.members.validate_dynamic_member(&heartbeat)?;
         let is_new = !self.members.members().contains_key(id);
-        self.check_room_for_member(is_new, settings)?;
+        self.check_group_size(is_new, settings)?;
         let subscription = heartbeat.update(&member.subscription);
         let details = self.updated_details(id, &mut body);
-        let topology = self.agree_on_topology(body.topology.take().map(Topology::new))?;
+        let topology = self.resolve_topology(body.topology.take().map(Topology::new))?;
         let layout = self.layout(&topology, ctx)?;
         validate_owned(heartbeat.owned.as_ref(), &member.current, &topology, &layout)?;
 
@@ -65,8 +65,10 @@ impl StreamsGroup {
             changes.push(Change::Member(id.clone(), Some(subscription)));
         }
         let validated_topology = layout.is_ready().then_some(topology.epoch());
-        let inputs =
-            Inputs { validated_topology, standby_replicas: Some(settings.standby_replicas) };
+        let inputs = AssignmentInputs {
+            validated_topology,
+            standby_replicas: Some(settings.standby_replicas),
+        };
         let mut epoch = self.members.group_epoch();
         if has_changed || inputs != self.inputs || layout.metadata_hash != epoch.metadata_hash {
             epoch =
@@ -77,7 +79,7 @@ impl StreamsGroup {
         let delayed_until = if self.is_empty() {
             Some(now.after(settings.initial_delay))
         } else {
-            self.unstored.delayed_until
+            self.transient.delayed_until
         };
         let mut assignment_epoch = self.members.assignment_epoch();
         let mut target = self.members.target(&id.0).cloned().unwrap_or_default();
@@ -110,17 +112,13 @@ impl StreamsGroup {
         Ok(Plan { changes, growth, outcome, statuses, topology, layout, delayed_until })
     }
 
-    fn check_room_for_member(
-        &self,
-        is_new: bool,
-        settings: &StreamsSettings,
-    ) -> Result<(), Refused> {
+    fn check_group_size(&self, is_new: bool, settings: &StreamsSettings) -> Result<(), ApiError> {
         if is_new && self.members.members().len() >= settings.members_max {
             let message = format!(
                 "The streams group has reached its maximum capacity of {} members.",
                 settings.members_max
             );
-            return Err(Refused::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
+            return Err(ApiError::new(ErrorCode::GROUP_MAX_SIZE_REACHED, message));
         }
         Ok(())
     }
@@ -144,19 +142,28 @@ impl StreamsGroup {
     }
 
     /// By how many bytes a member's details, and the topology if it is the first, grow the group.
-    fn metadata_growth(&self, id: &MemberId, details: &Details, topology: &Topology) -> usize {
-        let stored = self.details.get(id).map_or(0, Details::bytes);
+    fn metadata_growth(
+        &self,
+        id: &MemberId,
+        details: &MemberDetails,
+        topology: &Topology,
+    ) -> usize {
+        let stored = self.details.get(id).map_or(0, MemberDetails::bytes);
         let topology_bytes = if self.topology.is_none() { topology.bytes() } else { 0 };
         details.bytes().saturating_sub(stored) + topology_bytes
     }
 
-    fn updated_details(&self, id: &MemberId, body: &mut StreamsGroupHeartbeatRequest) -> Details {
+    fn updated_details(
+        &self,
+        id: &MemberId,
+        body: &mut StreamsGroupHeartbeatRequest,
+    ) -> MemberDetails {
         let old = self.details.get(id).cloned().unwrap_or_default();
         let mut tags = body.client_tags.take().unwrap_or(old.tags);
         // Kafka keeps them in a map, and cannot load a record with a duplicate key.
         tags.shared_sort_by(|one, other| one.key.cmp(&other.key));
         tags.dedup_by(|one, other| one.key == other.key);
-        Details {
+        MemberDetails {
             topology_epoch: body
                 .topology
                 .as_ref()
@@ -168,31 +175,31 @@ impl StreamsGroup {
     }
 
     /// The group's topology. That of the first member stays until the group is deleted.
-    fn agree_on_topology(&self, sent: Option<Topology>) -> Result<Arc<Topology>, Refused> {
+    fn resolve_topology(&self, sent: Option<Topology>) -> Result<Arc<Topology>, ApiError> {
         if let Some(sent) = &sent {
             sent.validate()
-                .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
+                .map_err(|why| ApiError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))?;
         }
         match (&self.topology, sent) {
             (Some(stored), Some(sent))
                 if sent.epoch() >= stored.epoch() && !sent.is_same(stored) =>
             {
-                Err(Refused::new(
+                Err(ApiError::new(
                     ErrorCode::INVALID_REQUEST,
                     "Topology updates are not supported yet.",
                 ))
             }
             (Some(stored), _) => Ok(stored.clone()),
             (None, Some(sent)) => Ok(Arc::new(sent)),
-            (None, None) => Err(Refused::new(
+            (None, None) => Err(ApiError::new(
                 ErrorCode::FENCED_MEMBER_EPOCH,
                 "The group has no topology. The member must rejoin.",
             )),
         }
     }
 
-    fn layout(&self, topology: &Topology, ctx: Context<'_>) -> Result<Arc<Layout>, Refused> {
-        if let Some((version, layout)) = &self.unstored.layout {
+    fn layout(&self, topology: &Topology, ctx: Context<'_>) -> Result<Arc<Layout>, ApiError> {
+        if let Some((version, layout)) = &self.transient.layout {
             let is_current = *version == ctx.topics_version;
             mutant!(StreamsTopicsUnwatched, let is_current = is_current || layout.is_ready());
             if is_current {
@@ -201,13 +208,13 @@ impl StreamsGroup {
         }
         Layout::new(topology, ctx.topics)
             .map(Arc::new)
-            .map_err(|why| Refused::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))
+            .map_err(|why| ApiError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, why))
     }
 
     /// Adds the targets that change. Returns that of the member, which may be joining.
     fn plan_targets(
         &self,
-        own: (&MemberId, &Details),
+        own: (&MemberId, &MemberDetails),
         groups: &[TaskGroup],
         settings: &StreamsSettings,
         changes: &mut Vec<Change>,
@@ -243,7 +250,7 @@ impl StreamsGroup {
         let holds = |current: &Current| {
             [Role::Active, Role::Standby]
                 .iter()
-                .any(|role| current.assigned_epoch(role.instead_of(key), index).is_some())
+                .any(|role| current.assigned_epoch(role.convert_key(key), index).is_some())
         };
         let from = (process.to_owned(), MemberId::new(""));
         let mut others = self
@@ -261,13 +268,14 @@ impl StreamsGroup {
     }
 
     /// Removes members. The next heartbeat computes the targets.
-    pub(super) fn plan_removal(&self, gone: &[MemberId]) -> Vec<StreamsChange> {
-        let gone: SortedSet<&MemberId> = gone.iter().collect();
-        let epoch = (!gone.is_empty()).then(|| self.members.next_epoch());
-        gone.into_iter()
+    pub(super) fn plan_removal(&self, removed: &[MemberId]) -> Vec<StreamsChange> {
+        let removed: SortedSet<&MemberId> = removed.iter().collect();
+        let epoch = (!removed.is_empty()).then(|| self.members.next_epoch());
+        removed
+            .into_iter()
             .flat_map(removal)
             .chain(epoch)
-            .map(|change| complete(change, &|_| Details::default(), self.inputs))
+            .map(|change| complete(change, &|_| MemberDetails::default(), self.inputs))
             .collect()
     }
 }
@@ -279,7 +287,7 @@ fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> H
     Heartbeat {
         member: MemberId::new(&body.member_id),
         epoch: body.member_epoch,
-        owned: owned.map(|(active, standby)| tasks::to_parts(active, standby)),
+        owned: owned.map(|(active, standby)| tasks::to_partition_set(active, standby)),
         rack: body.rack_id.take(),
         rebalance_ms: Some(body.rebalance_timeout_ms).filter(|ms| *ms != -1),
         topics: None,
@@ -298,7 +306,7 @@ fn validate_owned(
     current: &Current,
     topology: &Topology,
     layout: &Layout,
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     if !layout.is_ready() {
         return Ok(());
     }
@@ -307,7 +315,7 @@ fn validate_owned(
         if !indexes.iter().all(|index| {
             (0..count).contains(&index.0) || current.assigned_epoch(*key, *index).is_some()
         }) {
-            return Err(Refused::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_REQUEST,
                 "The member owns a task that does not exist in the topology.",
             ));
@@ -325,7 +333,7 @@ fn task_groups(topology: &Topology, layout: &Layout) -> Vec<TaskGroup> {
     topology.subtopologies().iter().map(group).collect()
 }
 
-fn statuses(details: &Details, topology: &Topology, is_delayed: bool) -> Vec<Status> {
+fn statuses(details: &MemberDetails, topology: &Topology, is_delayed: bool) -> Vec<Status> {
     let own = details.topology_epoch;
     let latest = topology.epoch();
     let mut statuses = Vec::new();

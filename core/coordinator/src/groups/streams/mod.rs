@@ -31,7 +31,7 @@ const FIRST_EPOCH: i32 = 1;
 
 /// A member's metadata, in addition to its `Subscription`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Details {
+pub(super) struct MemberDetails {
     topology_epoch: i32,
     /// The members of one process share a state directory.
     process: String,
@@ -39,7 +39,7 @@ pub(super) struct Details {
     tags: Vec<KeyValue>,
 }
 
-impl Details {
+impl MemberDetails {
     fn bytes(&self) -> usize {
         let tags: usize =
             self.tags.iter().map(|tag| ENTRY_BYTES + tag.key.len() + tag.value.len()).sum();
@@ -52,7 +52,7 @@ impl Details {
 
 /// What the assignment of a group epoch depends on, apart from the members and the topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Inputs {
+pub(super) struct AssignmentInputs {
     /// The topology's epoch, if the topics meet its requirements.
     validated_topology: Option<i32>,
     standby_replicas: Option<usize>,
@@ -61,8 +61,8 @@ pub(super) struct Inputs {
 /// One record of a streams group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum StreamsChange {
-    Member(MemberId, Subscription, Details),
-    Epoch(Epoch, Inputs),
+    Member(MemberId, Subscription, MemberDetails),
+    Epoch(Epoch, AssignmentInputs),
     /// `None` is a tombstone.
     Topology(Option<Arc<Topology>>),
     /// An assignment, or a tombstone.
@@ -79,18 +79,18 @@ impl StreamsChange {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StreamsGroup {
     pub(super) members: consumer::Group,
-    details: SortedMap<MemberId, Details>,
+    details: SortedMap<MemberId, MemberDetails>,
     /// The members by process.
     processes: SortedSet<(String, MemberId)>,
     details_bytes: usize,
-    inputs: Inputs,
+    inputs: AssignmentInputs,
     topology: Option<Arc<Topology>>,
-    unstored: Unstored,
+    transient: Transient,
 }
 
 /// State that is in no record. It is dropped when the last member leaves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Unstored {
+struct Transient {
     /// With the version of the topics for which it was computed.
     layout: Option<(u64, Arc<Layout>)>,
     /// The end of the initial rebalance delay.
@@ -104,8 +104,8 @@ impl Default for StreamsGroup {
     fn default() -> Self {
         let mut members = consumer::Group::after(FIRST_EPOCH);
         members.replay(&Change::AssignmentEpoch(Some(FIRST_EPOCH)));
-        let (details, processes, inputs, unstored) = Default::default();
-        Self { members, details, processes, details_bytes: 0, inputs, topology: None, unstored }
+        let (details, processes, inputs, transient) = Default::default();
+        Self { members, details, processes, details_bytes: 0, inputs, topology: None, transient }
     }
 }
 
@@ -139,7 +139,7 @@ impl StreamsGroup {
 
     /// In a compacted log the records may come in any order.
     pub(super) fn replay(&mut self, change: &StreamsChange) {
-        self.unstored.endpoints_epoch = None;
+        self.transient.endpoints_epoch = None;
         match change {
             StreamsChange::Member(id, subscription, details) => {
                 self.members.replay(&Change::Member(id.clone(), Some(subscription.clone())));
@@ -151,7 +151,7 @@ impl StreamsGroup {
             }
             StreamsChange::Topology(topology) => {
                 self.topology.clone_from(topology);
-                self.unstored.layout = None;
+                self.transient.layout = None;
             }
             StreamsChange::Membership(change) => {
                 self.members.replay(change);
@@ -161,11 +161,11 @@ impl StreamsGroup {
             }
         }
         if self.is_empty() {
-            self.unstored = Unstored::default();
+            self.transient = Transient::default();
         }
     }
 
-    fn set_details(&mut self, id: &MemberId, details: Option<&Details>) {
+    fn set_details(&mut self, id: &MemberId, details: Option<&MemberDetails>) {
         if let Some(old) = self.details.remove(id) {
             self.details_bytes -= old.bytes();
             self.processes.remove(&(old.process, id.clone()));
@@ -201,8 +201,8 @@ impl StreamsGroup {
 /// Adds what the record of a streams group has in addition to that of a consumer group.
 fn complete(
     change: Change,
-    details: &dyn Fn(&MemberId) -> Details,
-    inputs: Inputs,
+    details: &dyn Fn(&MemberId) -> MemberDetails,
+    inputs: AssignmentInputs,
 ) -> StreamsChange {
     if let Change::Member(id, Some(subscription)) = change {
         return StreamsChange::Member(id.clone(), subscription, details(&id));

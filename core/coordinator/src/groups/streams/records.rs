@@ -3,9 +3,9 @@
 
 use super::tasks::{self, Role};
 use super::topology::Topology;
-use super::{Details, Inputs, StreamsChange, StreamsGroup};
+use super::{AssignmentInputs, MemberDetails, StreamsChange, StreamsGroup};
 use crate::groups::Client;
-use crate::groups::consumer::{Change, Current, Epoch, Holding, Progress, Subscription};
+use crate::groups::consumer::{Change, Current, Epoch, MemberState, OwnedPartitions, Subscription};
 use crate::groups::group::MemberId;
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::api::streams_group_heartbeat::KeyValue;
@@ -23,11 +23,11 @@ use std::sync::Arc;
 
 const STANDBY_REPLICAS: &str = "num.standby.replicas";
 /// Kafka's `MemberState` of streams groups, whose numbers differ from those of consumer groups.
-const STATES: [(Progress, i8); 4] = [
-    (Progress::Stable, 1),
-    (Progress::Unrevoked, 2),
-    (Progress::Unreleased, 3),
-    (Progress::Unknown, 127),
+const STATES: [(MemberState, i8); 4] = [
+    (MemberState::Stable, 1),
+    (MemberState::Unrevoked, 2),
+    (MemberState::Unreleased, 3),
+    (MemberState::Unknown, 127),
 ];
 
 /// The records that rebuild a group.
@@ -98,7 +98,7 @@ pub(in crate::groups) fn decode(
             key.group_id,
             Change::Target(
                 MemberId::new(&key.member_id),
-                it.map(|it| tasks::to_parts(&it.active_tasks, &it.standby_tasks)),
+                it.map(|it| tasks::to_partition_set(&it.active_tasks, &it.standby_tasks)),
             ),
         ),
         Record::Current(key, it) => {
@@ -108,7 +108,10 @@ pub(in crate::groups) fn decode(
     Ok(Some((group, StreamsChange::Membership(change))))
 }
 
-fn metadata_value(Epoch { epoch, metadata_hash }: Epoch, inputs: Inputs) -> MetadataValue {
+fn metadata_value(
+    Epoch { epoch, metadata_hash }: Epoch,
+    inputs: AssignmentInputs,
+) -> MetadataValue {
     let configs = inputs
         .standby_replicas
         .map(|count| vec![KeyValue { key: STANDBY_REPLICAS.to_owned(), value: count.to_string() }]);
@@ -126,14 +129,14 @@ fn read_metadata(value: MetadataValue) -> StreamsChange {
         .iter()
         .flatten()
         .find(|config| config.key == STANDBY_REPLICAS);
-    let inputs = Inputs {
+    let inputs = AssignmentInputs {
         validated_topology: Some(value.validated_topology_epoch).filter(|epoch| *epoch >= 0),
         standby_replicas: standby_replicas.and_then(|config| config.value.parse().ok()),
     };
     StreamsChange::Epoch(Epoch { epoch: value.epoch, metadata_hash: value.metadata_hash }, inputs)
 }
 
-fn member_value(subscription: Subscription, details: Details) -> MemberValue {
+fn member_value(subscription: Subscription, details: MemberDetails) -> MemberValue {
     MemberValue {
         instance_id: None,
         rack_id: subscription.rack,
@@ -156,8 +159,12 @@ fn read_member(id: MemberId, value: MemberValue) -> StreamsChange {
         ..
     } = value;
     let client = Client { id: value.client_id, host: value.client_host };
-    let details =
-        Details { topology_epoch, process, endpoint: value.user_endpoint, tags: value.client_tags };
+    let details = MemberDetails {
+        topology_epoch,
+        process,
+        endpoint: value.user_endpoint,
+        tags: value.client_tags,
+    };
     StreamsChange::Member(
         id,
         Subscription { rack, client, rebalance_ms, ..Subscription::default() },
@@ -166,7 +173,7 @@ fn read_member(id: MemberId, value: MemberValue) -> StreamsChange {
 }
 
 fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
-    let list = |role, holding: &Holding| {
+    let list = |role, holding: &OwnedPartitions| {
         let tasks = topology.named(role, holding).into_iter().map(|(id, epochs)| HeldTasks {
             subtopology_id: id.to_owned(),
             partitions: epochs.keys().copied().collect(),
@@ -179,7 +186,7 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
         previous_member_epoch: current.previous,
         state: STATES
             .iter()
-            .find(|(progress, _)| *progress == current.progress)
+            .find(|(state, _)| *state == current.state)
             .expect("the table is complete")
             .1,
         active_tasks: list(Role::Active, &current.assigned),
@@ -192,7 +199,7 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
 
 fn read_current(value: CurrentValue) -> Current {
     let holding = |active: &[HeldTasks], standby: &[HeldTasks]| {
-        let mut holding = Holding::new();
+        let mut holding = OwnedPartitions::new();
         let all = active
             .iter()
             .map(|tasks| (Role::Active, tasks))
@@ -215,10 +222,10 @@ fn read_current(value: CurrentValue) -> Current {
     Current {
         epoch: value.member_epoch,
         previous: value.previous_member_epoch,
-        progress: STATES
+        state: STATES
             .iter()
             .find(|(_, state)| *state == value.state)
-            .map_or(Progress::Unknown, |(progress, _)| *progress),
+            .map_or(MemberState::Unknown, |(state, _)| *state),
         assigned: holding(&value.active_tasks, &value.standby_tasks),
         revoking: holding(
             &value.active_tasks_pending_revocation,

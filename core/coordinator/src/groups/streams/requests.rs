@@ -4,7 +4,7 @@
 use super::heartbeat::Plan;
 use super::layout::Layout;
 use super::{StreamsChange, StreamsGroup, records, tasks};
-use crate::groups::consumer::{Change, Context, Refused};
+use crate::groups::consumer::{ApiError, Change, Context};
 use crate::groups::decision::Decision;
 use crate::groups::entry::{AnyGroup, GroupEntry};
 use crate::groups::group::MemberId;
@@ -27,27 +27,30 @@ const LEAVE: i32 = -1;
 /// Kafka's status code.
 const SHUTDOWN_APPLICATION: i8 = 4;
 
-type Obstacle<'a> = &'a dyn Fn(&[CreatableTopic]) -> Option<String>;
+type CreationCheck<'a> = &'a dyn Fn(&[CreatableTopic]) -> Option<String>;
 
 impl Coordinator {
-    /// Returns the internal topics that the broker should create. `obstacle` says what prevents
+    /// Returns the internal topics that the broker should create. `check_creation` says what prevents
     /// that.
     pub fn streams_heartbeat(
         &mut self,
         now: Now,
         caller: Caller,
         body: Request,
-        obstacle: Obstacle<'_>,
+        check_creation: CreationCheck<'_>,
         topics: &dyn Topics,
     ) -> Vec<CreatableTopic> {
         let token = caller.token;
         let group = body.group_id.clone();
         let located = validate(&body).and_then(|()| {
-            self.ready(&group).map_err(|error| Refused::new(error, error.message()))
+            self.active_partition(&group).map_err(|error| ApiError::new(error, error.message()))
         });
         let outcome = located.and_then(|at| match body.member_epoch {
             LEAVE => Ok((at, (self.leave_streams_group(now, at, body, topics)?, Vec::new()))),
-            _ => Ok((at, self.on_streams_heartbeat(now, at, (caller, body), obstacle, topics)?)),
+            _ => Ok((
+                at,
+                self.on_streams_heartbeat(now, at, (caller, body), check_creation, topics)?,
+            )),
         });
         match outcome {
             Ok((at, (response, missing))) => {
@@ -59,7 +62,7 @@ impl Coordinator {
                 );
                 missing
             }
-            Err(Refused { error: error_code, message }) => {
+            Err(ApiError { error: error_code, message }) => {
                 self.reply(
                     token,
                     Response { error_code, error_message: Some(message), ..Default::default() }
@@ -75,9 +78,9 @@ impl Coordinator {
         now: Now,
         at: PartitionIndex,
         (caller, body): (Caller, Request),
-        obstacle: Obstacle<'_>,
+        check_creation: CreationCheck<'_>,
         topics: &dyn Topics,
-    ) -> Result<(Response, Vec<CreatableTopic>), Refused> {
+    ) -> Result<(Response, Vec<CreatableTopic>), ApiError> {
         let id = body.group_id.clone();
         let new = StreamsGroup::default();
         let is_join = body.member_epoch == JOIN;
@@ -92,7 +95,7 @@ impl Coordinator {
         } else {
             self.streams_group(at, &id)?
         };
-        let settings = self.streams.of(topics.set_for(&id));
+        let settings = self.streams.of(topics.group_config(&id));
         let plan = group.plan_heartbeat(
             body,
             caller.client,
@@ -112,14 +115,14 @@ impl Coordinator {
         self.write_streams(now, at, &id, changes);
 
         let missing = layout.topics_to_create(&topology, topics);
-        statuses.extend(layout_status(&layout, &missing, obstacle));
+        statuses.extend(layout_status(&layout, &missing, check_creation));
         let (endpoint_information_epoch, partitions_by_user_endpoint) =
             self.on_streams_group((now, topics), at, &id, |group, ctx| {
                 group.members.on_heartbeat(&outcome, has_new_assignment, ctx);
-                group.unstored.layout = Some((ctx.topics_version, layout));
-                group.unstored.delayed_until = delayed_until;
+                group.transient.layout = Some((ctx.topics_version, layout));
+                group.transient.delayed_until = delayed_until;
                 group.request_shutdown(requests_shutdown, &outcome.member);
-                statuses.extend(group.unstored.shutdown_requester.as_ref().map(shutdown_status));
+                statuses.extend(group.transient.shutdown_requester.as_ref().map(shutdown_status));
                 group.endpoints(known_endpoints, &topology, topics)
             });
         let tasks = outcome.assignment.map(|parts| tasks::to_assignment(&parts, &topology));
@@ -144,7 +147,7 @@ impl Coordinator {
         at: PartitionIndex,
         body: Request,
         topics: &dyn Topics,
-    ) -> Result<Response, Refused> {
+    ) -> Result<Response, ApiError> {
         let id = &body.group_id;
         let member = MemberId::new(&body.member_id);
         let is_member = self.streams_group(at, id)?.members.members().contains_key(&member);
@@ -153,7 +156,7 @@ impl Coordinator {
             group.request_shutdown(body.shutdown_application, &member)
         });
         if !is_member {
-            return Err(Refused::new(
+            return Err(ApiError::new(
                 ErrorCode::UNKNOWN_MEMBER_ID,
                 format!("Member {member} is not a member of group {id}."),
             ));
@@ -195,9 +198,9 @@ impl Coordinator {
         &self,
         at: PartitionIndex,
         id: &str,
-    ) -> Result<&StreamsGroup, Refused> {
+    ) -> Result<&StreamsGroup, ApiError> {
         let not_found =
-            |why: &str| Refused::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {id} {why}."));
+            |why: &str| ApiError::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("Group {id} {why}."));
         self.group_entry(at, id)
             .ok_or_else(|| not_found("not found"))?
             .streams()
@@ -219,7 +222,7 @@ impl Coordinator {
         else {
             unreachable!("the caller found the group")
         };
-        let session = self.streams.of(topics.set_for(id)).session;
+        let session = self.streams.of(topics.group_config(id)).session;
         let topics_version = self.topics_version ^ topics.permissions_version();
         let ctx = Context { now, config: &self.config, session, topics, topics_version };
         group.members.apply_session_timeout(&ctx);
@@ -267,7 +270,7 @@ impl StreamsGroup {
 
     fn request_shutdown(&mut self, is_requested: bool, member: &MemberId) {
         if is_requested && !self.is_empty() {
-            self.unstored.shutdown_requester.get_or_insert_with(|| {
+            self.transient.shutdown_requester.get_or_insert_with(|| {
                 MemberId::new(&member.0[..member.0.floor_char_boundary(256)])
             });
         }
@@ -279,9 +282,9 @@ impl StreamsGroup {
 fn layout_status(
     layout: &Layout,
     missing: &[CreatableTopic],
-    obstacle: Obstacle<'_>,
+    check_creation: CreationCheck<'_>,
 ) -> Option<Status> {
-    let why = if missing.is_empty() { None } else { obstacle(missing) };
+    let why = if missing.is_empty() { None } else { check_creation(missing) };
     let mut status = layout.problem.clone()?;
     if let Some(why) = why {
         status.status_detail += &format!("; {why}.");
@@ -298,7 +301,7 @@ fn shutdown_status(member: &MemberId) -> Status {
 }
 
 /// The rules of Kafka 4.3, including the parts of KIP-1071 that it does not support.
-fn validate(body: &Request) -> Result<(), Refused> {
+fn validate(body: &Request) -> Result<(), ApiError> {
     let is_join = body.member_epoch == JOIN;
     let tasks = [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks];
     let has_regex = body
@@ -340,5 +343,5 @@ fn validate(body: &Request) -> Result<(), Refused> {
     rules
         .into_iter()
         .find(|(is_broken, _)| *is_broken)
-        .map_or(Ok(()), |(_, why)| Err(Refused::new(ErrorCode::INVALID_REQUEST, why)))
+        .map_or(Ok(()), |(_, why)| Err(ApiError::new(ErrorCode::INVALID_REQUEST, why)))
 }

@@ -19,7 +19,7 @@ pub(super) enum Role {
 impl Role {
     /// `Topology::validate` ensures that no two subtopologies have the same key.
     pub(super) fn key(self, subtopology: &str) -> Uuid {
-        self.instead_of(Uuid(
+        self.convert_key(Uuid(
             u128::from(BuildHasherDefault::<DefaultHasher>::new().hash_one(subtopology))
                 .to_be_bytes(),
         ))
@@ -30,13 +30,13 @@ impl Role {
     }
 
     /// The key of the same subtopology in this role.
-    pub(super) fn instead_of(self, mut key: Uuid) -> Uuid {
+    pub(super) fn convert_key(self, mut key: Uuid) -> Uuid {
         key.0[0] = self as u8;
         key
     }
 }
 
-pub(super) fn to_parts(active: &[TaskIds], standby: &[TaskIds]) -> PartitionSet {
+pub(super) fn to_partition_set(active: &[TaskIds], standby: &[TaskIds]) -> PartitionSet {
     let mut parts = PartitionSet::new();
     for (role, list) in [(Role::Active, active), (Role::Standby, standby)] {
         for tasks in list.iter().filter(|tasks| !tasks.partitions.is_empty()) {

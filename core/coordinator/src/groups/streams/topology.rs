@@ -80,7 +80,7 @@ impl Topology {
 
     /// The subtopology of a key in either role.
     pub(super) fn subtopology(&self, key: Uuid) -> Option<&Subtopology> {
-        self.by_key.get(&Role::Active.instead_of(key)).map(|at| &self.subtopologies()[*at])
+        self.by_key.get(&Role::Active.convert_key(key)).map(|at| &self.subtopologies()[*at])
     }
 
     /// The id of the subtopology that reads a topic.

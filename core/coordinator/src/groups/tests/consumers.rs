@@ -6,7 +6,7 @@ use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeRequest, DescribedGroup as Described,
 };
 use klamm_protocol::wire::api::consumer_group_heartbeat::{
-    ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as Answer,
+    ConsumerGroupHeartbeatRequest as Request, ConsumerGroupHeartbeatResponse as GroupResponse,
     TopicPartitions,
 };
 use klamm_protocol::wire::api::offset_delete::{
@@ -35,21 +35,21 @@ pub(super) fn at_epoch(group: &str, member: &str, member_epoch: i32) -> Request 
 }
 
 impl Bench {
-    pub(super) fn beat(&mut self, body: Request) -> Token {
+    pub(super) fn send_heartbeat(&mut self, body: Request) -> Token {
         self.ask(1, |coordinator, now, caller, catalog| {
             coordinator.consumer_heartbeat(now, caller, body, catalog)
         })
     }
 
-    fn heartbeat_result(&self, token: Token) -> &Answer {
-        let Response::ConsumerGroupHeartbeat(body) = self.answer(token) else {
-            panic!("no heartbeat: {:?}", self.answer(token))
+    fn heartbeat_result(&self, token: Token) -> &GroupResponse {
+        let Response::ConsumerGroupHeartbeat(body) = self.response(token) else {
+            panic!("no heartbeat: {:?}", self.response(token))
         };
         body
     }
 
-    pub(super) fn heartbeat_now(&mut self, body: Request) -> Answer {
-        let token = self.beat(body);
+    pub(super) fn heartbeat_now(&mut self, body: Request) -> GroupResponse {
+        let token = self.send_heartbeat(body);
         self.heartbeat_result(token).clone()
     }
 
@@ -61,7 +61,7 @@ impl Bench {
         let token = self.ask(1, |coordinator, now, caller, catalog| {
             coordinator.describe_consumers(now, &caller, body, catalog)
         });
-        let Response::ConsumerGroupDescribe(body) = self.answer(token) else {
+        let Response::ConsumerGroupDescribe(body) = self.response(token) else {
             panic!("no description")
         };
         body.groups[0].clone()
@@ -88,7 +88,7 @@ impl Bench {
         let token = self.ask(0, |coordinator, now, caller, catalog| {
             coordinator.delete_offsets(now, &caller, &body, catalog)
         });
-        let Response::OffsetDelete(body) = self.answer(token) else { panic!("no deletion") };
+        let Response::OffsetDelete(body) = self.response(token) else { panic!("no deletion") };
         body.topics[0].partitions[0].error_code
     }
 }
@@ -107,7 +107,7 @@ fn one_member_joins_commits_and_leaves() {
     assert_eq!(
         joined.assignment.expect("it has joined").topic_partitions,
         expected,
-        "it is told everything"
+        "it gets the full assignment"
     );
     let heard = Request { topic_partitions: Some(expected), ..at_epoch("g", "m", 1) };
     assert_eq!(bench.heartbeat_now(heard).assignment, None);
@@ -125,14 +125,18 @@ fn one_member_joins_commits_and_leaves() {
 fn assignment_is_sent_once_its_records_are_committed() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
-    let joined = bench.beat(joining("g", "m"));
-    let quiet = bench.beat(at_epoch("g", "m", 1));
+    let joined = bench.send_heartbeat(joining("g", "m"));
+    let quiet = bench.send_heartbeat(at_epoch("g", "m", 1));
     assert!(
         bench.waits(joined) && bench.waits(quiet),
         "the second shows what the first has planned"
     );
-    let refused = bench.heartbeat_now(at_epoch("g", "m", 9));
-    assert_eq!(refused.error_code, ErrorCode::FENCED_MEMBER_EPOCH, "bad news promises nothing");
+    let rejection = bench.heartbeat_now(at_epoch("g", "m", 9));
+    assert_eq!(
+        rejection.error_code,
+        ErrorCode::FENCED_MEMBER_EPOCH,
+        "an error response is not held"
+    );
     bench.commit_all_logs();
     assert_eq!(
         (bench.heartbeat_result(joined).member_epoch, bench.heartbeat_result(quiet).member_epoch),
@@ -144,10 +148,10 @@ fn assignment_is_sent_once_its_records_are_committed() {
 fn uncommitted_state_is_neither_sent_nor_retained() {
     let mut bench = Bench::new();
     bench.safe_at_once = false;
-    let waits = bench.beat(joining("g", "m"));
+    let waits = bench.send_heartbeat(joining("g", "m"));
     bench.pass(Duration::from_secs(5));
     assert_eq!(bench.heartbeat_result(waits).error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    let waits = bench.beat(joining("g", "m"));
+    let waits = bench.send_heartbeat(joining("g", "m"));
     bench.elect(bench.coordinator.partition_of("g"));
     assert_eq!(bench.heartbeat_result(waits).error_code, ErrorCode::NOT_COORDINATOR);
     bench.crash(false);
@@ -161,8 +165,8 @@ fn uncommitted_state_is_neither_sent_nor_retained() {
 #[test]
 fn group_survives_a_restart_and_expires_inactive_members() {
     let mut bench = Bench::new();
-    bench.beat(joining("g", "a"));
-    bench.beat(joining("g", "b"));
+    bench.send_heartbeat(joining("g", "a"));
+    bench.send_heartbeat(joining("g", "b"));
     bench.crash(true);
     let before = bench.describe_consumers("g");
     assert_eq!((before.group_epoch, before.assignment_epoch, before.members.len()), (2, 2, 2));
@@ -175,13 +179,13 @@ fn group_survives_a_restart_and_expires_inactive_members() {
         ("Assigning", 3, 1)
     );
     bench.crash(true);
-    assert_eq!(bench.describe_consumers("g"), after, "who was taken out stays out");
+    assert_eq!(bench.describe_consumers("g"), after, "a removed member stays removed");
 }
 
 #[test]
 fn describe_and_list_report_members_states_and_types() {
     let mut bench = Bench::new();
-    bench.beat(joining("new", "m"));
+    bench.send_heartbeat(joining("new", "m"));
     bench.stable("old");
     let name =
         |group: &str, state: &str| (group.to_owned(), "consumer".to_owned(), state.to_owned());
@@ -227,32 +231,32 @@ fn describe_and_list_report_members_states_and_types() {
 #[test]
 fn describe_includes_partitions_pending_revocation() {
     let mut bench = Bench::new();
-    bench.beat(joining("g", "a"));
-    bench.beat(joining("g", "b"));
+    bench.send_heartbeat(joining("g", "a"));
+    bench.send_heartbeat(joining("g", "b"));
     let told = bench
         .heartbeat_now(at_epoch("g", "a", 1))
         .assignment
-        .expect("it is to give something up")
+        .expect("it must revoke partitions")
         .topic_partitions;
     let held = |bench: &mut Bench| {
         bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len()
     };
     assert!(told[0].partitions.len() < 3);
     assert_eq!(held(&mut bench), 3);
-    bench.beat(Request { topic_partitions: Some(told.clone()), ..at_epoch("g", "a", 1) });
+    bench.send_heartbeat(Request { topic_partitions: Some(told.clone()), ..at_epoch("g", "a", 1) });
     assert_eq!(held(&mut bench), told[0].partitions.len());
 }
 
 #[test]
 fn a_group_is_deleted_when_its_members_are_gone() {
     let mut bench = Bench::new();
-    bench.beat(joining("g", "m"));
+    bench.send_heartbeat(joining("g", "m"));
     bench.commit_of("g", "m", 1, 7);
     let token = bench.delete("g");
     assert_eq!(bench.deleted(token), ErrorCode::NON_EMPTY_GROUP);
     assert_eq!(bench.delete_offset("g", "t"), ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC);
     assert_eq!(bench.delete_offset("g", "u"), ErrorCode::NONE);
-    bench.beat(at_epoch("g", "m", -1));
+    bench.send_heartbeat(at_epoch("g", "m", -1));
     assert_eq!(bench.delete_offset("g", "t"), ErrorCode::NONE);
     let token = bench.delete("g");
     assert_eq!(bench.deleted(token), ErrorCode::NONE);
@@ -267,16 +271,16 @@ fn unsubscribed_offsets_expire_and_then_the_group() {
     bench.coordinator.config.retention = Duration::from_secs(60);
     bench.coordinator.config.retention_check = Duration::from_secs(10);
     bench.crash(true);
-    bench.beat(joining("g", "m"));
+    bench.send_heartbeat(joining("g", "m"));
     bench.commit_of("g", "m", 1, 7);
     for _ in 0..5 {
         bench.pass(Duration::from_secs(30));
-        bench.beat(at_epoch("g", "m", 1));
+        bench.send_heartbeat(at_epoch("g", "m", 1));
     }
     assert_eq!(bench.offset("g"), Ok(7), "it is read");
-    bench.beat(at_epoch("g", "m", -1));
+    bench.send_heartbeat(at_epoch("g", "m", -1));
     bench.pass(Duration::from_secs(40));
-    assert_eq!(bench.offset("g"), Ok(7), "somebody may come back");
+    assert_eq!(bench.offset("g"), Ok(7), "a member may rejoin");
     bench.pass(Duration::from_secs(40));
     assert_eq!(bench.list(&[], &[]), Ok(vec![]));
 }
@@ -291,7 +295,7 @@ fn use_between_expiration_checks_retains_offsets() {
         let member = format!("m{run}");
         let joined = bench.heartbeat_now(joining("g", &member));
         bench.commit_of("g", &member, joined.member_epoch, run);
-        bench.beat(at_epoch("g", &member, -1));
+        bench.send_heartbeat(at_epoch("g", &member, -1));
         bench.pass(Duration::from_secs(45));
         assert_eq!(bench.offset("g"), Ok(run));
     }
@@ -305,7 +309,7 @@ fn empty_group_takes_the_protocol_of_the_next_member() {
     assert_eq!(
         bench.heartbeat_now(joining("g", "m")).error_code,
         ErrorCode::GROUP_ID_NOT_FOUND,
-        "its members are no consumers"
+        "its members are not consumers"
     );
     bench.pass(Duration::from_secs(11));
     assert_eq!(bench.heartbeat_now(joining("g", "m")).error_code, ErrorCode::NONE);
@@ -313,15 +317,15 @@ fn empty_group_takes_the_protocol_of_the_next_member() {
         (bench.offset("g"), bench.describe_consumers("g").group_state.as_str()),
         (Ok(3), "Stable")
     );
-    let refused = bench.join("g", "");
-    assert_eq!(bench.joined(refused).error_code, ErrorCode::MEMBER_ID_REQUIRED);
+    let rejection = bench.join("g", "");
+    assert_eq!(bench.joined(rejection).error_code, ErrorCode::MEMBER_ID_REQUIRED);
     assert_eq!(bench.heartbeat("g", &member, generation), ErrorCode::UNKNOWN_MEMBER_ID);
     bench.crash(true);
     assert_eq!(
         (bench.offset("g"), bench.describe_consumers("g").group_state.as_str()),
         (Ok(3), "Stable")
     );
-    bench.beat(at_epoch("g", "m", -1));
+    bench.send_heartbeat(at_epoch("g", "m", -1));
     bench.stable("g");
     assert_eq!((bench.offset("g"), bench.describe(5, "g").group_state.as_str()), (Ok(3), "Stable"));
     bench.crash(true);
@@ -341,38 +345,41 @@ fn first_member_sees_offsets_committed_by_an_admin_client() {
 #[test]
 fn invalid_heartbeat_is_rejected_with_kafka_messages() {
     let mut bench = Bench::new();
-    let mut refused = |body: Request| {
-        let answer = bench.heartbeat_now(body);
-        (answer.error_code, answer.error_message.unwrap_or_default())
+    let mut rejection = |body: Request| {
+        let response = bench.heartbeat_now(body);
+        (response.error_code, response.error_message.unwrap_or_default())
     };
     let invalid = |message: &str| (ErrorCode::INVALID_REQUEST, message.to_owned());
-    assert_eq!(refused(joining("", "m")), invalid("GroupId can't be empty."));
-    assert_eq!(refused(joining("g", "")), invalid("MemberId can't be empty."));
+    assert_eq!(rejection(joining("", "m")), invalid("GroupId can't be empty."));
+    assert_eq!(rejection(joining("g", "")), invalid("MemberId can't be empty."));
     assert_eq!(
-        refused(Request { instance_id: Some(String::new()), ..joining("g", "m") }),
+        rejection(Request { instance_id: Some(String::new()), ..joining("g", "m") }),
         invalid("InstanceId can't be empty.")
     );
-    assert_eq!(refused(at_epoch("g", "m", -3)), invalid("MemberEpoch is invalid."));
-    assert_eq!(refused(at_epoch("g", "m", -2)), invalid("InstanceId can't be null."));
+    assert_eq!(rejection(at_epoch("g", "m", -3)), invalid("MemberEpoch is invalid."));
+    assert_eq!(rejection(at_epoch("g", "m", -2)), invalid("InstanceId can't be null."));
     let regex = Request { subscribed_topic_regex: Some("t(".to_owned()), ..joining("g", "m") };
-    assert_eq!(refused(regex).0, ErrorCode::INVALID_REGULAR_EXPRESSION);
+    assert_eq!(rejection(regex).0, ErrorCode::INVALID_REGULAR_EXPRESSION);
     let idle = Request { subscribed_topic_names: None, ..joining("g", "m") };
     assert_eq!(
-        refused(idle),
+        rejection(idle),
         invalid(
             "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when \
              (re-)joining."
         )
     );
-    let timeless = Request { rebalance_timeout_ms: -1, ..joining("g", "m") };
-    assert_eq!(refused(timeless), invalid("RebalanceTimeoutMs must be provided in first request."));
+    let without_timestamps = Request { rebalance_timeout_ms: -1, ..joining("g", "m") };
+    assert_eq!(
+        rejection(without_timestamps),
+        invalid("RebalanceTimeoutMs must be provided in first request.")
+    );
     let owning = Request { topic_partitions: None, ..joining("g", "m") };
-    assert_eq!(refused(owning), invalid("TopicPartitions must be empty when (re-)joining."));
+    assert_eq!(rejection(owning), invalid("TopicPartitions must be empty when (re-)joining."));
     let assignor = Request { server_assignor: Some("mine".to_owned()), ..joining("g", "m") };
     let message = "ServerAssignor mine is not supported. Supported assignors: uniform, range.";
-    assert_eq!(refused(assignor), (ErrorCode::UNSUPPORTED_ASSIGNOR, message.to_owned()));
-    assert_eq!(refused(at_epoch("g", "m", 1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
-    assert_eq!(refused(at_epoch("g", "m", -1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(rejection(assignor), (ErrorCode::UNSUPPORTED_ASSIGNOR, message.to_owned()));
+    assert_eq!(rejection(at_epoch("g", "m", 1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(rejection(at_epoch("g", "m", -1)).0, ErrorCode::GROUP_ID_NOT_FOUND);
     assert_eq!(bench.list(&[], &[]), Ok(vec![]), "none of them made a group");
 }
 
@@ -383,7 +390,7 @@ fn version_0_join_gets_a_generated_member_id() {
     let token = bench.ask(0, |coordinator, now, caller, catalog| {
         coordinator.consumer_heartbeat(now, caller, body, catalog)
     });
-    let id = bench.heartbeat_result(token).member_id.clone().expect("it was let in");
+    let id = bench.heartbeat_result(token).member_id.clone().expect("it was admitted");
     assert_eq!(
         (id.len(), bench.heartbeat_now(at_epoch("g", &id, 1)).error_code),
         (22, ErrorCode::NONE)
@@ -393,7 +400,7 @@ fn version_0_join_gets_a_generated_member_id() {
 #[test]
 fn offset_fetch_by_a_member_needs_its_current_epoch() {
     let mut bench = Bench::new();
-    bench.beat(joining("g", "m"));
+    bench.send_heartbeat(joining("g", "m"));
     let mut fetch = |member: &str, member_epoch: i32| {
         let group = OffsetFetchRequestGroup {
             group_id: "g".into(),
@@ -405,7 +412,7 @@ fn offset_fetch_by_a_member_needs_its_current_epoch() {
         let token = bench.ask(9, |coordinator, now, caller, catalog| {
             coordinator.fetch(now, &caller, body, catalog)
         });
-        let Response::OffsetFetch(body) = bench.answer(token) else { panic!("no fetch") };
+        let Response::OffsetFetch(body) = bench.response(token) else { panic!("no fetch") };
         body.groups[0].error_code
     };
     assert_eq!(
@@ -418,7 +425,7 @@ fn offset_fetch_by_a_member_needs_its_current_epoch() {
 /// member consumed that topic.
 #[test]
 fn delayed_join_does_not_permanently_revert_a_subscription() {
-    passes!("a consumer is asked whether it wants what its join said");
+    passes!("a consumer must confirm the subscription of its rejoin");
     let mut bench = Bench::new();
     let late =
         Request { subscribed_topic_names: Some(vec!["other".to_owned()]), ..joining("g", "m") };
@@ -439,7 +446,7 @@ fn delayed_join_does_not_permanently_revert_a_subscription() {
     assert_eq!(
         bench.heartbeat_now(at_epoch("g", "m", member_epoch)).error_code,
         ErrorCode::NONE,
-        "a join that changes nothing leaves no doubt"
+        "an unchanged rejoin needs no confirmation"
     );
 }
 

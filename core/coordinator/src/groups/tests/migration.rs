@@ -35,7 +35,7 @@ impl Bench {
     /// The partitions of `t` that a classic member is assigned in a generation.
     fn given(&mut self, group: &str, member: &str, generation: i32) -> Result<Vec<i32>, ErrorCode> {
         let token = self.sync(group, member, generation);
-        let Response::SyncGroup(body) = self.answer(token) else { panic!("no sync") };
+        let Response::SyncGroup(body) = self.response(token) else { panic!("no sync") };
         if body.error_code != ErrorCode::NONE {
             return Err(body.error_code);
         }
@@ -67,7 +67,7 @@ fn live_group_is_upgraded_and_downgraded() {
         joined.assignment.is_some_and(|assignment| assignment.topic_partitions.is_empty()),
         "the other has all"
     );
-    assert_eq!(bench.commit_of("g", &old, 1, 6), ErrorCode::NONE, "it reads on meanwhile");
+    assert_eq!(bench.commit_of("g", &old, 1, 6), ErrorCode::NONE, "it keeps consuming");
     assert_eq!(bench.heartbeat("g", &old, 1), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(bench.given("g", &old, 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
     assert_eq!(bench.rejoin("g", &old), 2);
@@ -76,7 +76,7 @@ fn live_group_is_upgraded_and_downgraded() {
     let rest = bench
         .heartbeat_now(at_epoch("g", "new", 2))
         .assignment
-        .expect("what is free")
+        .expect("the free partitions")
         .topic_partitions;
     assert_eq!(kept.len() + rest[0].partitions.len(), 3);
     assert!(kept.iter().all(|index| !rest[0].partitions.contains(&PartitionIndex(*index))));
@@ -89,7 +89,7 @@ fn live_group_is_upgraded_and_downgraded() {
     );
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::NONE);
 
-    bench.beat(at_epoch("g", "new", -1));
+    bench.send_heartbeat(at_epoch("g", "new", -1));
     assert_eq!(bench.heartbeat("g", &old, 2), ErrorCode::REBALANCE_IN_PROGRESS);
     assert_eq!(bench.describe(5, "g").group_state, "PreparingRebalance");
     assert_eq!(
@@ -144,18 +144,18 @@ fn a_group_whose_members_share_a_partition_stays_classic() {
 fn classic_member_that_does_not_rejoin_is_removed() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
-    bench.beat(joining("g", "new"));
+    bench.send_heartbeat(joining("g", "new"));
     for _ in 0..12 {
         bench.heartbeat("g", &old, 1);
-        bench.beat(at_epoch("g", "new", 2));
+        bench.send_heartbeat(at_epoch("g", "new", 2));
         bench.pass(Duration::from_secs(6));
     }
     assert_eq!(
         bench.heartbeat("g", &old, 1),
         ErrorCode::UNKNOWN_MEMBER_ID,
-        "it was sent to join again, and did not"
+        "it did not rejoin in time"
     );
-    bench.beat(at_epoch("g", "new", 2));
+    bench.send_heartbeat(at_epoch("g", "new", 2));
     assert_eq!(
         bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(),
         3
@@ -183,9 +183,9 @@ fn upgrade_waits_for_a_rebalance_and_obeys_the_migration_policy() {
 fn classic_member_must_support_the_common_protocol() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
-    bench.beat(joining("g", "new"));
+    bench.send_heartbeat(joining("g", "new"));
     let generation = bench.rejoin("g", &old);
-    let mut answer = |kind: &str, name: &str| {
+    let mut response = |kind: &str, name: &str| {
         let (protocol_type, protocol_name) = (Some(kind.to_owned()), Some(name.to_owned()));
         let body = SyncGroupRequest {
             group_id: "g".into(),
@@ -199,9 +199,9 @@ fn classic_member_must_support_the_common_protocol() {
             .ask(5, |coordinator, now, caller, topics| coordinator.sync(now, caller, body, topics));
         bench.synced(token)
     };
-    assert_eq!(answer("consumer", "range"), ErrorCode::NONE);
+    assert_eq!(response("consumer", "range"), ErrorCode::NONE);
     assert_eq!(
-        (answer("consumer", "sticky"), answer("connect", "range")),
+        (response("consumer", "sticky"), response("connect", "range")),
         (ErrorCode::INCONSISTENT_GROUP_PROTOCOL, ErrorCode::INCONSISTENT_GROUP_PROTOCOL)
     );
     let metadata = Bytes::from_static(&[0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff]);
@@ -225,8 +225,8 @@ fn classic_member_must_support_the_common_protocol() {
 fn classic_leave_removes_a_member_of_either_protocol() {
     let mut bench = Bench::new();
     let old = bench.has_all("g");
-    bench.beat(joining("g", "new"));
-    bench.beat(joining("g", "newer"));
+    bench.send_heartbeat(joining("g", "new"));
+    bench.send_heartbeat(joining("g", "newer"));
     let leaver = |member: &str| klamm_protocol::wire::api::leave_group::MemberIdentity {
         member_id: member.to_owned(),
         ..Default::default()
@@ -238,14 +238,14 @@ fn classic_leave_removes_a_member_of_either_protocol() {
     };
     let token = bench
         .ask(5, |coordinator, now, caller, topics| coordinator.leave(now, &caller, body, topics));
-    let Response::LeaveGroup(left) = bench.answer(token) else { panic!("no leave") };
+    let Response::LeaveGroup(left) = bench.response(token) else { panic!("no leave") };
     let errors: Vec<ErrorCode> = left.members.iter().map(|member| member.error_code).collect();
     assert_eq!(
         errors,
         [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::UNKNOWN_MEMBER_ID],
         "operators send it for members of either protocol"
     );
-    bench.beat(at_epoch("g", "new", 2));
+    bench.send_heartbeat(at_epoch("g", "new", 2));
     assert_eq!(
         bench.describe_consumers("g").members[0].assignment.topic_partitions[0].partitions.len(),
         3
@@ -259,6 +259,6 @@ fn the_timers_of_a_group_that_changed_its_protocol_outlive_the_leadership() {
     // So that the old timer and the new one are not the same.
     bench.pass(Duration::from_secs(1));
     assert_eq!(bench.heartbeat_now(joining("g", "new")).error_code, ErrorCode::NONE);
-    (0..3).for_each(|at| bench.coordinator.lost(PartitionIndex(at)));
+    (0..3).for_each(|at| bench.coordinator.unload(PartitionIndex(at)));
     bench.pass(Duration::from_secs(60));
 }

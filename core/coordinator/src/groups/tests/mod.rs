@@ -56,7 +56,7 @@ impl Topics for Catalog {
         self.0.iter().find(|(_, (of, _))| *of == id).map(|(name, (_, n))| (name.as_str(), *n))
     }
 
-    fn set_for(&self, _: &str) -> &Properties {
+    fn group_config(&self, _: &str) -> &Properties {
         &self.1
     }
 
@@ -91,7 +91,7 @@ struct Bench {
     loads_wait: bool,
     loads: VecDeque<(PartitionIndex, u64, Offset, Offset)>,
     asked: u64,
-    answers: SortedMap<Token, Response>,
+    responses: SortedMap<Token, Response>,
     warnings: Vec<String>,
 }
 
@@ -110,7 +110,7 @@ impl Bench {
             loads_wait: false,
             loads: VecDeque::new(),
             asked: 0,
-            answers: SortedMap::new(),
+            responses: SortedMap::new(),
             warnings: Vec::new(),
         };
         (0..3).for_each(|index| bench.elect(PartitionIndex(index)));
@@ -119,7 +119,7 @@ impl Bench {
 
     fn elect(&mut self, at: PartitionIndex) {
         let log = &self.logs[&at];
-        self.coordinator.elected(self.now, at, Offset::ZERO, log.end(), log.high);
+        self.coordinator.start_loading(self.now, at, Offset::ZERO, log.end(), log.high);
         self.carry_out();
     }
 
@@ -128,7 +128,7 @@ impl Bench {
             match decision {
                 Decision::Reply { token, body } => {
                     assert!(
-                        self.answers.insert(token, body).is_none(),
+                        self.responses.insert(token, body).is_none(),
                         "{token:?} was answered twice"
                     );
                 }
@@ -146,14 +146,14 @@ impl Bench {
 
     fn append(&mut self, at: PartitionIndex, mark: Mark, batch: &Batch) {
         if self.refusing {
-            self.coordinator.lost(at);
+            self.coordinator.unload(at);
             return self.elect(at);
         }
         let log = self.logs.get_mut(&at).unwrap();
         let stamped = batch.stamp(log.end(), LeaderEpoch(0));
         log.batches.push(stamped);
         let end = log.end();
-        self.coordinator.placed(at, mark, end);
+        self.coordinator.on_appended(at, mark, end);
         if self.safe_at_once {
             self.commit_log(at);
         }
@@ -165,13 +165,13 @@ impl Bench {
             batch.header().last_offset() >= from && batch.header().base_offset < until
         });
         let batches: Vec<Batch> = batch.cloned().into_iter().collect();
-        self.coordinator.loaded(self.now, at, run, &batches);
+        self.coordinator.on_read(self.now, at, run, &batches);
     }
 
     fn commit_log(&mut self, at: PartitionIndex) {
         let log = self.logs.get_mut(&at).unwrap();
         log.high = log.end();
-        self.coordinator.high(at, log.high);
+        self.coordinator.on_committed(at, log.high);
         self.carry_out();
     }
 
@@ -230,11 +230,11 @@ impl Bench {
     }
 
     fn waits(&self, token: Token) -> bool {
-        !self.answers.contains_key(&token)
+        !self.responses.contains_key(&token)
     }
 
-    fn answer(&self, token: Token) -> &Response {
-        self.answers.get(&token).unwrap_or_else(|| panic!("{token:?} still waits"))
+    fn response(&self, token: Token) -> &Response {
+        self.responses.get(&token).unwrap_or_else(|| panic!("{token:?} still waits"))
     }
 
     fn commit_request(
@@ -270,8 +270,8 @@ impl Bench {
     }
 
     fn committed(&self, token: Token) -> ErrorCode {
-        let Response::OffsetCommit(body) = self.answer(token) else {
-            panic!("no commit: {:?}", self.answer(token))
+        let Response::OffsetCommit(body) = self.response(token) else {
+            panic!("no commit: {:?}", self.response(token))
         };
         body.topics[0].partitions[0].error_code
     }
@@ -305,8 +305,8 @@ impl Bench {
 
     /// The offset of t-0, or the error.
     fn fetched(&self, token: Token) -> Result<i64, ErrorCode> {
-        let Response::OffsetFetch(body) = self.answer(token) else {
-            panic!("no fetch: {:?}", self.answer(token))
+        let Response::OffsetFetch(body) = self.response(token) else {
+            panic!("no fetch: {:?}", self.response(token))
         };
         let group = &body.groups[0];
         if group.error_code != ErrorCode::NONE {
@@ -339,8 +339,8 @@ impl Bench {
     }
 
     fn joined(&self, token: Token) -> &JoinGroupResponse {
-        let Response::JoinGroup(body) = self.answer(token) else {
-            panic!("no join: {:?}", self.answer(token))
+        let Response::JoinGroup(body) = self.response(token) else {
+            panic!("no join: {:?}", self.response(token))
         };
         body
     }
@@ -362,8 +362,8 @@ impl Bench {
     }
 
     fn synced(&self, token: Token) -> ErrorCode {
-        let Response::SyncGroup(body) = self.answer(token) else {
-            panic!("no sync: {:?}", self.answer(token))
+        let Response::SyncGroup(body) = self.response(token) else {
+            panic!("no sync: {:?}", self.response(token))
         };
         body.error_code
     }
@@ -378,8 +378,8 @@ impl Bench {
         let token = self.ask(4, |coordinator, now, caller, topics| {
             coordinator.heartbeat(now, &caller, &body, topics)
         });
-        let Response::Heartbeat(body) = self.answer(token) else {
-            panic!("no heartbeat: {:?}", self.answer(token))
+        let Response::Heartbeat(body) = self.response(token) else {
+            panic!("no heartbeat: {:?}", self.response(token))
         };
         body.error_code
     }
@@ -403,7 +403,7 @@ impl Bench {
         };
         let token = self
             .ask(version, |coordinator, now, caller, _| coordinator.describe(now, &caller, body));
-        let Response::DescribeGroups(body) = self.answer(token) else { panic!("no description") };
+        let Response::DescribeGroups(body) = self.response(token) else { panic!("no description") };
         body.groups[0].clone()
     }
 
@@ -413,7 +413,7 @@ impl Bench {
     }
 
     fn deleted(&self, token: Token) -> ErrorCode {
-        let Response::DeleteGroups(body) = self.answer(token) else { panic!("no deletion") };
+        let Response::DeleteGroups(body) = self.response(token) else { panic!("no deletion") };
         body.results[0].error_code
     }
 
@@ -426,7 +426,7 @@ impl Bench {
         let own = |message: &[&str]| message.iter().map(|word| (*word).to_owned()).collect();
         let body = ListGroupsRequest { states_filter: own(states), types_filter: own(types) };
         let token = self.ask(5, |coordinator, _, caller, _| coordinator.list(&caller, &body));
-        let Response::ListGroups(body) = self.answer(token) else { panic!("no list") };
+        let Response::ListGroups(body) = self.response(token) else { panic!("no list") };
         if body.error_code != ErrorCode::NONE {
             return Err(body.error_code);
         }

@@ -27,7 +27,7 @@ fn commit_topics(
     let token = bench.ask(version, |coordinator, now, caller, catalog| {
         coordinator.commit(now, &caller, &body, catalog)
     });
-    let Response::OffsetCommit(body) = bench.answer(token) else { panic!("no commit") };
+    let Response::OffsetCommit(body) = bench.response(token) else { panic!("no commit") };
     body.topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|partition| partition.error_code))
@@ -64,7 +64,7 @@ fn commit_validates_each_partition_separately() {
     assert_eq!(commit_topics(&mut bench, 9, topics), expected);
     bench.crash(false);
     let fetch = bench.fetch_topics(8, "g", None);
-    let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
+    let Response::OffsetFetch(body) = bench.response(fetch) else { panic!("no fetch") };
     let [topic] = &body.groups[0].topics[..] else { panic!("one topic") };
     let kept: Vec<_> = topic
         .partitions
@@ -92,8 +92,12 @@ fn commit_without_membership_needs_an_empty_group() {
     let mut bench = Bench::new();
     let bare = bench.commit("g", 5);
     assert_eq!(bench.committed(bare), ErrorCode::NONE);
-    let nobodys = bench.commit("", 5);
-    assert_eq!(bench.committed(nobodys), ErrorCode::NONE, "the empty group id is for offsets");
+    let without_member = bench.commit("", 5);
+    assert_eq!(
+        bench.committed(without_member),
+        ErrorCode::NONE,
+        "the empty group id is for offsets"
+    );
     let (member, generation) = bench.stable("live");
     let bare = bench.commit("live", 5);
     assert_eq!(bench.committed(bare), ErrorCode::UNKNOWN_MEMBER_ID);
@@ -149,7 +153,7 @@ fn version_10_identifies_topics_by_id() {
         ..OffsetFetchRequestTopics::default()
     };
     let fetch = bench.fetch_topics(10, "g", Some(vec![asked(1), asked(9)]));
-    let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
+    let Response::OffsetFetch(body) = bench.response(fetch) else { panic!("no fetch") };
     let found: Vec<_> = body.groups[0]
         .topics
         .iter()
@@ -160,7 +164,7 @@ fn version_10_identifies_topics_by_id() {
         [(Uuid([1; 16]), 5, ErrorCode::NONE), (Uuid([9; 16]), -1, ErrorCode::UNKNOWN_TOPIC_ID)]
     );
     let all = bench.fetch_topics(10, "g", None);
-    let Response::OffsetFetch(body) = bench.answer(all) else { panic!("no fetch") };
+    let Response::OffsetFetch(body) = bench.response(all) else { panic!("no fetch") };
     assert_eq!(body.groups[0].topics[0].topic_id, Uuid([1; 16]));
 }
 
@@ -190,7 +194,7 @@ fn topic_deletion_deletes_its_offsets() {
     bench.carry_out();
     bench.crash(false);
     let all = bench.fetch_topics(8, "g", None);
-    let Response::OffsetFetch(body) = bench.answer(all) else { panic!("no fetch") };
+    let Response::OffsetFetch(body) = bench.response(all) else { panic!("no fetch") };
     assert_eq!(body.groups[0].topics.iter().map(|t| &*t.name).collect::<Vec<_>>(), ["u"]);
 }
 
@@ -213,7 +217,7 @@ fn recreated_topic_does_not_inherit_offsets() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.catalog.0.insert("t".into(), (Uuid([77; 16]), 3));
-    assert_eq!(bench.offset("g"), Ok(-1), "though nobody said that the first one was deleted");
+    assert_eq!(bench.offset("g"), Ok(-1), "even without a notification of the deletion");
     bench.commit("g", 1);
     assert_eq!(bench.offset("g"), Ok(1));
 }
@@ -234,7 +238,7 @@ fn old_fetch_versions_report_errors_in_their_own_fields() {
         let token = bench.ask(version, |coordinator, now, caller, catalog| {
             coordinator.fetch(now, &caller, body, catalog)
         });
-        let Response::OffsetFetch(body) = bench.answer(token) else { panic!("no fetch") };
+        let Response::OffsetFetch(body) = bench.response(token) else { panic!("no fetch") };
         (
             body.error_code,
             body.topics
@@ -243,7 +247,7 @@ fn old_fetch_versions_report_errors_in_their_own_fields() {
         )
     };
     assert_eq!(ask(&mut bench, 7), (ErrorCode::NONE, Some((ErrorCode::NONE, -1))));
-    (0..3).for_each(|at| bench.coordinator.lost(PartitionIndex(at)));
+    (0..3).for_each(|at| bench.coordinator.unload(PartitionIndex(at)));
     assert_eq!(ask(&mut bench, 1), (ErrorCode::NONE, Some((ErrorCode::NOT_COORDINATOR, -1))));
     assert_eq!(ask(&mut bench, 2), (ErrorCode::NOT_COORDINATOR, None));
 }
@@ -259,7 +263,7 @@ fn offset_delete_rejects_subscribed_topics() {
         let token = bench.ask(0, |coordinator, now, caller, catalog| {
             coordinator.delete_offsets(now, &caller, &body, catalog)
         });
-        let Response::OffsetDelete(body) = bench.answer(token) else { panic!("no deletion") };
+        let Response::OffsetDelete(body) = bench.response(token) else { panic!("no deletion") };
         body.topics.first().map_or(body.error_code, |topic| topic.partitions[0].error_code)
     };
     bench.commit("g", 5);
@@ -277,7 +281,7 @@ fn offset_delete_rejects_subscribed_topics() {
 
 #[test]
 fn offsets_expire_after_the_retention_period() {
-    passes!("a group that nobody needs was deleted");
+    passes!("an empty group without offsets expired");
     let mut bench = Bench::new();
     let day = Duration::from_secs(24 * 3600);
     bench.commit("bare", 5);
@@ -308,8 +312,8 @@ fn active_group_expires_only_offsets_of_unsubscribed_topics() {
     }
     assert_eq!(bench.offset("g"), Ok(5));
     let all = bench.fetch_topics(8, "g", None);
-    let Response::OffsetFetch(fetched) = bench.answer(all) else { panic!("no fetch") };
-    assert_eq!(fetched.groups[0].topics.len(), 1, "u is read no more");
+    let Response::OffsetFetch(fetched) = bench.response(all) else { panic!("no fetch") };
+    assert_eq!(fetched.groups[0].topics.len(), 1, "no member subscribes to u");
     // After its members have left, the group keeps its offsets for the whole retention period.
     bench.pass(Duration::from_secs(6 * 24 * 3600));
     assert_eq!(bench.offset("g"), Ok(5));
@@ -361,7 +365,7 @@ fn with_pending_offset() -> Bench {
 }
 
 fn has_pending_offset(bench: &Bench) -> bool {
-    bench.coordinator.shard(bench.coordinator.ready("g").unwrap()).pending.contains(
+    bench.coordinator.shard(bench.coordinator.active_partition("g").unwrap()).pending.contains(
         "g",
         "t",
         PartitionIndex(0),

@@ -17,7 +17,7 @@ enum Step {
     Pass(u16),
     Crash { keep_unsafe: bool },
     Lost(i32),
-    Refused(usize),
+    ApiError(usize),
 }
 
 const GROUPS: [&str; 4] = ["a", "b", "c", "d"];
@@ -35,13 +35,13 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..9000u16).prop_map(Step::Pass),
         1 => any::<bool>().prop_map(|keep_unsafe| Step::Crash { keep_unsafe }),
         1 => (0..3).prop_map(Step::Lost),
-        1 => group.prop_map(Step::Refused),
+        1 => group.prop_map(Step::ApiError),
     ]
 }
 
 /// The model of one group's offset for t-0.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct SubscribedTopics {
     /// The index in `asked` of the latest accepted offset. No earlier one may be fetched.
     accepted: Option<usize>,
     /// Commits and deletions that have no response yet. A deletion is -1.
@@ -53,7 +53,7 @@ struct Known {
 
 struct World {
     bench: Bench,
-    groups: Vec<Known>,
+    groups: Vec<SubscribedTopics>,
     next: i64,
     /// Each has the index of the latest accepted offset at the time it was sent.
     fetches: Vec<(Token, usize, Option<usize>)>,
@@ -63,19 +63,24 @@ impl World {
     fn new() -> Self {
         let mut bench = Bench::new();
         bench.safe_at_once = false;
-        Self { bench, groups: vec![Known::default(); GROUPS.len()], next: 0, fetches: Vec::new() }
+        Self {
+            bench,
+            groups: vec![SubscribedTopics::default(); GROUPS.len()],
+            next: 0,
+            fetches: Vec::new(),
+        }
     }
 
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Commit(group) => self.commit(group, "", -1),
             Step::MemberCommit(group) => {
-                let Known { member, generation, .. } = self.groups[group].clone();
+                let SubscribedTopics { member, generation, .. } = self.groups[group].clone();
                 self.commit(group, &member, generation);
             }
             Step::Join(group) => self.join(group),
             Step::Sync(group) => {
-                let Known { member, generation, .. } = self.groups[group].clone();
+                let SubscribedTopics { member, generation, .. } = self.groups[group].clone();
                 self.bench.sync(GROUPS[group], &member, generation);
             }
             Step::Delete(group) => {
@@ -95,13 +100,13 @@ impl World {
                 self.bench.crash(keep_unsafe);
             }
             Step::Lost(at) => self.bench.elect(PartitionIndex(at)),
-            Step::Refused(group) => {
+            Step::ApiError(group) => {
                 self.bench.refusing = true;
                 self.commit(group, "", -1);
                 self.bench.refusing = false;
             }
         }
-        self.hear();
+        self.on_response();
         self.check_replay();
     }
 
@@ -122,10 +127,10 @@ impl World {
         }
     }
 
-    fn hear(&mut self) {
+    fn on_response(&mut self) {
         for known in &mut self.groups {
             if let Some(Response::JoinGroup(body)) =
-                known.join.and_then(|token| self.bench.answers.get(&token))
+                known.join.and_then(|token| self.bench.responses.get(&token))
             {
                 known.member.clone_from(&body.member_id);
                 known.generation = body.generation_id;
@@ -133,7 +138,7 @@ impl World {
             }
             // In planning order: a later accepted offset supersedes an earlier one.
             for (place, (token, _)) in known.asked.iter().enumerate() {
-                let accepted = match self.bench.answers.get(token) {
+                let accepted = match self.bench.responses.get(token) {
                     Some(Response::OffsetCommit(body)) => {
                         body.topics[0].partitions[0].error_code == ErrorCode::NONE
                     }
@@ -174,7 +179,7 @@ impl World {
         for at in (0..3).map(PartitionIndex) {
             let log = &self.bench.logs[&at];
             let mut reader = Coordinator::new(self.bench.coordinator.config.clone(), 0);
-            reader.elected(self.bench.now, at, Offset::ZERO, log.end(), log.high);
+            reader.start_loading(self.bench.now, at, Offset::ZERO, log.end(), log.high);
             while let Some(decision) = reader.poll_decision() {
                 if let Decision::Load { partition, run, .. } = decision {
                     reader.loaded(self.bench.now, partition, run, &log.batches);
@@ -239,11 +244,11 @@ proptest! {
             world.step(step);
         }
         world.bench.commit_all_logs();
-        world.hear();
+        world.on_response();
         for (group, name) in GROUPS.iter().enumerate() {
             let offset = world.bench.offset(name);
             let accepted = world.groups[group].accepted;
-            world.check_seen(group, offset.expect("everything is safe, and nothing loads"), accepted);
+            world.check_seen(group, offset.expect("all appends are committed and all shards are loaded"), accepted);
         }
         world.bench.pass(Duration::from_secs(6));
         prop_assert!(world.bench.coordinator.held.is_empty());

@@ -113,7 +113,7 @@ fn response_for_two_shards_waits_for_both() {
     bench.commit_log(PartitionIndex(0));
     assert!(bench.waits(fetch));
     bench.commit_log(PartitionIndex(1));
-    let Response::OffsetFetch(body) = bench.answer(fetch) else { panic!("no fetch") };
+    let Response::OffsetFetch(body) = bench.response(fetch) else { panic!("no fetch") };
     assert_eq!(body.groups.iter().map(|group| group.topics.len()).collect::<Vec<_>>(), [1, 1, 0]);
 }
 
@@ -148,7 +148,7 @@ fn written_state_survives_a_crash() {
     assert_eq!(
         bench.heartbeat("g", &member, generation),
         ErrorCode::UNKNOWN_MEMBER_ID,
-        "its session began again, and ended"
+        "its session restarted and expired"
     );
 }
 
@@ -170,7 +170,7 @@ fn loading_shard_serves_no_requests() {
     assert_eq!(
         bench.heartbeat("g", &member, generation),
         ErrorCode::NONE,
-        "a member is not sent away for that"
+        "the member is not removed"
     );
     while let Some((at, run, from, until)) = bench.loads.pop_front() {
         bench.load(at, run, from, until);
@@ -204,8 +204,8 @@ fn lost_append_discards_the_state_derived_from_it() {
     let mut bench = Bench::new();
     bench.commit("g", 5);
     bench.refusing = true;
-    let refused = bench.commit("g", 6);
-    assert_eq!(bench.committed(refused), ErrorCode::NOT_COORDINATOR);
+    let rejection = bench.commit("g", 6);
+    assert_eq!(bench.committed(rejection), ErrorCode::NOT_COORDINATOR);
     bench.refusing = false;
     assert_eq!(bench.offset("g"), Ok(5));
 }
@@ -220,7 +220,7 @@ fn waiting_requests_fail_when_the_leadership_ends() {
     let newcomer = bench.joined(newcomer).member_id.clone();
     let waiting = bench.join("g", &newcomer);
     assert!(bench.waits(waiting));
-    (0..3).for_each(|at| bench.coordinator.lost(PartitionIndex(at)));
+    (0..3).for_each(|at| bench.coordinator.unload(PartitionIndex(at)));
     bench.carry_out();
     assert_eq!(bench.committed(commit), ErrorCode::NOT_COORDINATOR);
     assert_eq!(bench.joined(waiting).error_code, ErrorCode::NOT_COORDINATOR);

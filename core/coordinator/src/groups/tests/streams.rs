@@ -91,7 +91,7 @@ impl Bench {
         let token = self.ask(0, |it, now, caller, topics| {
             missing = it.streams_heartbeat(now, caller, request, &|_| None, topics)
         });
-        let Response::StreamsGroupHeartbeat(reply) = self.answer(token).clone() else {
+        let Response::StreamsGroupHeartbeat(reply) = self.response(token).clone() else {
             panic!("another response")
         };
         (reply, missing.into_iter().map(|topic| (topic.name, topic.num_partitions)).collect())
@@ -108,7 +108,7 @@ impl Bench {
         };
         let token =
             self.ask(0, |it, now, caller, _| it.describe_streams_groups(now, &caller, request));
-        let Response::StreamsGroupDescribe(response) = self.answer(token) else {
+        let Response::StreamsGroupDescribe(response) = self.response(token) else {
             panic!("another response")
         };
         response.groups[0].clone()

@@ -3,7 +3,7 @@
 mod batching;
 mod random;
 mod records;
-mod statics;
+mod static_members;
 
 use super::*;
 use crate::groups::Client;
@@ -76,7 +76,7 @@ impl Table {
         self.group.check();
     }
 
-    fn send(&mut self, heartbeat: &Heartbeat) -> Result<HeartbeatResult, Refused> {
+    fn send(&mut self, heartbeat: &Heartbeat) -> Result<HeartbeatResult, ApiError> {
         let (changes, heartbeat_result) = self.group.plan_heartbeat(heartbeat, self.context())?;
         let has_new_assignment = heartbeat.epoch == 0
             || changes.iter().any(|change| matches!(change, Change::Current(..)));
@@ -93,7 +93,7 @@ impl Table {
         Ok(heartbeat_result)
     }
 
-    fn leave(&mut self, leave: &Leave) -> Result<(), Refused> {
+    fn leave(&mut self, leave: &Leave) -> Result<(), ApiError> {
         let changes = self.group.plan_leave(leave, self.context())?;
         self.write(changes);
         Ok(())
@@ -160,22 +160,22 @@ impl Consumer {
         self
     }
 
-    fn join(&mut self, table: &mut Table) -> Result<(), Refused> {
+    fn join(&mut self, table: &mut Table) -> Result<(), ApiError> {
         (self.epoch, self.owned) = (0, PartitionSet::new());
         let heartbeat_result = table.send(&Heartbeat {
             epoch: 0,
             owned: Some(PartitionSet::new()),
             ..self.heartbeat.clone()
         })?;
-        self.hear(heartbeat_result);
+        self.on_response(heartbeat_result);
         Ok(())
     }
 
     /// A heartbeat that reports only the owned partitions.
-    fn tell(&mut self, table: &mut Table) -> Result<(), Refused> {
+    fn tell(&mut self, table: &mut Table) -> Result<(), ApiError> {
         let heartbeat_result =
             table.send(&Heartbeat { owned: Some(self.owned.clone()), ..self.short() })?;
-        self.hear(heartbeat_result);
+        self.on_response(heartbeat_result);
         Ok(())
     }
 
@@ -191,7 +191,7 @@ impl Consumer {
         }
     }
 
-    fn hear(&mut self, heartbeat_result: HeartbeatResult) {
+    fn on_response(&mut self, heartbeat_result: HeartbeatResult) {
         self.epoch = heartbeat_result.epoch;
         if let Some(assignment) = heartbeat_result.assignment {
             self.owned = assignment;
@@ -223,7 +223,7 @@ fn settle(table: &mut Table, consumers: &mut [&mut Consumer]) {
     panic!("the group does not settle");
 }
 
-fn error<T: std::fmt::Debug>(outcome: Result<T, Refused>) -> ErrorCode {
+fn error<T: std::fmt::Debug>(outcome: Result<T, ApiError>) -> ErrorCode {
     outcome.expect_err("it must be refused").error
 }
 
@@ -231,14 +231,14 @@ fn error<T: std::fmt::Debug>(outcome: Result<T, Refused>) -> ErrorCode {
 fn single_member_joins_gets_all_partitions_and_leaves() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t", "none"]));
     assert_eq!(table.group.state(), State::Empty);
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     assert_eq!((a.epoch, &a.owned), (1, &owned(T, &[0, 1, 2, 3, 4, 5])));
     assert_eq!(
         (table.group.state(), table.group.epoch(), table.group.assignment_epoch()),
         (State::Stable, 1, 1)
     );
-    a.tell(&mut table).expect("it says what it has");
-    let quiet = table.send(&a.short()).expect("it lives");
+    a.tell(&mut table).expect("it reports its owned partitions");
+    let quiet = table.send(&a.short()).expect("it is alive");
     assert_eq!((quiet.epoch, quiet.assignment), (1, None), "nothing is new");
     table.leave(&a.leave()).expect("it is a member");
     assert_eq!((table.group.state(), table.group.epoch()), (State::Empty, 2));
@@ -249,14 +249,14 @@ fn single_member_joins_gets_all_partitions_and_leaves() {
 fn second_member_gets_the_partitions_that_the_first_revokes() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     assert_eq!((b.epoch, b.count(), table.group.state()), (2, 0, State::Reconciling));
     let had = a.owned.clone();
     a.tell(&mut table).expect("a member");
-    assert_eq!((a.epoch, a.count()), (1, 3), "it is told to give up three, and stays in its epoch");
+    assert_eq!((a.epoch, a.count()), (1, 3), "it must revoke three, and keeps its epoch");
     b.tell(&mut table).expect("a member");
-    assert_eq!(b.count(), 0, "they are not given up yet");
+    assert_eq!(b.count(), 0, "they are not revoked yet");
     assert_eq!(
         table
             .send(&Heartbeat { owned: Some(had), ..a.short() })
@@ -274,21 +274,21 @@ fn second_member_gets_the_partitions_that_the_first_revokes() {
 fn assignment_sent_only_to_a_delayed_join_is_resent() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["u"]), Consumer::new("b", &["u"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
-    a.tell(&mut table).expect("it is told to give up one");
-    a.tell(&mut table).expect("it has given it up");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
+    a.tell(&mut table).expect("it must revoke one");
+    a.tell(&mut table).expect("it has revoked it");
     let late =
-        table.send(&b.heartbeat).expect("it was long on its way, and nobody waits for the answer");
+        table.send(&b.heartbeat).expect("the request was delayed and its response is dropped");
     assert_eq!((late.epoch, late.assignment.map(|parts| parts.len())), (b.epoch, Some(1)));
     for says in [Some(PartitionSet::new()), None, None] {
         let told = table.send(&Heartbeat { owned: says, ..b.short() }).expect("a member");
         assert_eq!(
             told.assignment.as_ref().map(BTreeMap::len),
             Some(1),
-            "it has not said that it heard"
+            "it has not acknowledged the assignment"
         );
-        b.hear(told);
+        b.on_response(told);
     }
     b.tell(&mut table).expect("a member");
     assert_eq!((b.count(), table.group.state()), (1, State::Stable));
@@ -307,8 +307,8 @@ fn assignment_sent_only_to_a_delayed_join_is_resent() {
 fn next_heartbeat_reassigns_the_partitions_of_a_member_that_left() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     table.leave(&a.leave()).expect("a member");
     assert_eq!(table.group.state(), State::Assigning);
@@ -321,11 +321,11 @@ fn uniform_assignor_minimizes_movement() {
     let mut table = Table::new();
     let mut members: Vec<Consumer> =
         ["a", "b", "c"].iter().map(|id| Consumer::new(id, &["t"])).collect();
-    members[0].join(&mut table).expect("it is let in");
-    members[1].join(&mut table).expect("it is let in");
+    members[0].join(&mut table).expect("it is admitted");
+    members[1].join(&mut table).expect("it is admitted");
     settle(&mut table, &mut members.iter_mut().collect::<Vec<_>>()[..2]);
     let before = [members[0].owned.clone(), members[1].owned.clone()];
-    members[2].join(&mut table).expect("it is let in");
+    members[2].join(&mut table).expect("it is admitted");
     settle(&mut table, &mut members.iter_mut().collect::<Vec<_>>());
     assert!(members.iter().all(|member| member.count() == 2), "{members:?}");
     for (member, before) in members.iter().zip(before) {
@@ -339,8 +339,8 @@ fn range_assignor_splits_equal_topics_identically() {
     table.grow("u", 6);
     let mut a = Consumer::new("a", &["t", "u"]).prefer("range");
     let mut b = Consumer::new("b", &["t", "u"]).prefer("range");
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!(
         (&a.owned[&T], &a.owned[&U]),
@@ -378,8 +378,8 @@ fn most_preferred_assignor_is_selected() {
 fn members_get_only_subscribed_topics() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["u"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!((&a.owned, &b.owned), (&owned(T, &[0, 1, 2, 3, 4, 5]), &owned(U, &[0, 1])));
     assert!(
@@ -394,9 +394,9 @@ fn members_get_only_subscribed_topics() {
     assert_eq!(
         (told.epoch, table.group.epoch()),
         (b.epoch, 3),
-        "what it reads no longer must be given up first"
+        "it must revoke unsubscribed topics first"
     );
-    b.hear(told);
+    b.on_response(told);
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!((a.count(), b.count(), table.group.is_subscribed_to("u")), (3, 3, false));
 }
@@ -405,7 +405,7 @@ fn members_get_only_subscribed_topics() {
 fn regex_subscription_follows_the_matching_topics() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &[]));
     a.heartbeat.regex = Some("t|v.*".into());
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     assert_eq!(
         (a.count(), table.group.is_subscribed_to("v1"), table.group.is_subscribed_to("u")),
         (6, true, false)
@@ -416,13 +416,13 @@ fn regex_subscription_follows_the_matching_topics() {
     assert_eq!((a.epoch, a.count()), (2, 8));
     let both = Heartbeat { topics: Some(["u".to_owned()].into()), ..a.short() };
     let told = table.send(&both).expect("a member");
-    a.hear(told);
+    a.on_response(told);
     assert_eq!(a.count(), 10, "beside the topics that it names");
     let told =
         table.send(&Heartbeat { regex: Some(String::new()), ..a.short() }).expect("a member");
-    a.hear(told);
+    a.on_response(told);
     settle(&mut table, &mut [&mut a]);
-    assert_eq!(a.owned, owned(U, &[0, 1]), "an empty one stands for none");
+    assert_eq!(a.owned, owned(U, &[0, 1]), "empty means none");
     assert_eq!(
         error(table.send(&Heartbeat { regex: Some("(".into()), ..a.short() })),
         ErrorCode::INVALID_REGULAR_EXPRESSION
@@ -432,10 +432,10 @@ fn regex_subscription_follows_the_matching_topics() {
 #[test]
 fn topic_creation_expansion_and_deletion_bump_the_epoch() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t", "v"]));
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     table.grow("u", 9);
     a.tell(&mut table).expect("a member");
-    assert_eq!(table.group.epoch(), 1, "nobody reads it");
+    assert_eq!(table.group.epoch(), 1, "no member subscribes to it");
     table.grow("t", 8);
     a.tell(&mut table).expect("a member");
     assert_eq!((a.epoch, a.count()), (2, 8));
@@ -461,36 +461,36 @@ fn topic_creation_expansion_and_deletion_bump_the_epoch() {
 fn member_with_a_wrong_epoch_is_fenced() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     let early = Heartbeat { epoch: 2, ..a.short() };
     assert_eq!(error(table.send(&early)), ErrorCode::FENCED_MEMBER_EPOCH);
-    b.join(&mut table).expect("it is let in");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     let behind = |owned: Option<PartitionSet>| Heartbeat { epoch: 1, owned, ..a.short() };
     assert_eq!(
         error(table.send(&behind(None))),
         ErrorCode::FENCED_MEMBER_EPOCH,
-        "it does not say what it has"
+        "it reports no owned partitions"
     );
     assert_eq!(
         error(table.send(&behind(Some(b.owned.clone())))),
         ErrorCode::FENCED_MEMBER_EPOCH,
-        "it has what it was not given"
+        "it owns an unassigned partition"
     );
     assert_eq!(
         table.send(&behind(Some(a.owned.clone()))).map(|heartbeat_result| heartbeat_result.epoch),
         Ok(2),
-        "an answer was lost"
+        "a response was lost"
     );
-    a.join(&mut table).expect("who was fenced comes back under its id");
+    a.join(&mut table).expect("a fenced member rejoins with its id");
     assert_eq!((a.epoch, a.count()), (2, 3));
 }
 
 #[test]
 fn lost_response_is_resent() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
-    table.send(&a.heartbeat).expect("it is let in");
-    a.join(&mut table).expect("it asks again");
+    table.send(&a.heartbeat).expect("it is admitted");
+    a.join(&mut table).expect("it retries");
     assert_eq!(
         (a.epoch, a.count(), table.group.epoch(), table.group.members().len()),
         (1, 6, 1, 1)
@@ -499,7 +499,7 @@ fn lost_response_is_resent() {
     assert_eq!(
         table.send(&full).map(|heartbeat_result| heartbeat_result.assignment),
         Ok(Some(a.owned.clone())),
-        "whoever says all is told all"
+        "a full heartbeat gets the full assignment"
     );
 }
 
@@ -510,16 +510,16 @@ fn full_group_rejects_new_members() {
     let (mut a, mut b) = (Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     a.join(&mut table).expect("there is room");
     assert_eq!(error(b.join(&mut table)), ErrorCode::GROUP_MAX_SIZE_REACHED);
-    a.tell(&mut table).expect("who is in stays in");
+    a.tell(&mut table).expect("existing members stay");
 }
 
 #[test]
 fn member_is_removed_when_its_session_expires() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     table.pass(30);
-    b.join(&mut table).expect("it is let in");
+    b.join(&mut table).expect("it is admitted");
     table.pass(14);
     assert_eq!(table.group.members().len(), 2);
     table.pass(1);
@@ -533,15 +533,15 @@ fn member_is_removed_when_its_session_expires() {
 fn member_is_removed_when_its_revocation_times_out() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     let had = a.owned.clone();
-    a.tell(&mut table).expect("it is told to give up");
+    a.tell(&mut table).expect("it must revoke partitions");
     for _ in 0..5 {
         table.pass(11);
         table
             .send(&Heartbeat { owned: Some(had.clone()), ..a.short() })
-            .expect("it lives, and holds on");
+            .expect("it is alive and has not revoked");
         b.tell(&mut table).expect("a member");
     }
     table.pass(5);
@@ -554,11 +554,11 @@ fn member_is_removed_when_its_revocation_times_out() {
 fn rejoin_restarts_the_revocation_timeout() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
-    a.tell(&mut table).expect("it is told to give up");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
+    a.tell(&mut table).expect("it must revoke partitions");
     table.pass(40);
-    a.join(&mut table).expect("it lost its way, and begins anew");
+    a.join(&mut table).expect("it was fenced, and rejoins");
     table.pass(40);
     a.tell(&mut table).expect("still a member");
 }
@@ -567,8 +567,8 @@ fn rejoin_restarts_the_revocation_timeout() {
 fn member_that_revokes_in_time_stays() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     for _ in 0..5 {
         table.pass(30);
@@ -579,20 +579,20 @@ fn member_that_revokes_in_time_stays() {
 
 #[test]
 fn commit_needs_the_current_epoch_or_a_retained_partition() {
-    passes!("a commit of a partition that a consumer no longer holds was refused");
+    passes!("a commit for a partition that the consumer no longer owns was rejected");
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
     assert_eq!(
         table.group.validate_commit("", -1, 9),
         Ok(()),
-        "an admin tool may write where nobody is"
+        "an admin client may commit to an empty group"
     );
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     assert_eq!(table.group.validate_commit("", -1, 9), Err(ErrorCode::UNKNOWN_MEMBER_ID));
     assert_eq!(table.group.validate_commit("a", 1, 8), Err(ErrorCode::UNSUPPORTED_VERSION));
     assert_eq!(table.group.validate_commit("a", 1, 9), Ok(()));
     assert_eq!(table.group.validate_commit("a", 2, 9), Err(ErrorCode::STALE_MEMBER_EPOCH));
-    b.join(&mut table).expect("it is let in");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     assert_eq!(a.epoch, 2);
     let kept = a.owned[&T].first().copied().expect("three of them");
@@ -604,14 +604,18 @@ fn commit_needs_the_current_epoch_or_a_retained_partition() {
             .and_then(|()| table.group.validate_partition_commit("a", epoch, T, index))
     };
     assert_eq!((commit(1, kept), commit(2, kept)), (Ok(()), Ok(())));
-    assert_eq!(commit(1, lost), Err(ErrorCode::STALE_MEMBER_EPOCH), "it is another's by now");
-    assert_eq!(commit(0, kept), Err(ErrorCode::STALE_MEMBER_EPOCH), "it was not its own then");
+    assert_eq!(commit(1, lost), Err(ErrorCode::STALE_MEMBER_EPOCH), "another member owns it now");
+    assert_eq!(
+        commit(0, kept),
+        Err(ErrorCode::STALE_MEMBER_EPOCH),
+        "it did not own the partition then"
+    );
 }
 
 #[test]
 fn offset_fetch_needs_the_current_epoch_or_no_member_id() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     assert_eq!(table.group.validate_fetch(None, -1), Ok(()));
     assert_eq!(table.group.validate_fetch(Some("a"), 1), Ok(()));
     assert_eq!(table.group.validate_fetch(Some("a"), 0), Err(ErrorCode::STALE_MEMBER_EPOCH));

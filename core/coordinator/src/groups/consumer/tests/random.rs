@@ -187,7 +187,7 @@ impl World {
                 client.is_in = true;
                 client.lives_until = now.after(self.table.config.consumer_session);
                 let before = client.consumer.owned.clone();
-                client.consumer.hear(heartbeat_result);
+                client.consumer.on_response(heartbeat_result);
                 if client.consumer.owned != before {
                     client.says_until = Some(now.after(REBALANCE));
                 } else if has_said {
@@ -196,14 +196,14 @@ impl World {
                 // It consumes new partitions immediately, and revoked ones for a while longer.
                 client.consuming.extend(flat(&client.consumer.owned));
             }
-            Err(refused) => {
+            Err(rejection) => {
                 let fenced = [
                     ErrorCode::UNKNOWN_MEMBER_ID,
                     ErrorCode::FENCED_MEMBER_EPOCH,
                     ErrorCode::FENCED_INSTANCE_ID,
                     ErrorCode::UNRELEASED_INSTANCE_ID,
                 ];
-                assert!(fenced.contains(&refused.error), "{refused:?}");
+                assert!(fenced.contains(&rejection.error), "{rejection:?}");
                 client.stop();
             }
         }
@@ -292,7 +292,7 @@ proptest! {
         for client in &world.clients {
             let topics = client.consumer.heartbeat.topics.clone().unwrap_or_default();
             let names = client.consuming.iter().map(|(topic, _)| world.table.catalog.by_id(*topic).expect("a topic").0.to_owned());
-            prop_assert!(names.collect::<BTreeSet<_>>().is_subset(&topics), "it reads what it does not want");
+            prop_assert!(names.collect::<BTreeSet<_>>().is_subset(&topics), "it consumes an unsubscribed topic");
         }
     }
 }

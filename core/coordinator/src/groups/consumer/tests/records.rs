@@ -36,13 +36,19 @@ fn all() -> Vec<Change> {
             }],
         }),
     };
-    let holding =
-        |index: i32, epoch: i32| Holding::from([(T, [(PartitionIndex(index), epoch)].into())]);
-    let states = [Progress::Stable, Progress::Unrevoked, Progress::Unreleased, Progress::Unknown];
-    let current = |progress| Current {
+    let holding = |index: i32, epoch: i32| {
+        OwnedPartitions::from([(T, [(PartitionIndex(index), epoch)].into())])
+    };
+    let states = [
+        MemberState::Stable,
+        MemberState::Unrevoked,
+        MemberState::Unreleased,
+        MemberState::Unknown,
+    ];
+    let current = |state| Current {
         epoch: 5,
         previous: 4,
-        progress,
+        state,
         assigned: holding(1, 5),
         revoking: holding(2, 3),
     };
@@ -56,7 +62,7 @@ fn all() -> Vec<Change> {
         Change::Target(id(), Some(PartitionSet::new())),
         Change::Current(id(), Some(Current::default())),
     ];
-    all.extend(states.map(|progress| Change::Current(id(), Some(current(progress)))));
+    all.extend(states.map(|state| Change::Current(id(), Some(current(state)))));
     all.extend([Change::Epoch(None), Change::Topics(None), Change::Member(id(), None)]);
     all.extend([
         Change::AssignmentEpoch(None),
@@ -106,7 +112,7 @@ fn missing_assignment_epochs_default_to_the_member_epoch() {
         MemberId::new("m"),
         Some(Current {
             epoch: 6,
-            assigned: Holding::from([(T, [(PartitionIndex(1), 2)].into())]),
+            assigned: OwnedPartitions::from([(T, [(PartitionIndex(1), 2)].into())]),
             ..Current::default()
         }),
     );
@@ -139,7 +145,7 @@ pub(super) fn without_timers(group: &Group) -> Group {
         revocations,
         unacknowledged: BTreeSet::new(),
         assignment_unsent: BTreeSet::new(),
-        topics_seen: None,
+        checked_topics_version: None,
         ..group.clone()
     }
 }
@@ -161,11 +167,11 @@ fn the_log_rebuilds_the_group_compacted_or_not() {
     let mut table = Table::new();
     let mut a = Consumer::new("a", &["t"]).under("i");
     let (mut b, mut c) = (Consumer::new("b", &["t", "u"]), Consumer::new("c", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     table.leave(&Leave { is_temporary: true, ..a.leave() }).expect("a static member");
-    c.join(&mut table).expect("it is let in");
+    c.join(&mut table).expect("it is admitted");
     table.leave(&b.leave()).expect("a member");
     c.tell(&mut table).expect("a member");
     let live = without_timers(&table.group);
@@ -182,9 +188,9 @@ fn the_log_rebuilds_the_group_compacted_or_not() {
 fn loaded_group_expires_absent_members_and_rechecks_its_topics() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
-    a.tell(&mut table).expect("it is told to give up three");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
+    a.tell(&mut table).expect("it must revoke three");
     table.group = rebuilt(&table.log);
     table.group.resume(table.now.at, &table.config);
     b.tell(&mut table).expect("a member");
@@ -204,10 +210,10 @@ fn loaded_group_expires_absent_members_and_rechecks_its_topics() {
 fn group_deletion_writes_a_tombstone_for_each_record() {
     let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
     table.write(vec![Change::Topics(Some(()))]);
-    a.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
     assert!(
         table.log.contains(&Change::Topics(None)),
-        "what Kafka before 4.1 wrote of the topics goes with the first epoch"
+        "the first epoch deletes the partition metadata of Kafka before 4.1"
     );
     table.leave(&a.leave()).expect("a member");
     let end = table.group.tombstones();

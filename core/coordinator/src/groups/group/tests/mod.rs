@@ -2,7 +2,7 @@
 
 mod random;
 mod rebalance;
-mod statics;
+mod static_members;
 
 use super::*;
 use crate::groups::Client;
@@ -20,7 +20,7 @@ struct Table {
     now: Now,
     rng: Rng,
     asked: u64,
-    answers: SortedMap<Token, Answer>,
+    responses: SortedMap<Token, GroupResponse>,
     written: Vec<Snapshot>,
 }
 
@@ -37,7 +37,7 @@ impl Table {
             now,
             rng: rng::stream(7, "groups"),
             asked: 0,
-            answers: SortedMap::new(),
+            responses: SortedMap::new(),
             written: Vec::new(),
         }
     }
@@ -53,8 +53,11 @@ impl Table {
             Context { now: self.now, config: &self.config, rng: &mut self.rng, out: &mut out };
         let result = call(&mut self.group, &mut ctx);
         self.group.check();
-        for (token, answer) in out.answers {
-            assert!(self.answers.insert(token, answer).is_none(), "{token:?} was answered twice");
+        for (token, response) in out.responses {
+            assert!(
+                self.responses.insert(token, response).is_none(),
+                "{token:?} was answered twice"
+            );
         }
         if out.store {
             self.written.push(self.group.snapshot());
@@ -118,36 +121,38 @@ impl Table {
     }
 
     fn waits(&self, token: Token) -> bool {
-        !self.answers.contains_key(&token)
+        !self.responses.contains_key(&token)
     }
 
-    fn joined(&self, token: Token) -> Joined {
-        match self.answers.get(&token) {
-            Some(Answer::Join(Ok(joined))) => joined.clone(),
+    fn joined(&self, token: Token) -> JoinResult {
+        match self.responses.get(&token) {
+            Some(GroupResponse::Join(Ok(joined))) => joined.clone(),
             other => panic!("{token:?} did not join: {other:?}"),
         }
     }
 
-    fn refused(&self, token: Token) -> (ErrorCode, String) {
-        match self.answers.get(&token) {
-            Some(Answer::Join(Err(refused))) => (refused.error, refused.member.clone()),
+    fn rejection(&self, token: Token) -> (ErrorCode, String) {
+        match self.responses.get(&token) {
+            Some(GroupResponse::Join(Err(rejection))) => {
+                (rejection.error, rejection.member.clone())
+            }
             other => panic!("{token:?} was not refused: {other:?}"),
         }
     }
 
     fn synced(&self, token: Token) -> Result<&[u8], ErrorCode> {
-        match self.answers.get(&token) {
-            Some(Answer::Sync(outcome)) => {
+        match self.responses.get(&token) {
+            Some(GroupResponse::Sync(outcome)) => {
                 outcome.as_ref().map(|synced| &*synced.assignment).map_err(|error| *error)
             }
-            other => panic!("{token:?} is no sync that was answered: {other:?}"),
+            other => panic!("{token:?} has no sync response: {other:?}"),
         }
     }
 
     /// Joins in the two steps of KIP-394. Returns the second request's token and the member id.
     fn arrive(&mut self) -> (Token, MemberId) {
         let first = self.join(consumer(""));
-        let (error, id) = self.refused(first);
+        let (error, id) = self.rejection(first);
         assert_eq!(error, ErrorCode::MEMBER_ID_REQUIRED);
         (self.join(consumer(&id)), MemberId::new(&id))
     }
@@ -207,7 +212,7 @@ fn protocol(name: &str, topic: &str) -> Protocol {
 fn dynamic_member_must_rejoin_with_its_issued_id() {
     let mut table = Table::new();
     let first = table.join(consumer(""));
-    let (error, id) = table.refused(first);
+    let (error, id) = table.rejection(first);
     assert_eq!(error, ErrorCode::MEMBER_ID_REQUIRED);
     assert!(id.starts_with("app-") && id.len() == 4 + 36, "{id}");
     assert_eq!(table.state(), "Empty");
@@ -227,22 +232,22 @@ fn an_old_client_gets_its_id_with_the_generation() {
 
 #[test]
 fn pending_member_expires() {
-    passes!("a pending member never came");
+    passes!("a pending member expired");
     let mut table = Table::new();
     let first = table.join(consumer(""));
-    let (_, id) = table.refused(first);
+    let (_, id) = table.rejection(first);
     assert!(!table.group.is_idle());
     table.pass(seconds(10));
     assert!(table.group.is_idle());
     let late = table.join(consumer(&id));
-    assert_eq!(table.refused(late), (ErrorCode::UNKNOWN_MEMBER_ID, id));
+    assert_eq!(table.rejection(late), (ErrorCode::UNKNOWN_MEMBER_ID, id));
 }
 
 #[test]
 fn a_pending_member_can_leave() {
     let mut table = Table::new();
     let first = table.join(consumer(""));
-    let (_, id) = table.refused(first);
+    let (_, id) = table.rejection(first);
     assert_eq!(table.leave(&id, None), Ok(()));
     assert!(table.group.is_idle());
 }
@@ -336,7 +341,7 @@ fn join_needs_the_same_protocol_type_and_a_common_protocol() {
     let connect = table.join(Join { protocol_type: "connect".into(), ..consumer("") });
     let stranger = table.join(Join { protocols: vec![protocol("mine", "t")], ..consumer("") });
     for token in [connect, stranger] {
-        assert_eq!(table.refused(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        assert_eq!(table.rejection(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     let mut empty = Table::new();
     for join in [
@@ -344,7 +349,7 @@ fn join_needs_the_same_protocol_type_and_a_common_protocol() {
         Join { protocol_type: String::new(), ..consumer("") },
     ] {
         let token = empty.join(join);
-        assert_eq!(empty.refused(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        assert_eq!(empty.rejection(token).0, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
     assert_eq!(table.state(), "Stable");
 }
@@ -388,7 +393,7 @@ fn group_tracks_the_subscriptions_of_its_consumers() {
     let mut unread = Table::new();
     unread.join(Join { version: 3, protocols: vec![garbage], ..consumer("") });
     unread.pass(seconds(3));
-    assert!(unread.group.is_subscribed_to("whatever"), "nobody knows, so it may");
+    assert!(unread.group.is_subscribed_to("whatever"), "unknown subscriptions match every topic");
 }
 
 #[test]
@@ -403,7 +408,7 @@ fn a_commit_is_fenced_by_member_and_generation() {
     assert_eq!(
         commit(&table, "", -1),
         Err(ErrorCode::UNKNOWN_MEMBER_ID),
-        "no bare commits while there are members"
+        "an active group rejects commits without a member"
     );
     assert_eq!(
         table.group.validate_commit(&ids[0].0, Some("i"), 1),
@@ -418,7 +423,7 @@ fn a_commit_is_fenced_by_member_and_generation() {
         "it owns nothing yet"
     );
     table.leave(&ids[0].0, None).unwrap();
-    assert_eq!(commit(&table, "", -1), Ok(()), "an empty group takes bare commits");
+    assert_eq!(commit(&table, "", -1), Ok(()), "an empty group accepts commits without a member");
     assert_eq!(commit(&table, &ids[0].0, 2), Err(ErrorCode::UNKNOWN_MEMBER_ID));
 }
 
@@ -441,24 +446,30 @@ fn snapshot_restores_the_group() {
     table.call(Group::resume);
     assert_eq!(table.heartbeat(&ids[0], 1), Ok(()));
     table.pass(seconds(11));
-    assert_eq!(table.state(), "Empty", "all sessions began again, and ended");
+    assert_eq!(table.state(), "Empty", "all sessions restarted and expired");
     assert_eq!(table.group.generation(), 2);
 }
 
 #[test]
 fn age_counts_from_the_commit_or_from_when_the_group_became_empty() {
     let (mut table, ids) = Table::stable(1);
-    assert_eq!(table.group.offsets_age(), Some(Age::OfCommit), "for topics it does not read");
+    assert_eq!(
+        table.group.expiration_base(),
+        Some(ExpirationBase::CommitTime),
+        "for topics it does not read"
+    );
     table.join(consumer(""));
     table.leave(&ids[0].0, None).unwrap();
     table.pass(seconds(100));
     assert_eq!(table.state(), "Empty");
-    assert!(matches!(table.group.offsets_age(), Some(Age::Since(Timestamp(at))) if at > 1_000_000));
+    assert!(
+        matches!(table.group.expiration_base(), Some(ExpirationBase::EmptySince(Timestamp(at))) if at > 1_000_000)
+    );
     assert_eq!(
-        Group::new(Timestamp(5)).offsets_age(),
-        Some(Age::OfCommit),
-        "a group without a kind"
+        Group::new(Timestamp(5)).expiration_base(),
+        Some(ExpirationBase::CommitTime),
+        "a group without a protocol type"
     );
     table.arrive();
-    assert_eq!(table.group.offsets_age(), None, "never during a rebalance");
+    assert_eq!(table.group.expiration_base(), None, "never during a rebalance");
 }

@@ -34,7 +34,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// A client's state. Clients 3 and 4 are static.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct SubscribedTopics {
     member: String,
     generation: i32,
     topic: u8,
@@ -45,7 +45,7 @@ struct Known {
 
 struct World {
     table: Table,
-    clients: Vec<Known>,
+    clients: Vec<SubscribedTopics>,
     /// The recipient of each assignment, by generation. Assignments are member ids, so each has one
     /// owner.
     owners: SortedMap<i32, BTreeMap<String, usize>>,
@@ -56,7 +56,7 @@ impl World {
     fn new() -> Self {
         Self {
             table: Table::new(),
-            clients: vec![Known::default(); 5],
+            clients: vec![SubscribedTopics::default(); 5],
             owners: SortedMap::new(),
             newest: 0,
         }
@@ -72,7 +72,7 @@ impl World {
             Step::Change(who, topic) => self.clients[who].topic = topic,
             Step::Sync(who) => self.sync(who),
             Step::Heartbeat(who) => {
-                let Known { member, generation, .. } = self.clients[who].clone();
+                let SubscribedTopics { member, generation, .. } = self.clients[who].clone();
                 let instance = Self::instance(who);
                 let _ = self.table.call(|group, ctx| {
                     group.heartbeat(&member, instance.as_deref(), generation, ctx)
@@ -83,7 +83,10 @@ impl World {
                 let _ = self.table.leave(&member, Self::instance(who).as_deref());
             }
             Step::Forget(who) => {
-                self.clients[who] = Known { topic: self.clients[who].topic, ..Known::default() }
+                self.clients[who] = SubscribedTopics {
+                    topic: self.clients[who].topic,
+                    ..SubscribedTopics::default()
+                }
             }
             Step::Pass(ms) => self.table.pass(Duration::from_millis(ms.into())),
             Step::Crash => self.crash(),
@@ -135,12 +138,12 @@ impl World {
         for who in 0..self.clients.len() {
             let known = &mut self.clients[who];
             let take = |token: &mut Option<Token>| {
-                let answer = self.table.answers.get(token.as_ref()?)?;
+                let response = self.table.responses.get(token.as_ref()?)?;
                 *token = None;
-                Some(answer.clone())
+                Some(response.clone())
             };
             match take(&mut known.join) {
-                Some(Answer::Join(Ok(joined))) => {
+                Some(GroupResponse::Join(Ok(joined))) => {
                     assert!(
                         joined.generation >= known.generation,
                         "a client saw the generation go back"
@@ -157,19 +160,19 @@ impl World {
                         joined.members.into_iter().map(|m| m.id).collect()
                     };
                 }
-                Some(Answer::Join(Err(refused)))
-                    if refused.error != ErrorCode::REBALANCE_IN_PROGRESS =>
+                Some(GroupResponse::Join(Err(rejection)))
+                    if rejection.error != ErrorCode::REBALANCE_IN_PROGRESS =>
                 {
-                    known.member = if refused.error == ErrorCode::MEMBER_ID_REQUIRED {
-                        refused.member
+                    known.member = if rejection.error == ErrorCode::MEMBER_ID_REQUIRED {
+                        rejection.member
                     } else {
                         String::new()
                     };
                     known.generation = 0;
                 }
-                Some(Answer::Join(Err(_)) | Answer::Sync(_)) | None => {}
+                Some(GroupResponse::Join(Err(_)) | GroupResponse::Sync(_)) | None => {}
             }
-            if let Some(Answer::Sync(Ok(synced))) = take(&mut known.sync)
+            if let Some(GroupResponse::Sync(Ok(synced))) = take(&mut known.sync)
                 && !synced.assignment.is_empty()
             {
                 let part = String::from_utf8(synced.assignment.to_vec()).unwrap();
@@ -177,7 +180,7 @@ impl World {
                     self.owners.entry(known.generation).or_default().entry(part).or_insert(who);
                 assert_eq!(
                     *owner, who,
-                    "two owners of one part in generation {}",
+                    "two owners of one assignment in generation {}",
                     known.generation
                 );
             }
@@ -196,7 +199,7 @@ impl World {
             assert_eq!(
                 Group::restore(last).snapshot(),
                 group.snapshot(),
-                "the log says something else than the group"
+                "the log differs from the group"
             );
         }
         assert!(group.generation() >= last.generation);
@@ -205,8 +208,8 @@ impl World {
 
     /// Fails over: restores the group from its record, and fails the waiting requests.
     fn crash(&mut self) {
-        for (token, answer) in self.table.group.waiting() {
-            assert!(self.table.answers.insert(token, answer).is_none());
+        for (token, response) in self.table.group.waiting() {
+            assert!(self.table.responses.insert(token, response).is_none());
         }
         self.table.group = self
             .table

@@ -11,7 +11,7 @@ fn initial_rebalance_waits_a_bounded_time_for_more_members() {
     assert!(table.waits(a));
     let (b, _) = table.arrive();
     table.pass(seconds(2));
-    assert!(table.waits(a) && table.waits(b), "prolonged by three seconds, for somebody came");
+    assert!(table.waits(a) && table.waits(b), "a new member extends the delay by three seconds");
     table.pass(seconds(2));
     assert_eq!(table.joined(a).members.len(), 2);
 }
@@ -62,10 +62,14 @@ fn member_that_does_not_rejoin_in_time_is_removed() {
         table.pass(seconds(4));
         assert_eq!(table.heartbeat(&ids[0], 1), Err(ErrorCode::REBALANCE_IN_PROGRESS));
     }
-    assert!(table.waits(joined), "it lives, so the rebalance waits for it");
+    assert!(table.waits(joined), "it is alive, so the rebalance waits for it");
     table.pass(seconds(4));
     let joined = table.joined(joined);
-    assert_eq!((joined.members.len(), joined.leader), (1, ids[1].clone()), "the lead went on");
+    assert_eq!(
+        (joined.members.len(), joined.leader),
+        (1, ids[1].clone()),
+        "another member is the leader"
+    );
     assert_eq!(table.heartbeat(&ids[0], 1), Err(ErrorCode::UNKNOWN_MEMBER_ID));
 }
 
@@ -107,7 +111,7 @@ fn new_member_expires_during_a_long_join() {
     table.pass(seconds(299));
     assert!(table.waits(ghost));
     table.pass(seconds(1));
-    assert_eq!(table.refused(ghost), (ErrorCode::UNKNOWN_MEMBER_ID, String::new()));
+    assert_eq!(table.rejection(ghost), (ErrorCode::UNKNOWN_MEMBER_ID, String::new()));
 }
 
 #[test]
@@ -180,7 +184,7 @@ fn second_join_replaces_the_waiting_one() {
     let (mut table, ids) = Table::stable(2);
     let first = table.join(consumer(&ids[0].0));
     let second = table.join(consumer(&ids[0].0));
-    assert_eq!(table.refused(first).0, ErrorCode::REBALANCE_IN_PROGRESS);
+    assert_eq!(table.rejection(first).0, ErrorCode::REBALANCE_IN_PROGRESS);
     table.join(consumer(&ids[1].0));
     assert_eq!(table.joined(second).generation, 2);
 }
@@ -220,7 +224,7 @@ fn leaving_rebalances_the_others_and_the_last_one_empties_the_group() {
 fn a_pending_member_holds_the_rebalance_open() {
     let (mut table, ids) = Table::stable(1);
     let first = table.join(consumer(""));
-    let (_, pending) = table.refused(first);
+    let (_, pending) = table.rejection(first);
     let again = table.join(consumer(&ids[0].0));
     assert!(table.waits(again));
     let token = table.join(consumer(&pending));
@@ -233,14 +237,14 @@ fn group_rejects_members_beyond_its_max_size() {
     let (mut table, ids) = Table::stable(2);
     table.config.max_size = 2;
     let third = table.join(consumer(""));
-    assert_eq!(table.refused(third), (ErrorCode::GROUP_MAX_SIZE_REACHED, String::new()));
+    assert_eq!(table.rejection(third), (ErrorCode::GROUP_MAX_SIZE_REACHED, String::new()));
     table.config.max_size = 1;
     let first = table.join(consumer(&ids[0].0));
     let last = table.join(consumer(&ids[1].0));
     assert_eq!(
-        table.refused(last).0,
+        table.rejection(last).0,
         ErrorCode::GROUP_MAX_SIZE_REACHED,
-        "the limit was lowered: the last one to come back goes"
+        "the last to rejoin exceeds the lowered limit"
     );
     assert_eq!(table.joined(first).members.len(), 1);
 }

@@ -10,8 +10,8 @@ fn away(consumer: &Consumer) -> Leave {
 fn pair() -> (Table, Consumer, Consumer) {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
     settle(&mut table, &mut [&mut a, &mut b]);
     (table, a, b)
 }
@@ -27,7 +27,7 @@ fn rejoining_member_keeps_its_partitions_without_affecting_others() {
         (3, epoch, State::Reconciling)
     );
     let mut again = Consumer::new("a2", &["t"]).under("i");
-    again.join(&mut table).expect("its place is free");
+    again.join(&mut table).expect("its instance id is released");
     assert_eq!((again.epoch, &again.owned), (epoch, &a.owned));
     assert_eq!(
         (table.group.epoch(), table.group.state(), table.group.members().len()),
@@ -41,11 +41,11 @@ fn rejoining_member_keeps_its_partitions_without_affecting_others() {
 fn member_may_rejoin_with_the_same_id_or_a_new_subscription() {
     let (mut table, mut a, mut b) = pair();
     table.leave(&away(&a)).expect("a static member");
-    a.join(&mut table).expect("its place is free");
+    a.join(&mut table).expect("its instance id is released");
     assert_eq!((a.count(), table.group.members().len()), (3, 2));
     table.leave(&away(&a)).expect("a static member");
     let mut again = Consumer::new("a3", &["u"]).under("i");
-    again.join(&mut table).expect("its place is free");
+    again.join(&mut table).expect("its instance id is released");
     settle(&mut table, &mut [&mut again, &mut b]);
     assert_eq!((&again.owned, b.count()), (&owned(U, &[0, 1]), 6));
 }
@@ -55,9 +55,9 @@ fn join_with_an_unreleased_instance_id_is_rejected() {
     let (mut table, mut a, _) = pair();
     let mut other = Consumer::new("x", &["t"]).under("i");
     assert_eq!(error(other.join(&mut table)), ErrorCode::UNRELEASED_INSTANCE_ID);
-    a.join(&mut table).expect("it is its own place");
+    a.join(&mut table).expect("it owns the instance id");
     table.leave(&away(&a)).expect("a static member");
-    other.join(&mut table).expect("its place is free");
+    other.join(&mut table).expect("its instance id is released");
     assert_eq!(error(a.tell(&mut table)), ErrorCode::FENCED_INSTANCE_ID);
     assert_eq!(error(table.leave(&a.leave())), ErrorCode::FENCED_INSTANCE_ID);
     let unknown = Consumer::new("x", &["t"]).under("j");
@@ -82,7 +82,7 @@ fn member_that_does_not_rejoin_within_its_session_is_removed() {
     assert_eq!(b.count(), 6);
     let mut again = Consumer::new("a2", &["t"]).under("i");
     again.join(&mut table).expect("it is new");
-    assert_eq!(again.count(), 0, "the other must give up first");
+    assert_eq!(again.count(), 0, "the other member must revoke first");
 }
 
 #[test]
@@ -90,21 +90,21 @@ fn permanent_leave_releases_the_instance_id() {
     let (mut table, a, _) = pair();
     table.leave(&a.leave()).expect("a member");
     let mut other = Consumer::new("x", &["t"]).under("i");
-    other.join(&mut table).expect("nobody holds the instance");
+    other.join(&mut table).expect("the instance id has no owner");
 }
 
 #[test]
 fn temporary_leave_releases_partitions_pending_revocation() {
     let (mut table, mut a, mut b) =
         (Table::new(), Consumer::new("a", &["t"]).under("i"), Consumer::new("b", &["t"]));
-    a.join(&mut table).expect("it is let in");
-    b.join(&mut table).expect("it is let in");
-    a.tell(&mut table).expect("it is told to give up three");
+    a.join(&mut table).expect("it is admitted");
+    b.join(&mut table).expect("it is admitted");
+    a.tell(&mut table).expect("it must revoke three");
     table.leave(&away(&a)).expect("a static member");
     b.tell(&mut table).expect("a member");
     assert_eq!(b.count(), 3);
     let mut again = Consumer::new("a2", &["t"]).under("i");
-    again.join(&mut table).expect("its place is free");
+    again.join(&mut table).expect("its instance id is released");
     assert_eq!((again.count(), table.group.state()), (3, State::Stable));
 }
 
@@ -114,5 +114,5 @@ fn full_group_accepts_a_rejoining_static_member() {
     table.config.consumer_max_size = 2;
     table.leave(&away(&a)).expect("a static member");
     let mut again = Consumer::new("a2", &["t"]).under("i");
-    again.join(&mut table).expect("it takes its own place");
+    again.join(&mut table).expect("it replaces its previous incarnation");
 }

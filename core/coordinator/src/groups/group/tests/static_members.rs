@@ -35,7 +35,7 @@ fn unchanged_static_rejoin_causes_no_rebalance() {
     );
     assert_ne!(joined.member, ids[1]);
     assert_eq!(table.state(), "Stable");
-    assert_eq!(table.written.len(), 2, "its new id is written before it is told");
+    assert_eq!(table.written.len(), 2, "its new id is written before the response");
     let token = table.sync(&joined.member, 1, &[]);
     assert_eq!(table.synced(token), Ok(&b"m1"[..]), "its assignment is still there");
     let mut restored = Group::restore(table.written.last().unwrap());
@@ -58,7 +58,7 @@ fn the_old_id_is_fenced_everywhere() {
     assert_eq!(heartbeat, Err(ErrorCode::FENCED_INSTANCE_ID));
     assert_eq!(table.leave(&old.0, Some("b")), Err(ErrorCode::FENCED_INSTANCE_ID));
     let join = table.join(fixed(&old.0, "b"));
-    assert_eq!(table.refused(join), (ErrorCode::FENCED_INSTANCE_ID, old.to_string()));
+    assert_eq!(table.rejection(join), (ErrorCode::FENCED_INSTANCE_ID, old.to_string()));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn requests_waiting_under_the_old_id_are_fenced_immediately() {
     let (mut table, ids) = pair();
     let waiting = table.join(fixed(&ids[0].0, "a"));
     let back = table.join(fixed("", "a"));
-    assert_eq!(table.refused(waiting), (ErrorCode::FENCED_INSTANCE_ID, ids[0].to_string()));
+    assert_eq!(table.rejection(waiting), (ErrorCode::FENCED_INSTANCE_ID, ids[0].to_string()));
     let other = table.join(fixed(&ids[1].0, "b"));
     assert_eq!((table.joined(back).generation, table.joined(other).generation), (2, 2));
     // In `CompletingRebalance` the leader may have assigned to the old id already, so all join
@@ -115,7 +115,7 @@ fn absent_static_member_stays_until_its_session_expires() {
         "the rebalance went on, and it is still a member"
     );
     table.pass(seconds(60));
-    assert!(table.group.members().holder("b").is_none());
+    assert!(table.group.members().owner("b").is_none());
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn an_operator_removes_a_static_member_by_its_instance() {
 
 #[test]
 fn rebalance_stays_open_with_only_absent_static_members() {
-    passes!("nobody joined but absent static members");
+    passes!("a rebalance has only static members that have not rejoined");
     let (mut table, ids) = pair();
     let patient =
         |id: &MemberId, instance| Join { session: seconds(300), ..fixed(&id.0, instance) };
@@ -141,7 +141,7 @@ fn rebalance_stays_open_with_only_absent_static_members() {
     table.settle(&ids);
     // A dynamic member joins, and leaves before any other member has rejoined.
     let first = table.join(consumer(""));
-    let (_, pending) = table.refused(first);
+    let (_, pending) = table.rejection(first);
     table.join(consumer(&pending));
     table.leave(&pending, None).unwrap();
     table.pass(seconds(61));
