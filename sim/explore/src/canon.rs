@@ -13,7 +13,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 /// How a value is canonicalized, chosen by the word before it: a type name (`CallId(7)`), a field
 /// name (`next_call: 7`), or `(` for a tuple (`(7, …)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Take {
+pub enum Treatment {
     /// Unchanged.
     Plain,
     /// Nanoseconds on the machine's clock, converted to the distance from now.
@@ -127,9 +127,9 @@ pub fn digest(value: &impl std::hash::Hash) -> u128 {
 
 /// An identity hasher, because digests are already uniformly distributed.
 #[derive(Clone, Copy, Default)]
-pub(super) struct AsIs(u64);
+pub(super) struct IdentityHasher(u64);
 
-impl Hasher for AsIs {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -143,20 +143,20 @@ impl Hasher for AsIs {
     }
 }
 
-pub(super) type ByDigest<T> = HashMap<u128, T, BuildHasherDefault<AsIs>>;
-pub(super) type Digests = HashSet<u128, BuildHasherDefault<AsIs>>;
+pub(super) type ByDigest<T> = HashMap<u128, T, BuildHasherDefault<IdentityHasher>>;
+pub(super) type Digests = HashSet<u128, BuildHasherDefault<IdentityHasher>>;
 
 /// Replaces `text` with the `Debug` output of a value.
 pub fn write(value: &impl Debug, text: &mut String) {
     text.clear();
-    write!(text, "{value:?}").expect("a string grows");
+    write!(text, "{value:?}").expect("writing to a string cannot fail");
 }
 
 /// The canonical form of a value's text, at `now` on its own clock.
-pub fn form(text: &str, now: u64, take: impl Fn(&str) -> Take) -> Form {
+pub fn form(text: &str, now: u64, classify: impl Fn(&str) -> Treatment) -> Form {
     let mut scan = Scan {
         now,
-        take,
+        classify,
         out: Form::new(),
         digest: Digest::default(),
         dirty: false,
@@ -169,20 +169,20 @@ pub fn form(text: &str, now: u64, take: impl Fn(&str) -> Take) -> Form {
 
 struct Scan<F> {
     now: u64,
-    take: F,
+    classify: F,
     out: Form,
     digest: Digest,
     dirty: bool,
     scope: u64,
     /// The kind, scope and number of each id.
-    names: Vec<(Take, u64, u64)>,
+    names: Vec<(Treatment, u64, u64)>,
 }
 
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-impl<F: Fn(&str) -> Take> Scan<F> {
+impl<F: Fn(&str) -> Treatment> Scan<F> {
     /// A word determines how the value after it is treated: `Name(7)`, `field: 7`. A bracket
     /// without a word starts a tuple. All other text is plain.
     fn run(&mut self, text: &[u8]) {
@@ -192,7 +192,7 @@ impl<F: Fn(&str) -> Take> Scan<F> {
         let mut at = 0;
         let mut due_at = usize::MAX;
         while at < text.len() {
-            let opening = match text[at] {
+            let delimiter_len = match text[at] {
                 b'"' => {
                     at = end_of_string(text, at);
                     continue;
@@ -206,23 +206,23 @@ impl<F: Fn(&str) -> Take> Scan<F> {
             };
             let begins =
                 text[..at].iter().rposition(|byte| !is_word(*byte)).map_or(0, |before| before + 1);
-            let how = match std::str::from_utf8(&text[begins..at]).expect("ASCII") {
-                "" if opening == 1 => (self.take)("("),
-                "" => Take::Plain,
-                word => (self.take)(word),
+            let treatment = match std::str::from_utf8(&text[begins..at]).expect("ASCII") {
+                "" if delimiter_len == 1 => (self.classify)("("),
+                "" => Treatment::Plain,
+                word => (self.classify)(word),
             };
-            at += opening;
-            let how = if (how, begins) == (Take::Instant, due_at) { Take::Due } else { how };
-            match how {
-                Take::Plain => continue,
-                Take::Skip => {
+            at += delimiter_len;
+            let treatment = if (treatment, begins) == (Treatment::Instant, due_at) { Treatment::Due } else { treatment };
+            match treatment {
+                Treatment::Plain => continue,
+                Treatment::Skip => {
                     self.plain(&text[from..at]);
                     at = end_of_value(text, at);
                     from = at;
                     continue;
                 }
-                Take::Due => due_at = at,
-                Take::Instant | Take::Name(_) | Take::Scope | Take::Scoped | Take::Open(_) => {}
+                Treatment::Due => due_at = at,
+                Treatment::Instant | Treatment::Name(_) | Treatment::Scope | Treatment::Scoped | Treatment::Open(_) => {}
             }
             let end = text[at..]
                 .iter()
@@ -232,7 +232,7 @@ impl<F: Fn(&str) -> Take> Scan<F> {
                 std::str::from_utf8(&text[at..end]).ok().and_then(|word| word.parse().ok())
             {
                 self.plain(&text[from..at]);
-                self.number(number, how);
+                self.number(number, treatment);
                 (from, at) = (end, end);
             }
         }
@@ -240,25 +240,25 @@ impl<F: Fn(&str) -> Take> Scan<F> {
         self.flush();
     }
 
-    fn number(&mut self, number: u64, how: Take) {
-        match how {
-            Take::Instant => self.word(number.wrapping_sub(self.now)),
-            Take::Due => self.word(number.saturating_sub(self.now)),
-            Take::Scope => {
+    fn number(&mut self, number: u64, treatment: Treatment) {
+        match treatment {
+            Treatment::Instant => self.word(number.wrapping_sub(self.now)),
+            Treatment::Due => self.word(number.saturating_sub(self.now)),
+            Treatment::Scope => {
                 self.scope = number;
                 self.word(number);
             }
-            Take::Name(_) => self.name((how, 0, number)),
-            Take::Scoped => self.name((how, self.scope, number)),
-            Take::Open(kind) => {
+            Treatment::Name(_) => self.name((treatment, 0, number)),
+            Treatment::Scoped => self.name((treatment, self.scope, number)),
+            Treatment::Open(kind) => {
                 self.flush();
                 self.out.push(Word::Open(kind, number));
             }
-            Take::Plain | Take::Skip => self.word(number),
+            Treatment::Plain | Treatment::Skip => self.word(number),
         }
     }
 
-    fn name(&mut self, name: (Take, u64, u64)) {
+    fn name(&mut self, name: (Treatment, u64, u64)) {
         let at = self.names.iter().position(|known| *known == name).unwrap_or(self.names.len());
         if at == self.names.len() {
             self.names.push(name);
@@ -279,8 +279,8 @@ impl<F: Fn(&str) -> Take> Scan<F> {
     }
 
     fn flush(&mut self) {
-        if std::mem::take(&mut self.dirty) {
-            self.out.push(Word::Text(std::mem::take(&mut self.digest).end()));
+        if std::mem::classify(&mut self.dirty) {
+            self.out.push(Word::Text(std::mem::classify(&mut self.digest).end()));
         }
     }
 }
@@ -345,17 +345,17 @@ mod tests {
     }
 
     fn form_at(machine: &Machine, now: u64) -> Form {
-        let take = |word: &str| match word {
-            "Instant" => Take::Instant,
-            "Call" => Take::Name(0),
-            "next" => Take::Skip,
-            _ => Take::Plain,
+        let classify = |word: &str| match word {
+            "Instant" => Treatment::Instant,
+            "Call" => Treatment::Name(0),
+            "next" => Treatment::Skip,
+            _ => Treatment::Plain,
         };
-        form(&format!("{machine:?}"), now, take)
+        form(&format!("{machine:?}"), now, classify)
     }
 
     #[test]
-    fn what_only_counts_up_and_when_it_is_do_not_matter() {
+    fn counters_and_absolute_time_do_not_change_the_form() {
         let other = Machine {
             due: Some(Instant(220)),
             calls: vec![(Call(1), "a, }b\""), (Call(5), "c")],
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_in_anything_else_is_another_state() {
+    fn any_other_difference_changes_the_form() {
         let first = form_at(&machine(), 100);
         assert_ne!(first, form_at(&machine(), 101), "it is due sooner");
         assert_ne!(
@@ -382,12 +382,12 @@ mod tests {
     }
 
     #[test]
-    fn what_the_model_resolves_stands_open() {
+    fn open_values_are_left_to_the_model() {
         let form =
             form(
                 "(Call(7), Call(8))",
                 0,
-                |word| if word == "Call" { Take::Open(1) } else { Take::Plain },
+                |word| if word == "Call" { Treatment::Open(1) } else { Treatment::Plain },
             );
         let open: Vec<&Word> = form.iter().filter(|word| matches!(word, Word::Open(..))).collect();
         assert_eq!(open, [&Word::Open(1, 7), &Word::Open(1, 8)]);

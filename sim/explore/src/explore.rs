@@ -22,26 +22,26 @@ pub trait Model: Sync {
     fn choices(&self, state: &Self::State) -> Vec<Self::Choice>;
 
     /// Applies a choice to a state.
-    fn take(&self, state: &Self::State, choice: &Self::Choice) -> Taken<Self::State>;
+    fn apply(&self, state: &Self::State, choice: &Self::Choice) -> Transition<Self::State>;
 
     /// The digest of a state's relevant parts. States with the same key have the same future.
     fn key(&self, state: &Self::State) -> u128;
 
     /// Describes a choice.
-    fn tell(&self, state: &Self::State, choice: &Self::Choice) -> String;
+    fn describe(&self, state: &Self::State, choice: &Self::Choice) -> String;
 
     /// Describes a state.
     fn show(&self, state: &Self::State) -> String;
 }
 
 /// What a choice leads to.
-pub enum Taken<S> {
+pub enum Transition<S> {
     /// Another state.
     To(S),
     /// A state outside the bounds, which is not explored.
-    Beyond,
+    OutOfBounds,
     /// An invariant violation.
-    Broken(String),
+    Violation(String),
 }
 
 /// Limits that stop the exploration early.
@@ -74,11 +74,11 @@ pub struct Count {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
     /// All states were explored.
-    Whole,
+    Complete,
     /// The named limit was reached.
-    Short(&'static str),
+    LimitReached(&'static str),
     /// A violation, with a description of the shortest path to it.
-    Broken {
+    Violation {
         /// The rule.
         what: String,
         /// Each step, and the resulting state.
@@ -88,9 +88,9 @@ pub enum End {
 
 /// How each state was reached: its predecessor, and the index of the choice.
 #[derive(Default)]
-struct Ways(Vec<(u32, u16)>);
+struct Paths(Vec<(u32, u16)>);
 
-impl Ways {
+impl Paths {
     fn add(&mut self, from: u32, choice: usize) {
         self.0.push((from, u16::try_from(choice).expect("few choices")));
     }
@@ -100,42 +100,42 @@ impl Ways {
     }
 
     fn to(&self, mut state: u32) -> Vec<usize> {
-        let mut way = Vec::new();
+        let mut path = Vec::new();
         while state != 0 {
             let (from, choice) = self.0[state as usize];
-            way.push(usize::from(choice));
+            path.push(usize::from(choice));
             state = from;
         }
-        way.reverse();
-        way
+        path.reverse();
+        path
     }
 }
 
 /// How many states one thread expands before their successors are compared with the states already
 /// seen.
-const AT_ONCE: u32 = 2048;
+const CHUNK_STATES: u32 = 2048;
 
 /// All states seen, numbered in discovery order, so that the states of one depth are consecutive.
 #[derive(Default)]
 struct Seen {
     keys: Digests,
-    ways: Ways,
+    paths: Paths,
 }
 
 /// Some states of one depth.
-struct Part {
+struct Chunk {
     states: Range<u32>,
     depth: u32,
 }
 
 /// The results of all choices in a part, in order, up to the first violation.
 #[derive(Default)]
-struct Sight {
+struct Expansion {
     transitions: u64,
     beyond: u64,
     /// The predecessor, choice and key of each new state.
     new: Vec<(u32, usize, u128)>,
-    broken: Option<(u32, usize, String)>,
+    violation: Option<(u32, usize, String)>,
 }
 
 /// The number of worker threads.
@@ -143,178 +143,178 @@ pub(super) fn workers() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Explores `model` completely, or up to a limit or the first violation. `tell` is called
+/// Explores `model` completely, or up to a limit or the first violation. `on_progress` is called
 /// periodically with the progress.
-pub fn explore<M: Model>(model: &M, limits: Limits, tell: impl FnMut(&Count)) -> (Count, End) {
+pub fn explore<M: Model>(model: &M, limits: Limits, on_progress: impl FnMut(&Count)) -> (Count, End) {
     let mut seen = Seen::default();
     seen.keys.insert(model.key(&model.start()));
-    seen.ways.add(0, 0);
+    seen.paths.add(0, 0);
     let seen = &RwLock::new(seen);
     let inherit = klamm_protocol::probe::inherit();
     std::thread::scope(|scope| {
-        let hire = |_| {
-            let (ask, parts) = mpsc::channel();
-            let (answer, sights) = mpsc::channel();
+        let spawn_worker = |_| {
+            let (requests, chunks) = mpsc::channel();
+            let (results, expansions) = mpsc::channel();
             scope.spawn(move || {
                 inherit();
-                let mut walker = Walker::new(model);
-                for part in parts {
-                    let sight = walker.look_at(&part, &seen.read().expect("nobody panics writing"));
-                    if answer.send(sight).is_err() {
+                let mut cursor = Cursor::new(model);
+                for chunk in chunks {
+                    let expansion = cursor.expand(&chunk, &seen.read().expect("the lock is not poisoned"));
+                    if results.send(expansion).is_err() {
                         break;
                     }
                 }
             });
-            (ask, sights)
+            (requests, expansions)
         };
-        let hired: Vec<(mpsc::Sender<Part>, mpsc::Receiver<Sight>)> =
-            (0..workers()).map(hire).collect();
-        let look_at = |parts: &mut dyn Iterator<Item = Part>| {
+        let pool: Vec<(mpsc::Sender<Chunk>, mpsc::Receiver<Expansion>)> =
+            (0..workers()).map(spawn_worker).collect();
+        let expand = |chunks: &mut dyn Iterator<Item = Chunk>| {
             let mut busy = 0;
-            for ((ask, _), part) in hired.iter().zip(parts) {
-                busy += usize::from(ask.send(part).is_ok());
+            for ((requests, _), chunk) in pool.iter().zip(chunks) {
+                busy += usize::from(requests.send(chunk).is_ok());
             }
-            hired[..busy]
+            pool[..busy]
                 .iter()
-                .map(|(_, sights)| sights.recv().expect("a model does not panic"))
+                .map(|(_, expansions)| expansions.recv().expect("a model does not panic"))
                 .collect()
         };
-        levels(model, limits, seen, look_at, tell)
+        levels(model, limits, seen, expand, on_progress)
     })
 }
 
-/// Explores one depth at a time. `look_at` expands the next few parts and reports them in order, so
+/// Explores one depth at a time. `expand` expands the next few parts and reports them in order, so
 /// the result is the same on any number of cores.
 fn levels<M: Model>(
     model: &M,
     limits: Limits,
     seen: &RwLock<Seen>,
-    look_at: impl Fn(&mut dyn Iterator<Item = Part>) -> Vec<Sight>,
-    mut tell: impl FnMut(&Count),
+    expand: impl Fn(&mut dyn Iterator<Item = Chunk>) -> Vec<Expansion>,
+    mut on_progress: impl FnMut(&Count),
 ) -> (Count, End) {
     let mut count = Count { states: 1, frontier: 1, widest: 1, ..Count::default() };
     let mut level = 0..1;
     while !level.is_empty() {
         let (end, depth) = (level.end, count.depth);
-        let mut parts = level
-            .step_by(AT_ONCE as usize)
-            .map(|from| Part { states: from..end.min(from + AT_ONCE), depth })
+        let mut chunks = level
+            .step_by(CHUNK_STATES as usize)
+            .map(|from| Chunk { states: from..end.min(from + CHUNK_STATES), depth })
             .peekable();
-        while let Some(mut looked_at) = parts.peek().map(|part| part.states.start) {
-            for sight in look_at(&mut parts) {
-                let Seen { keys, ways } = &mut *seen.write().expect("nobody panics writing");
-                for (from, choice, key) in sight.new {
+        while let Some(mut expanded) = chunks.peek().map(|chunk| chunk.states.start) {
+            for expansion in expand(&mut chunks) {
+                let Seen { keys, paths } = &mut *seen.write().expect("the lock is not poisoned");
+                for (from, choice, key) in expansion.new {
                     if keys.insert(key) {
-                        ways.add(from, choice);
+                        paths.add(from, choice);
                     }
                 }
-                looked_at = end.min(looked_at + AT_ONCE);
-                count.transitions += sight.transitions;
-                count.beyond += sight.beyond;
-                count.states = u64::from(ways.len());
-                count.frontier = u64::from(ways.len() - looked_at);
-                if let Some((from, choice, what)) = sight.broken {
+                expanded = end.min(expanded + CHUNK_STATES);
+                count.transitions += expansion.transitions;
+                count.beyond += expansion.beyond;
+                count.states = u64::from(paths.len());
+                count.frontier = u64::from(paths.len() - expanded);
+                if let Some((from, choice, what)) = expansion.violation {
                     count.depth += 1;
                     return (
                         count,
-                        End::Broken {
+                        End::Violation {
                             what,
-                            steps: steps(model, &[ways.to(from), vec![choice]].concat()),
+                            steps: steps(model, &[paths.to(from), vec![choice]].concat()),
                         },
                     );
                 }
                 if count.states >= limits.states {
-                    return (count, End::Short("states"));
+                    return (count, End::LimitReached("states"));
                 }
             }
-            tell(&count);
+            on_progress(&count);
             if resident().is_some_and(|bytes| bytes > limits.bytes) {
-                return (count, End::Short("memory"));
+                return (count, End::LimitReached("memory"));
             }
         }
-        level = end..seen.read().expect("nobody panics writing").ways.len();
+        level = end..seen.read().expect("the lock is not poisoned").paths.len();
         count.depth += u32::from(!level.is_empty());
         count.widest = count.widest.max(level.len() as u64);
     }
-    (count, End::Whole)
+    (count, End::Complete)
 }
 
 /// A state on a path, with its number and its choices.
-struct Stop<M: Model> {
+struct PathEntry<M: Model> {
     number: u32,
     state: M::State,
     choices: Vec<M::Choice>,
 }
 
 /// Moves between states by replaying their paths.
-struct Walker<'a, M: Model> {
+struct Cursor<'a, M: Model> {
     model: &'a M,
     /// The path from the start to the current state, one entry for each depth.
-    way: Vec<Stop<M>>,
+    path: Vec<PathEntry<M>>,
 }
 
-impl<'a, M: Model> Walker<'a, M> {
+impl<'a, M: Model> Cursor<'a, M> {
     fn new(model: &'a M) -> Self {
         let state = model.start();
-        Self { model, way: vec![Stop { number: 0, choices: model.choices(&state), state }] }
+        Self { model, path: vec![PathEntry { number: 0, choices: model.choices(&state), state }] }
     }
 
     /// Backtracks to where the target's path diverges from the current one, and continues from
     /// there.
-    fn go_to(&mut self, mut number: u32, mut depth: usize, ways: &Ways) -> &Stop<M> {
+    fn go_to(&mut self, mut number: u32, mut depth: usize, paths: &Paths) -> &PathEntry<M> {
         let mut ahead = Vec::new();
-        while self.way.get(depth).is_none_or(|stop| stop.number != number) {
-            let (from, choice) = ways.0[number as usize];
+        while self.path.get(depth).is_none_or(|entry| entry.number != number) {
+            let (from, choice) = paths.0[number as usize];
             ahead.push((number, usize::from(choice)));
             (number, depth) = (from, depth - 1);
         }
-        self.way.truncate(depth + 1);
+        self.path.truncate(depth + 1);
         for (number, choice) in ahead.into_iter().rev() {
-            let here = &self.way[depth];
-            let Taken::To(state) = self.model.take(&here.state, &here.choices[choice]) else {
-                panic!("a way leads where it led before")
+            let here = &self.path[depth];
+            let Transition::To(state) = self.model.apply(&here.state, &here.choices[choice]) else {
+                panic!("replaying a path is deterministic")
             };
-            self.way.push(Stop { number, choices: self.model.choices(&state), state });
+            self.path.push(PathEntry { number, choices: self.model.choices(&state), state });
             depth += 1;
         }
-        &self.way[depth]
+        &self.path[depth]
     }
 
-    fn look_at(&mut self, part: &Part, seen: &Seen) -> Sight {
-        let (model, mut sight) = (self.model, Sight::default());
-        for number in part.states.clone() {
-            let here = self.go_to(number, part.depth as usize, &seen.ways);
+    fn expand(&mut self, chunk: &Chunk, seen: &Seen) -> Expansion {
+        let (model, mut expansion) = (self.model, Expansion::default());
+        for number in chunk.states.clone() {
+            let here = self.go_to(number, chunk.depth as usize, &seen.paths);
             for (at, choice) in here.choices.iter().enumerate() {
-                sight.transitions += 1;
-                match model.take(&here.state, choice) {
-                    Taken::Beyond => sight.beyond += 1,
-                    Taken::Broken(what) => {
-                        return Sight { broken: Some((number, at, what)), ..sight };
+                expansion.transitions += 1;
+                match model.apply(&here.state, choice) {
+                    Transition::OutOfBounds => expansion.beyond += 1,
+                    Transition::Violation(what) => {
+                        return Expansion { violation: Some((number, at, what)), ..expansion };
                     }
-                    Taken::To(state) => {
+                    Transition::To(state) => {
                         let key = model.key(&state);
                         if !seen.keys.contains(&key) {
-                            sight.new.push((number, at, key));
+                            expansion.new.push((number, at, key));
                         }
                     }
                 }
             }
         }
-        sight
+        expansion
     }
 }
 
 /// Describes a path.
-fn steps<M: Model>(model: &M, way: &[usize]) -> Vec<String> {
+fn steps<M: Model>(model: &M, path: &[usize]) -> Vec<String> {
     let mut state = model.start();
     let mut steps = Vec::new();
-    for at in way {
+    for at in path {
         let choice = &model.choices(&state)[*at];
-        let told = model.tell(&state, choice);
-        let Taken::To(next) = model.take(&state, choice) else {
-            return [steps, vec![told]].concat();
+        let description = model.describe(&state, choice);
+        let Transition::To(next) = model.apply(&state, choice) else {
+            return [steps, vec![description]].concat();
         };
-        steps.push(format!("{told}\n{}", model.show(&next)));
+        steps.push(format!("{description}\n{}", model.show(&next)));
         state = next;
     }
     steps
@@ -347,11 +347,11 @@ mod tests {
             vec![false, true]
         }
 
-        fn take(&self, (a, b): &(u32, u32), choice: &bool) -> Taken<(u32, u32)> {
+        fn apply(&self, (a, b): &(u32, u32), choice: &bool) -> Transition<(u32, u32)> {
             match if *choice { (a + 1, *b) } else { (*a, b + 1) } {
-                (2, 3) if self.bad => Taken::Broken("2 and 3".to_owned()),
-                (a, b) if a > 3 || b > 3 => Taken::Beyond,
-                state => Taken::To(state),
+                (2, 3) if self.bad => Transition::Violation("2 and 3".to_owned()),
+                (a, b) if a > 3 || b > 3 => Transition::OutOfBounds,
+                state => Transition::To(state),
             }
         }
 
@@ -359,7 +359,7 @@ mod tests {
             u128::from(a * 16 + b)
         }
 
-        fn tell(&self, _: &(u32, u32), choice: &bool) -> String {
+        fn describe(&self, _: &(u32, u32), choice: &bool) -> String {
             if *choice { "a".to_owned() } else { "b".to_owned() }
         }
 
@@ -371,9 +371,9 @@ mod tests {
     const NO_LIMIT: Limits = Limits { states: u64::MAX, bytes: u64::MAX };
 
     #[test]
-    fn each_state_is_looked_at_once() {
+    fn each_state_is_expanded_once() {
         let (count, end) = explore(&Counters { bad: false }, NO_LIMIT, |_| {});
-        assert_eq!(end, End::Whole);
+        assert_eq!(end, End::Complete);
         assert_eq!(
             count,
             Count { states: 16, transitions: 32, beyond: 8, depth: 6, frontier: 0, widest: 4 }
@@ -381,9 +381,9 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_way_is_told() {
+    fn a_violation_has_the_shortest_path() {
         let (_, end) = explore(&Counters { bad: true }, NO_LIMIT, |_| {});
-        let End::Broken { what, steps } = end else { panic!("it is found") };
+        let End::Violation { what, steps } = end else { panic!("expected a violation") };
         assert_eq!((what.as_str(), steps.len()), ("2 and 3", 5));
     }
 
@@ -403,15 +403,15 @@ mod tests {
             vec![0, 1]
         }
 
-        fn take(&self, state: &u32, choice: &u32) -> Taken<u32> {
-            Some(2 * state + choice).filter(|next| *next < 100_000).map_or(Taken::Beyond, Taken::To)
+        fn apply(&self, state: &u32, choice: &u32) -> Transition<u32> {
+            Some(2 * state + choice).filter(|next| *next < 100_000).map_or(Transition::OutOfBounds, Transition::To)
         }
 
         fn key(&self, state: &u32) -> u128 {
             crate::canon::digest(state)
         }
 
-        fn tell(&self, _: &u32, choice: &u32) -> String {
+        fn describe(&self, _: &u32, choice: &u32) -> String {
             choice.to_string()
         }
 
@@ -421,9 +421,9 @@ mod tests {
     }
 
     #[test]
-    fn states_are_found_again_by_their_ways_whoever_looks_at_them() {
+    fn any_worker_can_replay_the_path_of_a_state() {
         let (count, end) = explore(&Tree, NO_LIMIT, |_| {});
-        assert_eq!(end, End::Whole);
+        assert_eq!(end, End::Complete);
         assert_eq!(
             count,
             Count {
@@ -438,10 +438,10 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_ends_it() {
+    fn state_limit_stops_the_exploration() {
         let (count, end) =
             explore(&Counters { bad: false }, Limits { states: 5, ..NO_LIMIT }, |_| {});
-        assert_eq!(end, End::Short("states"));
+        assert_eq!(end, End::LimitReached("states"));
         assert!(count.frontier > 0);
     }
 }

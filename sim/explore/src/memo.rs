@@ -4,7 +4,7 @@
 //! already taken in another global state. A machine is deterministic, so its next state and effects
 //! are looked up, and it is neither copied nor canonicalized again.
 
-use super::canon::{self, Digest, Form, Take};
+use super::canon::{self, Digest, Form, Treatment};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
 use std::any::{Any, TypeId};
@@ -19,26 +19,26 @@ pub(super) trait Machine: Clone + Debug {
     type Effect;
 
     /// How many of its states are cached, by all threads together.
-    const KEPT: usize;
+    const CACHE_CAPACITY: usize;
 
     /// Replaces its random number generator.
-    fn draw_from(&mut self, rng: Rng);
+    fn set_rng(&mut self, rng: Rng);
 
     /// Its next effect.
     fn effect(&mut self) -> Option<Self::Effect>;
 
     /// How the words of its `Debug` output are canonicalized.
-    fn take(word: &str) -> Take;
+    fn treatment(word: &str) -> Treatment;
 }
 
 /// Every step uses the same random numbers, so that equal states have equal futures. They decide
 /// only the spacing of a node's own timers.
-pub(super) fn chance() -> Rng {
+pub(super) fn fixed_rng() -> Rng {
     rng::stream(0, "model")
 }
 
 /// One state of a machine, at one instant.
-struct Known<M> {
+struct Snapshot<M> {
     machine: M,
     /// The digest of the whole state, with its ids and counters unchanged.
     identity: u128,
@@ -47,25 +47,25 @@ struct Known<M> {
 
 /// The result of a step.
 pub(super) struct Step<M: Machine> {
-    to: Rc<Known<M>>,
+    to: Rc<Snapshot<M>>,
     pub(super) effects: Vec<M::Effect>,
-    answer: Box<dyn Any>,
+    output: Box<dyn Any>,
 }
 
 /// A cache of recently used entries. When new entries fill half of its capacity, the rest are
 /// evicted.
-struct Lately<T> {
+struct RecentCache<T> {
     new: canon::ByDigest<Rc<T>>,
     old: canon::ByDigest<Rc<T>>,
 }
 
-impl<T> Default for Lately<T> {
+impl<T> Default for RecentCache<T> {
     fn default() -> Self {
         Self { new: canon::ByDigest::default(), old: canon::ByDigest::default() }
     }
 }
 
-impl<T> Lately<T> {
+impl<T> RecentCache<T> {
     fn get(&mut self, key: u128) -> Option<Rc<T>> {
         self.new.get(&key).cloned().or_else(|| {
             let value = self.old.remove(&key)?;
@@ -79,31 +79,31 @@ impl<T> Lately<T> {
     }
 }
 
-struct Memory<M: Machine> {
-    known: Lately<Known<M>>,
-    steps: Lately<Step<M>>,
+struct Cache<M: Machine> {
+    snapshot: RecentCache<Snapshot<M>>,
+    steps: RecentCache<Step<M>>,
     /// How many states were created since the last eviction, and the limit.
-    made: usize,
-    room: usize,
+    created: usize,
+    capacity: usize,
     /// A buffer for a machine's `Debug` output.
     text: String,
 }
 
-impl<M: Machine> Memory<M> {
-    fn know(&mut self, machine: M, now: Instant) -> Rc<Known<M>> {
+impl<M: Machine> Cache<M> {
+    fn intern(&mut self, machine: M, now: Instant) -> Rc<Snapshot<M>> {
         canon::write(&machine, &mut self.text);
         let identity = canon::digest(&(&self.text, now));
-        self.known.get(identity).unwrap_or_else(|| {
-            self.made += 1;
-            if self.made > self.room {
-                self.made = 0;
-                self.known.age();
+        self.snapshot.get(identity).unwrap_or_else(|| {
+            self.created += 1;
+            if self.created > self.capacity {
+                self.created = 0;
+                self.snapshot.age();
                 self.steps.age();
             }
-            let known =
-                Rc::new(Known { machine, identity, form: canon::form(&self.text, now.0, M::take) });
-            self.known.new.insert(identity, Rc::clone(&known));
-            known
+            let snapshot =
+                Rc::new(Snapshot { machine, identity, form: canon::form(&self.text, now.0, M::treatment) });
+            self.snapshot.new.insert(identity, Rc::clone(&snapshot));
+            snapshot
         })
     }
 }
@@ -111,57 +111,57 @@ impl<M: Machine> Memory<M> {
 /// The current state of a machine. Clones share the cache.
 #[derive(Clone)]
 pub(super) struct Memo<M: Machine> {
-    known: Rc<Known<M>>,
-    memory: Rc<RefCell<Memory<M>>>,
+    snapshot: Rc<Snapshot<M>>,
+    cache: Rc<RefCell<Cache<M>>>,
 }
 
 impl<M: Machine> Memo<M> {
     pub(super) fn new(machine: M, now: Instant) -> Self {
-        let room = M::KEPT / super::explore::workers();
-        let mut memory = Memory {
-            known: Lately::default(),
-            steps: Lately::default(),
-            made: 0,
-            room,
+        let capacity = M::CACHE_CAPACITY / super::explore::workers();
+        let mut cache = Cache {
+            snapshot: RecentCache::default(),
+            steps: RecentCache::default(),
+            created: 0,
+            capacity,
             text: String::new(),
         };
-        Self { known: memory.know(machine, now), memory: Rc::new(RefCell::new(memory)) }
+        Self { snapshot: cache.intern(machine, now), cache: Rc::new(RefCell::new(cache)) }
     }
 
     /// Replaces the machine.
     pub(super) fn replace(&mut self, machine: M, now: Instant) {
-        self.known = self.memory.borrow_mut().know(machine, now);
+        self.snapshot = self.cache.borrow_mut().intern(machine, now);
     }
 
     /// Its canonical form at the instant of its last step.
     pub(super) fn form(&self) -> &Form {
-        &self.known.form
+        &self.snapshot.form
     }
 
-    /// Takes one step, and returns its result and its other outputs. `act` is not a closure, so it
-    /// can depend only on `what`.
-    pub(super) fn tell<A: Hash, T: Copy + 'static>(
+    /// Takes one step, and returns its result and its other outputs. `function` is not a closure, so it
+    /// can depend only on `input`.
+    pub(super) fn step<A: Hash, T: Copy + 'static>(
         &mut self,
         now: Instant,
-        what: &A,
-        act: fn(&mut M, Instant, &A) -> T,
+        input: &A,
+        function: fn(&mut M, Instant, &A) -> T,
     ) -> (T, Rc<Step<M>>) {
         let mut digest = Digest::default();
-        (self.known.identity, now, act as usize, TypeId::of::<T>(), what).hash(&mut digest);
+        (self.snapshot.identity, now, function as usize, TypeId::of::<T>(), input).hash(&mut digest);
         let key = digest.end();
-        let remembered = self.memory.borrow_mut().steps.get(key);
-        let step = remembered.unwrap_or_else(|| {
-            let mut machine = self.known.machine.clone();
-            machine.draw_from(chance());
-            let answer = Box::new(act(&mut machine, now, what));
+        let cached = self.cache.borrow_mut().steps.get(key);
+        let step = cached.unwrap_or_else(|| {
+            let mut machine = self.snapshot.machine.clone();
+            machine.set_rng(fixed_rng());
+            let output = Box::new(function(&mut machine, now, input));
             let effects = std::iter::from_fn(|| machine.effect()).collect();
-            let mut memory = self.memory.borrow_mut();
-            let step = Rc::new(Step { to: memory.know(machine, now), effects, answer });
-            memory.steps.new.insert(key, Rc::clone(&step));
+            let mut cache = self.cache.borrow_mut();
+            let step = Rc::new(Step { to: cache.intern(machine, now), effects, output });
+            cache.steps.new.insert(key, Rc::clone(&step));
             step
         });
-        self.known = Rc::clone(&step.to);
-        (*step.answer.downcast_ref().expect("its type is part of the key"), step)
+        self.snapshot = Rc::clone(&step.to);
+        (*step.output.downcast_ref().expect("its type is part of the key"), step)
     }
 }
 
@@ -169,7 +169,7 @@ impl<M: Machine> Deref for Memo<M> {
     type Target = M;
 
     fn deref(&self) -> &M {
-        &self.known.machine
+        &self.snapshot.machine
     }
 }
 
@@ -185,28 +185,28 @@ mod tests {
     #[derive(Clone, Debug, Default)]
     struct Sum {
         sum: u64,
-        untold: Option<u64>,
+        pending: Option<u64>,
     }
 
     impl Machine for Sum {
         type Effect = u64;
-        const KEPT: usize = 1 << 12;
+        const CACHE_CAPACITY: usize = 1 << 12;
 
-        fn draw_from(&mut self, _: Rng) {}
+        fn set_rng(&mut self, _: Rng) {}
 
         fn effect(&mut self) -> Option<u64> {
-            self.untold.take()
+            self.pending.take()
         }
 
-        fn take(_: &str) -> Take {
-            Take::Plain
+        fn treatment(_: &str) -> Treatment {
+            Treatment::Plain
         }
     }
 
     fn add(sum: &mut Sum, now: Instant, more: &u64) -> u64 {
         STEPS.set(STEPS.get() + 1);
         sum.sum += more + now.0;
-        sum.untold = Some(*more);
+        sum.pending = Some(*more);
         sum.sum
     }
 
@@ -214,33 +214,33 @@ mod tests {
         let mut memo = start.clone();
         steps
             .iter()
-            .for_each(|more| assert_eq!(memo.tell(Instant(0), more, add).1.effects, [*more]));
+            .for_each(|more| assert_eq!(memo.step(Instant(0), more, add).1.effects, [*more]));
         memo
     }
 
     #[test]
-    fn a_step_is_taken_once_by_whatever_way_its_state_was_reached() {
+    fn a_step_is_computed_once_for_all_paths_to_its_state() {
         let start = Memo::new(Sum::default(), Instant(0));
         assert_eq!((after(&start, &[1, 2, 7]).sum, STEPS.get()), (10, 3));
         assert_eq!((after(&start, &[2, 1, 7]).sum, STEPS.get()), (10, 5));
     }
 
     #[test]
-    fn another_instant_or_another_act_is_another_step() {
+    fn time_and_function_are_part_of_the_cache_key() {
         let start = Memo::new(Sum::default(), Instant(0));
-        assert_eq!(start.clone().tell(Instant(0), &3, add).0, 3);
-        assert_eq!(start.clone().tell(Instant(1), &3, add).0, 4);
-        assert_eq!(start.clone().tell(Instant(0), &3, |sum, _, times: &u64| sum.sum * times).0, 0);
+        assert_eq!(start.clone().step(Instant(0), &3, add).0, 3);
+        assert_eq!(start.clone().step(Instant(1), &3, add).0, 4);
+        assert_eq!(start.clone().step(Instant(0), &3, |sum, _, times: &u64| sum.sum * times).0, 0);
     }
 
     #[test]
-    fn what_was_not_used_for_long_goes_and_is_made_again() {
+    fn evicted_states_are_recomputed() {
         let start = Memo::new(Sum::default(), Instant(0));
-        let many = vec![1; 3 * Sum::KEPT];
+        let many = vec![1; 3 * Sum::CACHE_CAPACITY];
         after(&start, &many);
-        let memory = start.memory.borrow();
-        assert!(memory.known.new.len() + memory.known.old.len() <= 2 * (Sum::KEPT + 1));
-        drop(memory);
+        let cache = start.cache.borrow();
+        assert!(cache.snapshot.new.len() + cache.snapshot.old.len() <= 2 * (Sum::CACHE_CAPACITY + 1));
+        drop(cache);
         assert_eq!(after(&start, &many).sum, many.len() as u64);
     }
 }

@@ -12,10 +12,10 @@ mod net;
 mod node;
 mod script;
 mod step;
-mod truth;
+mod history;
 
 use super::canon::Digest;
-use super::explore::{Model, Taken};
+use super::explore::{Model, Transition};
 use crate::show;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::BrokerId;
@@ -26,7 +26,7 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use truth::Truth;
+use history::History;
 
 const BROKERS: usize = 3;
 /// The controller's node index.
@@ -66,7 +66,7 @@ impl fmt::Display for Bounds {
 
 impl Bounds {
     /// Bounds that take about a second to explore.
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         flight: 3,
         timers: 0,
         crashes: 0,
@@ -80,7 +80,7 @@ impl Bounds {
 
 /// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Left {
+struct Budget {
     timers: u8,
     crashes: u8,
     losses: u8,
@@ -96,8 +96,8 @@ pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
     script: Rc<Script>,
-    truth: Rc<Truth>,
-    left: Left,
+    history: Rc<History>,
+    budget: Budget,
     /// A bit set of the brokers that the current step has touched.
     touched: u32,
     /// The number and offset of each acknowledged record.
@@ -112,7 +112,7 @@ pub enum Choice {
     /// A message is lost with its connection.
     Lose(usize),
     /// A broker reads one more batch of the metadata.
-    Inform(usize),
+    ApplyMetadata(usize),
     /// The store has synced a broker's log.
     Synced(usize),
     /// A client sends a record to a broker that considers itself the leader.
@@ -122,7 +122,7 @@ pub enum Choice {
         /// The new leader.
         leader: BrokerId,
         /// Whether the former leader stays in sync.
-        keeps: bool,
+        keeps_former_leader: bool,
     },
     /// The controller removes a follower from the ISR.
     Shrink(BrokerId),
@@ -148,52 +148,52 @@ impl State {
         match choice {
             Choice::Deliver(at) => {
                 let message = self.net.remove(at);
-                self.arrive(&message)?;
+                self.deliver(&message)?;
             }
             Choice::Lose(at) => {
-                self.left.losses -= 1;
+                self.budget.losses -= 1;
                 let message = self.net.remove(at);
                 self.lose(&message)?;
             }
-            Choice::Inform(i) => self.inform(i)?,
+            Choice::ApplyMetadata(i) => self.apply_metadata(i)?,
             Choice::Synced(i) => {
                 if let Some(input) = self.node(i).sync() {
                     self.feed(i, input)?;
                 }
             }
             Choice::Write(i) => {
-                self.left.writes -= 1;
-                let number = self.left.writes;
+                self.budget.writes -= 1;
+                let number = self.budget.writes;
                 self.produce(i, number)?;
             }
-            Choice::Elect { leader, keeps } => {
-                self.left.elections -= 1;
-                Rc::make_mut(&mut self.script).elect(leader, keeps);
+            Choice::Elect { leader, keeps_former_leader } => {
+                self.budget.elections -= 1;
+                Rc::make_mut(&mut self.script).elect(leader, keeps_former_leader);
             }
             Choice::Shrink(follower) => {
-                self.left.shrinks -= 1;
+                self.budget.shrinks -= 1;
                 Rc::make_mut(&mut self.script).shrink(follower);
             }
             Choice::Tick(i) => {
-                self.left.timers -= 1;
-                self.pass(i)?;
+                self.budget.timers -= 1;
+                self.fire_timer(i)?;
             }
             Choice::Crash { node, kept } => {
-                self.left.crashes -= 1;
+                self.budget.crashes -= 1;
                 self.crash(node, kept)?;
             }
         }
-        self.judge()
+        self.check_invariants()
     }
 
     /// Completes everything in progress, in any order.
     fn settle(&mut self) -> Verdict {
         loop {
-            if let Some(i) = (0..BROKERS).find(|i| self.lags(*i)) {
-                self.inform(i)?;
+            if let Some(i) = (0..BROKERS).find(|i| self.has_metadata_lag(*i)) {
+                self.apply_metadata(i)?;
             } else if !self.net.is_empty() {
                 let message = self.net.remove(0);
-                self.arrive(&message)?;
+                self.deliver(&message)?;
             } else if let Some(i) = (0..BROKERS).find(|i| !self.nodes[*i].syncs.is_empty()) {
                 self.step(Choice::Synced(i))?;
             } else {
@@ -202,13 +202,13 @@ impl State {
         }
     }
 
-    fn begin(left: Left) -> Result<Self, String> {
+    fn begin(budget: Budget) -> Result<Self, String> {
         let mut state = Self {
             nodes: (0..BROKERS).map(|i| Rc::new(Node::new(i))).collect(),
             net: Vec::new(),
             script: Rc::new(Script::new()),
-            truth: Rc::new(Truth::new()),
-            left: Left { retries: u8::MAX, ..left },
+            history: Rc::new(History::new()),
+            budget: Budget { retries: u8::MAX, ..budget },
             touched: 0,
             acknowledged: Vec::new(),
         };
@@ -217,7 +217,7 @@ impl State {
         }
         Rc::make_mut(&mut state.script).create((0..BROKERS).map(directory).collect());
         state.settle()?;
-        Ok(Self { left, ..state })
+        Ok(Self { budget, ..state })
     }
 }
 
@@ -230,33 +230,33 @@ impl Model for PartitionModel {
     fn start(&self) -> State {
         let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } =
             self.bounds;
-        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries })
-            .expect("nothing goes wrong at the start")
+        State::begin(Budget { timers, crashes, losses, writes, elections, shrinks, retries })
+            .expect("the initial state is valid")
     }
 
     fn choices(&self, state: &State) -> Vec<Choice> {
         let mut all = Vec::new();
-        let (left, script) = (&state.left, &state.script);
+        let (budget, script) = (&state.budget, &state.script);
         for (at, message) in state.net.iter().enumerate() {
             all.push(Choice::Deliver(at));
-            if left.losses > 0 && message.call.is_some() {
+            if budget.losses > 0 && message.call.is_some() {
                 all.push(Choice::Lose(at));
             }
         }
         for (i, node) in state.nodes.iter().enumerate() {
-            if state.lags(i) {
-                all.push(Choice::Inform(i));
+            if state.has_metadata_lag(i) {
+                all.push(Choice::ApplyMetadata(i));
             }
             if !node.syncs.is_empty() {
                 all.push(Choice::Synced(i));
             }
-            if left.writes > 0 && state.leads(i) {
+            if budget.writes > 0 && state.considers_itself_leader(i) {
                 all.push(Choice::Write(i));
             }
-            if left.timers > 0 {
+            if budget.timers > 0 {
                 all.push(Choice::Tick(i));
             }
-            if left.crashes > 0
+            if budget.crashes > 0
                 && let Some(log) = node.log()
             {
                 all.push(Choice::Crash { node: i, kept: log.synced });
@@ -266,27 +266,27 @@ impl Model for PartitionModel {
             }
         }
         for member in script.isr.iter().copied().filter(|member| *member != script.leader) {
-            if left.elections > 0 {
-                all.extend([true, false].map(|keeps| Choice::Elect { leader: member, keeps }));
+            if budget.elections > 0 {
+                all.extend([true, false].map(|keeps_former_leader| Choice::Elect { leader: member, keeps_former_leader }));
             }
-            if left.shrinks > 0 {
+            if budget.shrinks > 0 {
                 all.push(Choice::Shrink(member));
             }
         }
         all
     }
 
-    fn take(&self, state: &State, choice: &Choice) -> Taken<State> {
+    fn apply(&self, state: &State, choice: &Choice) -> Transition<State> {
         let mut next = State { touched: 0, ..state.clone() };
         match catch_unwind(AssertUnwindSafe(|| next.step(*choice))) {
             Ok(Ok(())) => {}
-            Ok(Err(what)) => return Taken::Broken(what),
-            Err(panic) => return Taken::Broken(super::words_of(&*panic)),
+            Ok(Err(what)) => return Transition::Violation(what),
+            Err(panic) => return Transition::Violation(super::panic_message(&*panic)),
         }
         if next.net.len() > self.bounds.flight {
-            return Taken::Beyond;
+            return Transition::OutOfBounds;
         }
-        Taken::To(next)
+        Transition::To(next)
     }
 
     fn key(&self, state: &State) -> u128 {
@@ -299,22 +299,22 @@ impl Model for PartitionModel {
         for batch in &state.script.log {
             digest.word(batch.header().crc.into());
         }
-        (&*state.truth, state.left).hash(&mut digest);
+        (&*state.history, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn tell(&self, state: &State, choice: &Choice) -> String {
+    fn describe(&self, state: &State, choice: &Choice) -> String {
         match *choice {
-            Choice::Deliver(at) => format!("deliver   {}", state.net[at].tell()),
-            Choice::Lose(at) => format!("drop      {}", state.net[at].tell()),
-            Choice::Inform(i) => format!("metadata  node {} applies the next update", i + 1),
+            Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
+            Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),
+            Choice::ApplyMetadata(i) => format!("metadata  node {} applies the next update", i + 1),
             Choice::Synced(i) => format!("flush     node {}", i + 1),
             Choice::Write(i) => format!("produce   to node {}", i + 1),
-            Choice::Elect { leader, keeps } => {
+            Choice::Elect { leader, keeps_former_leader } => {
                 format!(
                     "elect     node {leader}; node {} {}",
                     state.script.leader,
-                    if keeps { "stays in the ISR" } else { "leaves the ISR" }
+                    if keeps_former_leader { "stays in the ISR" } else { "leaves the ISR" }
                 )
             }
             Choice::Shrink(follower) => format!("shrink    node {follower} leaves the ISR"),

@@ -10,8 +10,8 @@ use std::rc::Rc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Body {
-    Ask { version: i16, body: Request },
-    Answer(Response),
+    Request { version: i16, body: Request },
+    Response(Response),
 }
 
 /// One message. The controller's index follows those of the brokers.
@@ -35,8 +35,8 @@ impl Message {
     /// The node that made the call.
     pub(super) fn caller(&self) -> usize {
         match self.body {
-            Body::Ask { .. } => self.from,
-            Body::Answer(_) => self.to,
+            Body::Request { .. } => self.from,
+            Body::Response(_) => self.to,
         }
     }
 
@@ -46,16 +46,16 @@ impl Message {
         digest.wide(self.digest);
         let node = &nodes[self.caller()];
         self.call
-            .filter(|(life, _)| *life == node.life)
+            .filter(|(incarnation, _)| *incarnation == node.incarnation)
             .and_then(|(_, call)| node.rank(call))
             .hash(&mut digest);
         digest.end()
     }
 
     /// Describes the message.
-    pub(super) fn tell(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let what = match &self.body {
-            Body::Ask { body: Request::Fetch(fetch), .. } => {
+            Body::Request { body: Request::Fetch(fetch), .. } => {
                 let of = fetch.topics.iter().flat_map(|topic| &topic.partitions).next();
                 let of = of.map(|it| {
                     format!(
@@ -65,8 +65,8 @@ impl Message {
                 });
                 format!("Fetch {}", of.unwrap_or_default())
             }
-            Body::Ask { body: Request::AlterPartition(ask), .. } => {
-                let isr = ask
+            Body::Request { body: Request::AlterPartition(request), .. } => {
+                let isr = request
                     .topics
                     .iter()
                     .flat_map(|topic| &topic.partitions)
@@ -76,8 +76,8 @@ impl Message {
                     show::list(isr.map(|member| member.broker_id))
                 )
             }
-            Body::Ask { body, .. } => body.api().name().to_owned(),
-            Body::Answer(Response::Fetch(fetch)) => {
+            Body::Request { body, .. } => body.api().name().to_owned(),
+            Body::Response(Response::Fetch(fetch)) => {
                 let of = fetch.responses.iter().flat_map(|topic| &topic.partitions).next();
                 let of = of.map(|it| {
                     let bytes = it.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
@@ -93,7 +93,7 @@ impl Message {
                 });
                 format!("Fetch response: {}", of.unwrap_or_default())
             }
-            Body::Answer(body) => format!("{} response", body.api().name()),
+            Body::Response(body) => format!("{} response", body.api().name()),
         };
         format!("{} -> {}: {what}", self.from + 1, self.to + 1)
     }

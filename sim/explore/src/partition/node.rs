@@ -1,7 +1,7 @@
 //! One complete broker of the model, on an in-memory store. The only store operations that take
 //! time are syncs of the partition's log.
 
-use crate::canon::{Digest, Take, Word};
+use crate::canon::{Digest, Treatment, Word};
 use crate::memo::{Machine, Memo};
 use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
@@ -28,22 +28,22 @@ pub(super) const CLIENT: ConnId = ConnId(1);
 /// The first connection id for requests from brokers, which add their index.
 const PEERS: u64 = 10;
 /// The first connection id for requests that their senders have abandoned.
-const GHOSTS: u64 = 20;
+const ABANDONED: u64 = 20;
 
 pub(super) fn peer(i: usize) -> ConnId {
     ConnId(PEERS + i as u64)
 }
 
-pub(super) fn ghost(i: usize) -> ConnId {
-    ConnId(GHOSTS + i as u64)
+pub(super) fn abandoned(i: usize) -> ConnId {
+    ConnId(ABANDONED + i as u64)
 }
 
 pub(super) fn id(i: usize) -> BrokerId {
-    BrokerId(i32::try_from(i + 1).expect("few"))
+    BrokerId(i32::try_from(i + 1).expect("the model is small"))
 }
 
 pub(super) fn directory(i: usize) -> Uuid {
-    Uuid([u8::try_from(i + 1).expect("few"); 16])
+    Uuid([u8::try_from(i + 1).expect("the model is small"); 16])
 }
 
 /// A log, as a list of batches.
@@ -86,7 +86,7 @@ pub(super) struct Node {
     pub(super) broker: Memo<Broker>,
     /// Each node has its own clock, which advances only by a choice.
     pub(super) clock: Instant,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     logs: SortedMap<LogId, Rc<Log>>,
     saved: Rc<BTreeMap<String, Bytes>>,
     /// Syncs of the partition's log in progress, and how many batches each covers.
@@ -96,7 +96,7 @@ pub(super) struct Node {
     /// Its metadata fetch in flight, and the fetch offset.
     pub(super) metadata: Option<(CallId, Offset)>,
     /// Calls of other nodes that it has yet to answer, each with the caller and its incarnation.
-    pub(super) owed: SortedMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
+    pub(super) unanswered: SortedMap<(ConnId, CorrelationId), (usize, u64, CallId)>,
     /// Its last high watermark in this incarnation.
     pub(super) high: Offset,
     /// The cached canonical form. Any change to the node must clear it.
@@ -119,27 +119,27 @@ fn config(i: usize) -> BrokerConfig {
         security: 0,
     };
     let dir = LogDir { path: "/data".to_owned(), id: directory(i) };
-    BrokerConfig::new(id(i), "model", vec![endpoint], vec![dir], fixed).expect("valid")
+    BrokerConfig::new(id(i), "model", vec![endpoint], vec![dir], fixed).expect("the config is valid")
 }
 
-fn born(i: usize, life: u64, dirs: Vec<FoundDir>) -> Broker {
-    let config = Config::of(config(i), DIR, &dirs).expect("valid");
+fn start_process(i: usize, incarnation: u64, dirs: Vec<FoundDir>) -> Broker {
+    let config = Config::of(config(i), DIR, &dirs).expect("the config is valid");
     // Each process has its own random id.
-    Broker::new(config, life * 8 + i as u64, RecoveredNode { dirs, ..Default::default() })
+    Broker::new(config, incarnation * 8 + i as u64, RecoveredNode { dirs, ..Default::default() })
 }
 
 impl Node {
     pub(super) fn new(i: usize) -> Self {
         Self {
-            broker: Memo::new(born(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]), Instant(1)),
+            broker: Memo::new(start_process(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]), Instant(1)),
             clock: Instant(1),
-            life: 0,
+            incarnation: 0,
             logs: SortedMap::new(),
             saved: Rc::default(),
             syncs: VecDeque::new(),
             open: SortedSet::new(),
             metadata: None,
-            owed: SortedMap::new(),
+            unanswered: SortedMap::new(),
             high: Offset::ZERO,
             form: OnceCell::new(),
         }
@@ -147,9 +147,9 @@ impl Node {
 
     /// Starts a new process on the same disk, with `kept` batches left in the partition's log.
     pub(super) fn restart(&mut self, i: usize, kept: usize) {
-        self.life += 1;
+        self.incarnation += 1;
         for log in self.logs.values_mut().map(Rc::make_mut) {
-            if is_timed(&log.name) {
+            if is_partition_log(&log.name) {
                 log.batches.truncate(kept);
             }
             log.synced = log.batches.len();
@@ -161,25 +161,25 @@ impl Node {
             state: Ok(log.recovered()),
         });
         self.broker.replace(
-            born(i, self.life, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]),
+            start_process(i, self.incarnation, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]),
             self.clock,
         );
         self.metadata = None;
         self.high = Offset::ZERO;
         self.syncs.clear();
         self.open.clear();
-        self.owed.clear();
+        self.unanswered.clear();
     }
 
     /// The inputs that notify a new process of its connections.
-    pub(super) fn openings(&self, count: usize) -> Vec<Input> {
-        let conns = [CLIENT].into_iter().chain((0..count).flat_map(|j| [peer(j), ghost(j)]));
-        conns.map(opening).collect()
+    pub(super) fn open_inputs(&self, count: usize) -> Vec<Input> {
+        let conns = [CLIENT].into_iter().chain((0..count).flat_map(|j| [peer(j), abandoned(j)]));
+        conns.map(open_input).collect()
     }
 
     /// The partition's log on the disk.
     pub(super) fn log(&self) -> Option<&Log> {
-        self.logs.values().map(Rc::as_ref).find(|log| is_timed(&log.name))
+        self.logs.values().map(Rc::as_ref).find(|log| is_partition_log(&log.name))
     }
 
     /// Executes a store operation. A sync of the partition's log completes later.
@@ -189,7 +189,7 @@ impl Node {
         op: StoreOp,
     ) -> Option<Result<Stored, StoreFault>> {
         if let StoreOp::Sync { log } = op
-            && let Some(held) = self.logs.get(&log).filter(|held| is_timed(&held.name))
+            && let Some(held) = self.logs.get(&log).filter(|held| is_partition_log(&held.name))
         {
             self.syncs.push_back((ticket, log, held.batches.len()));
             return None;
@@ -277,7 +277,7 @@ impl Node {
             segment: base,
             version: 0,
             position: base.0.unsigned_abs(),
-            len: u32::try_from(batches.len()).expect("few"),
+            len: u32::try_from(batches.len()).expect("the model is small"),
             checksum: 0,
         };
         Some(Located { region, first: base, next: last.header().next_offset() })
@@ -286,7 +286,7 @@ impl Node {
     /// The bytes of a region.
     pub(super) fn read(&self, region: &Region) -> Vec<Bytes> {
         let Some(log) = self.logs.get(&region.log) else { return Vec::new() };
-        let first = Offset(i64::try_from(region.position).expect("small"));
+        let first = Offset(i64::try_from(region.position).expect("the model is small"));
         log.inside(first, Offset(i64::MAX))
             .take(region.len as usize)
             .flat_map(Batch::pieces)
@@ -296,10 +296,10 @@ impl Node {
 
     /// The digest of its canonical form.
     pub(super) fn form(&self) -> u128 {
-        *self.form.get_or_init(|| self.form_anew())
+        *self.form.get_or_init(|| self.compute_form())
     }
 
-    fn form_anew(&self) -> u128 {
+    fn compute_form(&self) -> u128 {
         let mut digest = Digest::default();
         for word in self.broker.form() {
             match *word {
@@ -307,13 +307,13 @@ impl Node {
                 Word::Open(_, call) => self.rank(CallId(call)).hash(&mut digest),
             }
         }
-        for log in self.logs.values().filter(|log| is_timed(&log.name)) {
+        for log in self.logs.values().filter(|log| is_partition_log(&log.name)) {
             log.hash(&mut digest);
         }
         let syncs: Vec<usize> = self.syncs.iter().map(|(_, _, covered)| *covered).collect();
-        let owed: Vec<ConnId> = self.owed.keys().map(|(conn, _)| *conn).collect();
+        let unanswered: Vec<ConnId> = self.unanswered.keys().map(|(conn, _)| *conn).collect();
         let metadata = self.metadata.map(|(_, from)| from);
-        (&self.saved, syncs, owed, metadata, self.high).hash(&mut digest);
+        (&self.saved, syncs, unanswered, metadata, self.high).hash(&mut digest);
         digest.end()
     }
 
@@ -324,7 +324,7 @@ impl Node {
 }
 
 /// Whether a log is the partition's, whose syncs take time.
-fn is_timed(name: &str) -> bool {
+fn is_partition_log(name: &str) -> bool {
     name == "t-0"
 }
 
@@ -332,7 +332,7 @@ fn found(i: usize, logs: Vec<FoundLog>, saved: BTreeMap<String, Bytes>) -> Found
     FoundDir { dir: DIR, id: directory(i), clean: None, logs, saved }
 }
 
-pub(super) fn opening(conn: ConnId) -> Input {
+pub(super) fn open_input(conn: ConnId) -> Input {
     Input::Opened {
         conn,
         listener: ListenerId(0),
@@ -344,9 +344,9 @@ pub(super) fn opening(conn: ConnId) -> Input {
 impl Machine for Broker {
     type Effect = Effect;
     /// Each takes about 40 KiB.
-    const KEPT: usize = 16_000;
+    const CACHE_CAPACITY: usize = 16_000;
 
-    fn draw_from(&mut self, rng: Rng) {
+    fn set_rng(&mut self, rng: Rng) {
         self.reseed(rng);
     }
 
@@ -354,25 +354,25 @@ impl Machine for Broker {
         self.poll_effect()
     }
 
-    fn take(word: &str) -> Take {
+    fn treatment(word: &str) -> Treatment {
         match word {
             // The images follow from the applied offset, and there are no groups. The rest only
             // counts up or is the same on every node.
             "config" | "rng" | "now" | "images" | "groups" | "next_ticket" | "next_call"
-            | "correlation" | "next" | "caught_up_wall" => Take::Skip,
+            | "correlation" | "next" | "caught_up_wall" => Treatment::Skip,
             // Only compaction reads it.
-            "metadata_confirmed" => Take::Skip,
+            "metadata_confirmed" => Treatment::Skip,
             // Nothing expires in this model.
             "cluster_time" | "clocks" | "klamm_clock" | "write_times" | "uncertainty_ms" => {
-                Take::Skip
+                Treatment::Skip
             }
-            "Instant" => Take::Instant,
-            "CallId" => Take::Open(0),
-            "ConnId" => Take::Scope,
-            "seq" | "answered" => Take::Scoped,
-            "Ticket" => Take::Name(1),
-            "own" | "last_save" | "saved" | "number" => Take::Name(2),
-            _ => Take::Plain,
+            "Instant" => Treatment::Instant,
+            "CallId" => Treatment::Open(0),
+            "ConnId" => Treatment::Scope,
+            "seq" | "answered" => Treatment::Scoped,
+            "Ticket" => Treatment::Name(1),
+            "own" | "last_save" | "saved" | "number" => Treatment::Name(2),
+            _ => Treatment::Plain,
         }
     }
 }

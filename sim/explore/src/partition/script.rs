@@ -124,14 +124,14 @@ impl Script {
             self.append(&[registered]);
             return epoch;
         }
-        let leader = led.then(|| *self.isr.first().expect("somebody is in sync"));
-        self.move_on(leader);
+        let leader = led.then(|| *self.isr.first().expect("the ISR is not empty"));
+        self.bump_epochs(leader);
         let change = self.change(leader);
         self.append(&[registered, change]);
         epoch
     }
 
-    fn move_on(&mut self, leader: Option<BrokerId>) {
+    fn bump_epochs(&mut self, leader: Option<BrokerId>) {
         self.partition_epoch += 1;
         if let Some(leader) = leader {
             self.leader = leader;
@@ -139,12 +139,12 @@ impl Script {
         }
     }
 
-    /// Elects another ISR member. `keeps` is whether the former leader stays in the ISR.
-    pub(super) fn elect(&mut self, leader: BrokerId, keeps: bool) {
-        if !keeps {
+    /// Elects another ISR member. `keeps_former_leader` is whether the former leader stays in the ISR.
+    pub(super) fn elect(&mut self, leader: BrokerId, keeps_former_leader: bool) {
+        if !keeps_former_leader {
             self.isr.remove(&self.leader);
         }
-        self.move_on(Some(leader));
+        self.bump_epochs(Some(leader));
         let change = self.change(Some(leader));
         self.append(&[change]);
     }
@@ -152,35 +152,35 @@ impl Script {
     /// Removes a follower from the ISR.
     pub(super) fn shrink(&mut self, follower: BrokerId) {
         self.isr.remove(&follower);
-        self.move_on(None);
+        self.bump_epochs(None);
         let change = self.change(None);
         self.append(&[change]);
     }
 
     /// Handles a leader's request to change the ISR (KIP-497).
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
-        let judged = request.topics.iter().map(|topic| TopicResult {
+        let results = request.topics.iter().map(|topic| TopicResult {
             topic_id: topic.topic_id,
-            partitions: topic.partitions.iter().map(|ask| self.alter_one(request, ask)).collect(),
+            partitions: topic.partitions.iter().map(|partition| self.alter_one(request, partition)).collect(),
         });
-        let topics = judged.collect();
+        let topics = results.collect();
         AlterPartitionResponse { topics, ..Default::default() }
     }
 
     fn alter_one(
         &mut self,
         request: &AlterPartitionRequest,
-        ask: &PartitionData,
+        partition: &PartitionData,
     ) -> PartitionResult {
-        let code = self.judge(request, ask);
+        let code = self.validate(request, partition);
         if code.is_none() {
-            self.isr = ask.new_isr_with_epochs.iter().map(|member| member.broker_id).collect();
-            self.move_on(None);
+            self.isr = partition.new_isr_with_epochs.iter().map(|member| member.broker_id).collect();
+            self.bump_epochs(None);
             let change = self.change(None);
             self.append(&[change]);
         }
         PartitionResult {
-            partition_index: ask.partition_index,
+            partition_index: partition.partition_index,
             error_code: code,
             leader_id: self.leader,
             leader_epoch: self.leader_epoch,
@@ -190,20 +190,20 @@ impl Script {
         }
     }
 
-    fn judge(&self, request: &AlterPartitionRequest, ask: &PartitionData) -> ErrorCode {
+    fn validate(&self, request: &AlterPartitionRequest, partition: &PartitionData) -> ErrorCode {
         let is_registered = |id: BrokerId, epoch: i64| self.brokers.get(&id) == Some(&epoch);
         if !is_registered(request.broker_id, request.broker_epoch)
             || request.broker_id != self.leader
         {
             return ErrorCode::INVALID_REQUEST;
         }
-        if ask.leader_epoch != self.leader_epoch {
+        if partition.leader_epoch != self.leader_epoch {
             return ErrorCode::FENCED_LEADER_EPOCH;
         }
-        if ask.partition_epoch != self.partition_epoch {
+        if partition.partition_epoch != self.partition_epoch {
             return ErrorCode::INVALID_UPDATE_VERSION;
         }
-        if ask
+        if partition
             .new_isr_with_epochs
             .iter()
             .all(|member| is_registered(member.broker_id, member.broker_epoch))

@@ -1,7 +1,7 @@
 //! Executes a broker's effects and delivers its inputs.
 
 use super::net::{Body, Message};
-use super::node::{CLIENT, Node, ghost, id, opening, peer};
+use super::node::{CLIENT, Node, abandoned, id, open_input, peer};
 use super::script::{CONTROLLER_EPOCH, NAME, TOPIC, WALL};
 use super::{BROKERS, CONTROLLER, State};
 use crate::show;
@@ -27,7 +27,7 @@ use std::rc::Rc;
 
 /// These timers fire automatically as soon as they are next, while the bound allows. They are
 /// retries, whose timing does not matter.
-const FREE: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
+const RETRY_TIMERS: [&str; 2] = ["replica fetch backoff", "ISR change retry"];
 /// It repeats while a sync is outstanding, so it does not count towards the bound on timers.
 const HEALTH_CHECK: &str = "log directory health check";
 /// A new process is up within this many steps.
@@ -49,27 +49,27 @@ impl State {
         loop {
             while let Some((i, input)) = queue.pop_front() {
                 let node = self.node(i);
-                let ((), step) = node.broker.tell(node.clock, &input, |broker, at, input| {
+                let ((), step) = node.broker.step(node.clock, &input, |broker, at, input| {
                     broker.handle_input(Now { at, wall: WALL }, input.clone());
                     broker.check();
                 });
                 for effect in &step.effects {
-                    self.carry_out(i, effect.clone(), &mut queue)?;
+                    self.execute_effect(i, effect.clone(), &mut queue)?;
                 }
             }
             let Some((at, why)) = self.nodes[i].broker.deadline() else { return Ok(()) };
             if at > self.nodes[i].clock {
-                if !FREE.contains(&why) || self.left.retries == 0 {
+                if !RETRY_TIMERS.contains(&why) || self.budget.retries == 0 {
                     return Ok(());
                 }
-                self.left.retries -= 1;
+                self.budget.retries -= 1;
                 self.node(i).clock = at;
             }
             queue.push_back((i, Input::Tick));
         }
     }
 
-    fn carry_out(&mut self, i: usize, effect: Effect, queue: &mut Queue) -> Verdict {
+    fn execute_effect(&mut self, i: usize, effect: Effect, queue: &mut Queue) -> Verdict {
         match effect {
             Effect::Store { ticket, op } => {
                 let outcome = self.node(i).execute(ticket, op);
@@ -106,7 +106,7 @@ impl State {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "of all requests, those that a broker without clients has for its controller"
+        reason = "a broker without clients sends only these requests to the controller"
     )]
     fn call(
         &mut self,
@@ -119,27 +119,27 @@ impl State {
     ) -> Verdict {
         let node = self.node(i);
         node.open.insert(call);
-        let life = node.life;
+        let incarnation = node.incarnation;
         if to.0 > 0 && to.0 != 4 {
             let to = usize::try_from(to.0 - 1).expect("ids count from 1");
             self.net.push(Rc::new(Message::new(
                 i,
                 to,
-                Some((life, call)),
-                Body::Ask { version, body },
+                Some((incarnation, call)),
+                Body::Request { version, body },
             )));
             return Ok(());
         }
-        let answer = match body {
+        let response = match body {
             Request::Fetch(fetch) => {
-                let asked = fetch
+                let requested = fetch
                     .topics
                     .iter()
                     .flat_map(|topic| &topic.partitions)
                     .next()
                     .ok_or("a Fetch request has no partitions")?;
-                if asked.current_leader_epoch == CONTROLLER_EPOCH {
-                    self.node(i).metadata = Some((call, asked.fetch_offset));
+                if requested.current_leader_epoch == CONTROLLER_EPOCH {
+                    self.node(i).metadata = Some((call, requested.fetch_offset));
                     return Ok(());
                 }
                 metadata(ErrorCode::FENCED_LEADER_EPOCH, None)
@@ -161,8 +161,8 @@ impl State {
                 self.net.push(Rc::new(Message::new(
                     i,
                     CONTROLLER,
-                    Some((life, call)),
-                    Body::Ask { version, body },
+                    Some((incarnation, call)),
+                    Body::Request { version, body },
                 )));
                 return Ok(());
             }
@@ -175,26 +175,26 @@ impl State {
             }
         };
         self.node(i).open.remove(&call);
-        queue.push_back((i, answer_of(call, answer)));
+        queue.push_back((i, response_input(call, response)));
         Ok(())
     }
 
     fn reply(&mut self, i: usize, conn: ConnId, correlation: CorrelationId, body: Response) {
-        let Some((to, life, call)) = self.node(i).owed.remove(&(conn, correlation)) else { return };
+        let Some((to, incarnation, call)) = self.node(i).unanswered.remove(&(conn, correlation)) else { return };
         let body = self.nodes[i].in_memory(body);
-        self.net.push(Rc::new(Message::new(i, to, Some((life, call)), Body::Answer(body))));
+        self.net.push(Rc::new(Message::new(i, to, Some((incarnation, call)), Body::Response(body))));
     }
 
     /// Abandons a call by closing its connection. A request in flight may still arrive.
     fn hang_up(&mut self, i: usize, call: CallId, queue: &mut Queue) {
         let node = self.node(i);
         node.open.remove(&call);
-        let which = (node.life, call);
+        let which = (node.incarnation, call);
         node.metadata.take_if(|(other, _)| *other == call);
         self.net.retain(|message| {
             !(message.to == i
                 && message.call == Some(which)
-                && matches!(message.body, Body::Answer(_)))
+                && matches!(message.body, Body::Response(_)))
         });
         for message in
             self.net.iter_mut().filter(|message| message.from == i && message.call == Some(which))
@@ -202,43 +202,43 @@ impl State {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
-            if self.nodes[j].owed.values().any(|owed| *owed == (i, which.0, call)) {
-                self.node(j).owed.retain(|_, owed| *owed != (i, which.0, call));
-                queue.extend([(j, Input::Closed { conn: peer(i) }), (j, opening(peer(i)))]);
+            if self.nodes[j].unanswered.values().any(|unanswered| *unanswered == (i, which.0, call)) {
+                self.node(j).unanswered.retain(|_, unanswered| *unanswered != (i, which.0, call));
+                queue.extend([(j, Input::Closed { conn: peer(i) }), (j, open_input(peer(i)))]);
             }
         }
     }
 
     /// Delivers a message.
-    pub(super) fn arrive(&mut self, message: &Message) -> Verdict {
+    pub(super) fn deliver(&mut self, message: &Message) -> Verdict {
         let (from, to) = (message.from, message.to);
         match &message.body {
-            Body::Ask { body: Request::AlterPartition(ask), .. } => {
-                let answer = Rc::make_mut(&mut self.script).alter(ask);
-                if let Some((life, _)) = message.call
-                    && self.nodes[from].life == life
+            Body::Request { body: Request::AlterPartition(request), .. } => {
+                let response = Rc::make_mut(&mut self.script).alter(request);
+                if let Some((incarnation, _)) = message.call
+                    && self.nodes[from].incarnation == incarnation
                 {
                     self.net.push(Rc::new(Message::new(
                         CONTROLLER,
                         from,
                         message.call,
-                        Body::Answer(answer.into()),
+                        Body::Response(response.into()),
                     )));
                 }
                 Ok(())
             }
-            Body::Ask { version, body } => {
+            Body::Request { version, body } => {
                 let (conn, call) = match message.call {
-                    Some((life, call)) if self.nodes[from].life == life => {
-                        (peer(from), Some((life, call)))
+                    Some((incarnation, call)) if self.nodes[from].incarnation == incarnation => {
+                        (peer(from), Some((incarnation, call)))
                     }
-                    Some(_) | None => (ghost(from), None),
+                    Some(_) | None => (abandoned(from), None),
                 };
                 let correlation = CorrelationId(
                     call.map_or(0, |(_, call)| i32::try_from(call.0).expect("few calls")),
                 );
-                if let Some((life, call)) = call {
-                    self.node(to).owed.insert((conn, correlation), (from, life, call));
+                if let Some((incarnation, call)) = call {
+                    self.node(to).unanswered.insert((conn, correlation), (from, incarnation, call));
                 }
                 let header = RequestHeader::new(body.api(), *version, correlation, None);
                 self.feed(
@@ -252,14 +252,14 @@ impl State {
                 )?;
                 if call.is_none() {
                     self.feed(to, Input::Closed { conn })?;
-                    self.feed(to, opening(conn))?;
+                    self.feed(to, open_input(conn))?;
                 }
                 Ok(())
             }
-            Body::Answer(body) => {
+            Body::Response(body) => {
                 let Some((_, call)) = message.call else { return Ok(()) };
                 self.node(to).open.remove(&call);
-                self.feed(to, answer_of(call, body.clone()))
+                self.feed(to, response_input(call, body.clone()))
             }
         }
     }
@@ -267,8 +267,8 @@ impl State {
     /// Drops a message with its connection, and notifies the caller if it is still waiting.
     pub(super) fn lose(&mut self, message: &Message) -> Verdict {
         let i = message.caller();
-        let Some((life, call)) = message.call else { return Ok(()) };
-        if self.nodes[i].life != life || !self.node(i).open.remove(&call) {
+        let Some((incarnation, call)) = message.call else { return Ok(()) };
+        if self.nodes[i].incarnation != incarnation || !self.node(i).open.remove(&call) {
             return Ok(());
         }
         self.feed(i, Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() })
@@ -277,22 +277,22 @@ impl State {
     // --- metadata ---
 
     /// Whether there is more metadata to deliver to a broker.
-    pub(super) fn lags(&self, i: usize) -> bool {
+    pub(super) fn has_metadata_lag(&self, i: usize) -> bool {
         self.nodes[i].metadata.is_some_and(|(_, from)| from < self.script.end())
     }
 
     /// Gives a broker one more batch of the metadata log, or an empty response.
-    pub(super) fn inform(&mut self, i: usize) -> Verdict {
+    pub(super) fn apply_metadata(&mut self, i: usize) -> Verdict {
         let Some((call, from)) = self.node(i).metadata.take() else { return Ok(()) };
         self.node(i).open.remove(&call);
         let batch = self.script.at(from).cloned();
-        self.feed(i, answer_of(call, metadata(ErrorCode::NONE, Some((from, batch)))))
+        self.feed(i, response_input(call, metadata(ErrorCode::NONE, Some((from, batch)))))
     }
 
     // --- clients ---
 
     /// Whether a broker considers itself the leader.
-    pub(super) fn leads(&self, i: usize) -> bool {
+    pub(super) fn considers_itself_leader(&self, i: usize) -> bool {
         self.nodes[i]
             .broker
             .view()
@@ -307,7 +307,7 @@ impl State {
         builder
             .push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
         let batch = builder.finish(Identity::NONE);
-        Rc::make_mut(&mut self.truth).sent(number, &batch);
+        Rc::make_mut(&mut self.history).sent(number, &batch);
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
         let data = TopicProduceData {
             name: NAME.to_owned(),
@@ -337,17 +337,17 @@ impl State {
         let Response::Produce(body) = body else {
             return Err(format!("expected a Produce response, got {}", body.api().name()));
         };
-        let Some(answer) =
+        let Some(response) =
             body.responses.iter().flat_map(|topic| &topic.partition_responses).next()
         else {
             return Ok(());
         };
-        if !answer.error_code.is_none() {
+        if !response.error_code.is_none() {
             return Ok(());
         }
         // The high watermark is checked at the end of the step, since the response was sent
         // together with its advance.
-        self.acknowledged.push((correlation.0.try_into().expect("few"), answer.base_offset));
+        self.acknowledged.push((correlation.0.try_into().expect("the model is small"), response.base_offset));
         Ok(())
     }
 
@@ -355,27 +355,27 @@ impl State {
 
     /// Starts a process, which registers and reads all the metadata.
     pub(super) fn boot(&mut self, i: usize) -> Verdict {
-        for input in self.nodes[i].openings(BROKERS) {
+        for input in self.nodes[i].open_inputs(BROKERS) {
             self.feed(i, input)?;
         }
         self.feed(i, Input::Tick)?;
         for _ in 0..BOOT_STEPS {
             let view = self.nodes[i].broker.view();
             let me = view.image().brokers().get(&id(i)).map(|me| me.incarnation);
-            if me == Some(view.incarnation()) && self.nodes[i].metadata.is_some() && !self.lags(i) {
+            if me == Some(view.incarnation()) && self.nodes[i].metadata.is_some() && !self.has_metadata_lag(i) {
                 return Ok(());
             }
-            if self.lags(i) {
-                self.inform(i)?;
+            if self.has_metadata_lag(i) {
+                self.apply_metadata(i)?;
                 continue;
             }
-            self.pass(i)?;
+            self.fire_timer(i)?;
         }
         Err(format!("node {} did not start: {}", id(i), self.nodes[i].broker.summary()))
     }
 
     /// The next timer of a node fires, after the health checks that are due before it.
-    pub(super) fn pass(&mut self, i: usize) -> Verdict {
+    pub(super) fn fire_timer(&mut self, i: usize) -> Verdict {
         while let Some((at, why)) = self.nodes[i].broker.deadline() {
             let node = self.node(i);
             node.clock = node.clock.max(at);
@@ -389,33 +389,33 @@ impl State {
 
     /// Crashes a process, and starts another on the surviving data.
     pub(super) fn crash(&mut self, i: usize, kept: usize) -> Verdict {
-        let mut heard: Vec<(usize, Input)> = Vec::new();
-        let life = self.nodes[i].life;
+        let mut inputs: Vec<(usize, Input)> = Vec::new();
+        let incarnation = self.nodes[i].incarnation;
         // Responses to it are dropped. Its requests may still arrive.
-        self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
+        self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Response(_))));
         for message in self
             .net
             .iter_mut()
-            .filter(|message| message.from == i && matches!(message.body, Body::Ask { .. }))
+            .filter(|message| message.from == i && matches!(message.body, Body::Request { .. }))
         {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         // Nodes that wait for a response from it see the connection close.
         let lost: Vec<(usize, CallId)> =
-            self.nodes[i].owed.values().map(|(from, _, call)| (*from, *call)).collect();
+            self.nodes[i].unanswered.values().map(|(from, _, call)| (*from, *call)).collect();
         for (from, call) in lost {
             self.node(from).open.remove(&call);
-            heard.push((
+            inputs.push((
                 from,
                 Input::Answer { call, outcome: Err(Unreachable::Lost), batches: Vec::new() },
             ));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
-            self.node(j).owed.retain(|_, (from, of, _)| (*from, *of) != (i, life));
-            heard.extend([(j, Input::Closed { conn: peer(i) }), (j, opening(peer(i)))]);
+            self.node(j).unanswered.retain(|_, (from, of, _)| (*from, *of) != (i, incarnation));
+            inputs.extend([(j, Input::Closed { conn: peer(i) }), (j, open_input(peer(i)))]);
         }
         self.node(i).restart(i, kept);
-        for (j, input) in heard {
+        for (j, input) in inputs {
             self.feed(j, input)?;
         }
         self.boot(i)
@@ -426,8 +426,8 @@ impl Node {
     /// Replaces the regions of a response with their bytes.
     fn in_memory(&self, mut body: Response) -> Response {
         let Response::Fetch(fetch) = &mut body else { return body };
-        for answer in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            let Some(records) = &mut answer.records else { continue };
+        for response in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            let Some(records) = &mut response.records else { continue };
             let mut bytes = Vec::new();
             for chunk in &records.0 {
                 match chunk {
@@ -447,26 +447,26 @@ impl Node {
     }
 }
 
-fn answer_of(call: CallId, body: Response) -> Input {
+fn response_input(call: CallId, body: Response) -> Input {
     let batches = fetched_of(&body);
     Input::Answer { call, outcome: Ok(body), batches }
 }
 
 /// The controller's response to a fetch of the metadata log: one batch, all of which is committed.
 fn metadata(error_code: ErrorCode, batch: Option<(Offset, Option<Batch>)>) -> Response {
-    let mut answer = PartitionData {
+    let mut response = PartitionData {
         partition_index: View::METADATA.index,
         error_code,
         log_start_offset: Offset::ZERO,
         ..Default::default()
     };
-    answer.current_leader =
+    response.current_leader =
         LeaderIdAndEpoch { leader_id: BrokerId(4), leader_epoch: CONTROLLER_EPOCH };
     if let Some((from, batch)) = batch {
-        answer.high_watermark = batch.as_ref().map_or(from, |batch| batch.header().next_offset());
+        response.high_watermark = batch.as_ref().map_or(from, |batch| batch.header().next_offset());
         let bytes: Vec<u8> =
             batch.iter().flat_map(Batch::pieces).flat_map(|piece| piece.to_vec()).collect();
-        answer.records = Some(if bytes.is_empty() {
+        response.records = Some(if bytes.is_empty() {
             Records::default()
         } else {
             bytes::Bytes::from(bytes).into()
@@ -474,7 +474,7 @@ fn metadata(error_code: ErrorCode, batch: Option<(Offset, Option<Batch>)>) -> Re
     }
     let topic = FetchableTopicResponse {
         topic_id: View::METADATA.topic,
-        partitions: vec![answer],
+        partitions: vec![response],
         ..Default::default()
     };
     let node = NodeEndpoint { node_id: BrokerId(4), host: "n4".to_owned(), port: 9093, rack: None };

@@ -12,10 +12,10 @@
 mod net;
 mod node;
 mod step;
-mod truth;
+mod history;
 
 use super::canon::{Digest, Word};
-use super::explore::{Model, Taken};
+use super::explore::{Model, Transition};
 use crate::show;
 use klamm_metadata::invariant::Verdict;
 use net::{Caller, Message};
@@ -24,7 +24,7 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use truth::Truth;
+use history::History;
 
 /// The bounds of the exploration. States outside them are not explored.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl fmt::Display for Bounds {
 
 impl Bounds {
     /// Bounds that take about a second to explore.
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         voters: 3,
         observers: 0,
         epochs: 1,
@@ -78,7 +78,7 @@ impl Bounds {
 
 /// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Left {
+struct Budget {
     timers: u8,
     crashes: u8,
     losses: u8,
@@ -90,8 +90,8 @@ struct Left {
 pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
-    truth: Rc<Truth>,
-    left: Left,
+    history: Rc<History>,
+    budget: Budget,
     voters: usize,
 }
 
@@ -117,7 +117,7 @@ pub enum Choice {
         /// The number of records that survive.
         kept: usize,
         /// How many of the pending saves of the election state have reached the disk.
-        landed: usize,
+        durable_saves: usize,
     },
 }
 
@@ -132,34 +132,34 @@ impl State {
         match choice {
             Choice::Deliver(at) => {
                 let message = self.net.remove(at);
-                self.arrive(&message)?;
+                self.deliver(&message)?;
             }
             Choice::Lose(at) => {
-                self.left.losses -= 1;
+                self.budget.losses -= 1;
                 let message = self.net.remove(at);
                 self.lose(&message)?;
             }
             Choice::Tick(i) => {
-                self.left.timers -= 1;
+                self.budget.timers -= 1;
                 let node = self.node(i);
                 node.clock = node.quorum.deadline().map_or(node.clock, |due| due.max(node.clock));
-                self.with(i, (), |quorum, now, ((), tail)| quorum.tick(now, *tail))?;
+                self.step_quorum(i, (), |quorum, now, ((), tail)| quorum.tick(now, *tail))?;
             }
-            Choice::Saved(i) => self.save_ends(i)?,
-            Choice::Synced(i) => self.sync_ends(i)?,
+            Choice::Saved(i) => self.complete_save(i)?,
+            Choice::Synced(i) => self.complete_sync(i)?,
             Choice::Write(i) => {
-                self.left.writes -= 1;
+                self.budget.writes -= 1;
                 let epoch = self.nodes[i].quorum.epoch();
-                let value = Value::Data(u32::from(self.left.writes));
+                let value = Value::Data(u32::from(self.budget.writes));
                 self.append(i, &[Entry { epoch, value }]);
                 self.drain(i)?;
             }
-            Choice::Crash { node, kept, landed } => {
-                self.left.crashes -= 1;
-                self.crash(node, kept, landed)?;
+            Choice::Crash { node, kept, durable_saves } => {
+                self.budget.crashes -= 1;
+                self.crash(node, kept, durable_saves)?;
             }
         }
-        self.judge()
+        self.check_invariants()
     }
 
     /// Whether this is the first of the equal messages between the same nodes, so that they appear
@@ -180,31 +180,31 @@ impl Model for QuorumModel {
         let mut state = State {
             nodes: (0..count).map(|i| Rc::new(Node::new(i, voters))).collect(),
             net: Vec::new(),
-            truth: Rc::new(Truth::new()),
-            left: Left { timers, crashes, losses, writes },
+            history: Rc::new(History::new()),
+            budget: Budget { timers, crashes, losses, writes },
             voters,
         };
         for i in 0..count {
-            state.with(i, (), |_, _, _| ()).expect("nothing has happened yet");
+            state.step_quorum(i, (), |_, _, _| ()).expect("the initial state is valid");
         }
         state
     }
 
     fn choices(&self, state: &State) -> Vec<Choice> {
         let mut all = Vec::new();
-        let left = &state.left;
+        let budget = &state.budget;
         for at in (0..state.net.len()).filter(|at| state.is_first(*at)) {
             all.push(Choice::Deliver(at));
-            if left.losses > 0 {
+            if budget.losses > 0 {
                 all.push(Choice::Lose(at));
             }
         }
         // Voters are symmetric in the initial state, so only the first one's timer needs to fire
         // first.
-        let is_fresh = left.timers == self.bounds.timers && left.crashes == self.bounds.crashes;
+        let is_fresh = budget.timers == self.bounds.timers && budget.crashes == self.bounds.crashes;
         for (i, node) in state.nodes.iter().enumerate() {
             let disk = &node.disk;
-            let may_tick = left.timers > 0
+            let may_tick = budget.timers > 0
                 && node.quorum.deadline().is_some()
                 && (!is_fresh || i == 0 || i >= state.voters);
             if may_tick {
@@ -216,39 +216,39 @@ impl Model for QuorumModel {
             if disk.durable < disk.log.len() {
                 all.push(Choice::Synced(i));
             }
-            if left.writes > 0 && node.quorum.is_leader() {
+            if budget.writes > 0 && node.quorum.is_leader() {
                 all.push(Choice::Write(i));
             }
-            if left.crashes > 0 && !is_fresh {
+            if budget.crashes > 0 && !is_fresh {
                 // Either the synced part of the log survives, or all of it.
                 let kept = if disk.durable < disk.log.len() {
                     vec![disk.durable, disk.log.len()]
                 } else {
                     vec![disk.durable]
                 };
-                let landed = 0..=disk.saving.len();
+                let durable_saves = 0..=disk.saving.len();
                 all.extend(kept.iter().flat_map(|kept| {
-                    landed.clone().map(|landed| Choice::Crash { node: i, kept: *kept, landed })
+                    durable_saves.clone().map(|durable_saves| Choice::Crash { node: i, kept: *kept, durable_saves })
                 }));
             }
         }
         all
     }
 
-    fn take(&self, state: &State, choice: &Choice) -> Taken<State> {
+    fn apply(&self, state: &State, choice: &Choice) -> Transition<State> {
         let mut next = state.clone();
         match catch_unwind(AssertUnwindSafe(|| next.step(*choice))) {
             Ok(Ok(())) => {}
-            Ok(Err(what)) => return Taken::Broken(what),
-            Err(panic) => return Taken::Broken(super::words_of(&*panic)),
+            Ok(Err(what)) => return Transition::Violation(what),
+            Err(panic) => return Transition::Violation(super::panic_message(&*panic)),
         }
         let Bounds { epochs, log, flight, .. } = self.bounds;
         let is_beyond =
             |node: &Rc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
         if next.net.len() > flight || next.nodes.iter().any(is_beyond) {
-            return Taken::Beyond;
+            return Transition::OutOfBounds;
         }
-        Taken::To(next)
+        Transition::To(next)
     }
 
     fn key(&self, state: &State) -> u128 {
@@ -267,14 +267,14 @@ impl Model for QuorumModel {
             state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
-        (&*state.truth, state.left).hash(&mut digest);
+        (&*state.history, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn tell(&self, state: &State, choice: &Choice) -> String {
+    fn describe(&self, state: &State, choice: &Choice) -> String {
         match *choice {
-            Choice::Deliver(at) => format!("deliver   {}", state.net[at].tell()),
-            Choice::Lose(at) => format!("drop      {}", state.net[at].tell()),
+            Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
+            Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),
             Choice::Tick(i) => format!("timer     node {}", i + 1),
             Choice::Saved(i) => {
                 format!(
@@ -287,10 +287,10 @@ impl Model for QuorumModel {
                 format!("flush     node {} up to offset {}", i + 1, state.nodes[i].disk.log.len())
             }
             Choice::Write(i) => format!("append    to node {}", i + 1),
-            Choice::Crash { node, kept, landed } => {
+            Choice::Crash { node, kept, durable_saves } => {
                 let disk = &state.nodes[node].disk;
                 format!(
-                    "crash     node {}: {kept} of {} records and {landed} of {} quorum state \
+                    "crash     node {}: {kept} of {} records and {durable_saves} of {} quorum state \
                      writes survive",
                     node + 1,
                     disk.log.len(),

@@ -1,7 +1,7 @@
 //! Messages in flight between nodes. They arrive in any order, so late and held messages are the
 //! same.
 
-use super::node::{Asked, Entry, Node};
+use super::node::{FetchParams, Entry, Node};
 use crate::canon::{self, Digest};
 use crate::show;
 use klamm_protocol::address::Address;
@@ -16,7 +16,7 @@ use std::rc::Rc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Caller {
     pub(super) node: usize,
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     pub(super) call: CallId,
     /// Whether it requests a vote rather than a pre-vote.
     pub(super) votes: bool,
@@ -26,7 +26,7 @@ impl Caller {
     /// The token that identifies the request on the receiving node.
     pub(super) fn token(self) -> Token {
         let seq =
-            (self.node as u64) << 56 | self.life << 40 | u64::from(self.votes) << 39 | self.call.0;
+            (self.node as u64) << 56 | self.incarnation << 40 | u64::from(self.votes) << 39 | self.call.0;
         Token { conn: ConnId(self.node as u64), seq }
     }
 
@@ -34,7 +34,7 @@ impl Caller {
         let node = usize::try_from(seq >> 56).expect("few nodes");
         Self {
             node,
-            life: (seq >> 40) & 0xffff,
+            incarnation: (seq >> 40) & 0xffff,
             call: CallId(seq & 0x7f_ffff_ffff),
             votes: seq >> 39 & 1 == 1,
         }
@@ -43,13 +43,13 @@ impl Caller {
     /// The index of this call among its node's outstanding calls, or `None` if it was abandoned.
     pub(super) fn rank(self, nodes: &[Rc<Node>]) -> Option<usize> {
         let node = &nodes[self.node];
-        if node.life == self.life { node.rank(self.call) } else { None }
+        if node.incarnation == self.incarnation { node.rank(self.call) } else { None }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Outcome {
-    Refused,
+    Rejected,
     Diverging { epoch: LeaderEpoch, end: Offset },
     Records { entries: Vec<Entry>, high: Option<Offset> },
 }
@@ -57,7 +57,7 @@ pub(super) enum Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused => f.write_str("rejected"),
+            Self::Rejected => f.write_str("rejected"),
             Self::Diverging { epoch, end } => {
                 write!(f, "diverging epoch {epoch} ends at offset {end}")
             }
@@ -73,10 +73,10 @@ impl fmt::Display for Outcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Body {
-    Ask(Request),
-    Answer(Response),
+    Request(Request),
+    Response(Response),
     Fetch {
-        asked: Asked,
+        params: FetchParams,
         /// The caller no longer waits for the response.
         is_stale: bool,
     },
@@ -112,31 +112,31 @@ impl Message {
     }
 
     /// Describes the message.
-    pub(super) fn tell(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let what = match &self.body {
-            Body::Ask(Request::Vote(body)) => {
-                body.topics.first().and_then(|topic| topic.partitions.first()).map(|ask| {
-                    let what = if ask.pre_vote { "pre-vote" } else { "vote" };
+            Body::Request(Request::Vote(body)) => {
+                body.topics.first().and_then(|topic| topic.partitions.first()).map(|request| {
+                    let what = if request.pre_vote { "pre-vote" } else { "vote" };
                     format!(
                         "{what} request for epoch {}, log end offset {}, last epoch {}",
-                        ask.replica_epoch, ask.last_offset, ask.last_offset_epoch
+                        request.replica_epoch, request.last_offset, request.last_offset_epoch
                     )
                 })
             }
-            Body::Ask(body) => Some(body.api().name().to_owned()),
-            Body::Answer(Response::Vote(body)) => {
-                body.topics.first().and_then(|topic| topic.partitions.first()).map(|answer| {
+            Body::Request(body) => Some(body.api().name().to_owned()),
+            Body::Response(Response::Vote(body)) => {
+                body.topics.first().and_then(|topic| topic.partitions.first()).map(|response| {
                     format!(
                         "Vote response: granted {}, epoch {}, leader {}, {}",
-                        answer.vote_granted,
-                        answer.leader_epoch,
-                        answer.leader_id,
-                        answer.error_code
+                        response.vote_granted,
+                        response.leader_epoch,
+                        response.leader_id,
+                        response.error_code
                     )
                 })
             }
-            Body::Answer(body) => Some(format!("{} response", body.api().name())),
-            Body::Fetch { asked: Asked { epoch, offset, last_epoch, .. }, .. } => Some(format!(
+            Body::Response(body) => Some(format!("{} response", body.api().name())),
+            Body::Fetch { params: FetchParams { epoch, offset, last_epoch, .. }, .. } => Some(format!(
                 "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
             )),
             Body::Fetched { epoch, outcome, .. } => {

@@ -1,7 +1,7 @@
 //! One node of the model: the production quorum, with a minimal metadata log and disk.
 
-use crate::canon::{Digest, Form, Take, Word};
-use crate::memo::{Machine, Memo, chance};
+use crate::canon::{Digest, Form, Treatment, Word};
+use crate::memo::{Machine, Memo, fixed_rng};
 use klamm_metadata::quorum::io::Action;
 use klamm_metadata::quorum::{Config, Election, Quorum, Replica, Tail, Voter, Voters};
 use klamm_protocol::address::Address;
@@ -50,11 +50,11 @@ pub(super) struct Disk {
 }
 
 pub(super) fn offset(at: usize) -> Offset {
-    Offset(i64::try_from(at).expect("short logs"))
+    Offset(i64::try_from(at).expect("the model's logs are short"))
 }
 
-pub(super) fn place(offset: Offset) -> usize {
-    usize::try_from(offset.0).expect("offsets of a log")
+pub(super) fn position(offset: Offset) -> usize {
+    usize::try_from(offset.0).expect("the offset is not negative")
 }
 
 impl Disk {
@@ -79,7 +79,7 @@ impl Disk {
 
 /// The parameters of a fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Asked {
+pub(super) struct FetchParams {
     pub(super) epoch: LeaderEpoch,
     pub(super) offset: Offset,
     /// The epoch of the record before the fetch offset.
@@ -92,7 +92,7 @@ pub(super) struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Waiting {
     /// Waiting for that node's response.
-    Asked(usize),
+    Sent(usize),
     /// Waiting for the response to be processed.
     Answered,
 }
@@ -110,29 +110,29 @@ pub(super) struct Node {
     /// explored, they fire both early and late relative to other events.
     pub(super) clock: Instant,
     /// The number of crashes, which identifies messages for an earlier incarnation.
-    pub(super) life: u64,
+    pub(super) incarnation: u64,
     /// Its outstanding calls.
     pub(super) open: SortedSet<CallId>,
     /// Its fetch.
     pub(super) waiting: Option<Waiting>,
     /// Fetches of other nodes that are waiting for something to return.
-    pub(super) parked: Vec<(usize, Asked)>,
+    pub(super) parked: Vec<(usize, FetchParams)>,
     /// Its high watermark.
     pub(super) high: Offset,
     /// The start offset of its latest epoch as leader.
-    pub(super) led_from: Offset,
+    pub(super) epoch_start_offset: Offset,
     /// The cached canonical form. Any change to the node must clear it.
     pub(super) form: OnceCell<Form>,
 }
 
 /// One step of a quorum.
-pub(super) type Act<A, T> = fn(&mut Quorum, Instant, &(A, Tail)) -> T;
+pub(super) type StepFn<A, T> = fn(&mut Quorum, Instant, &(A, Tail)) -> T;
 
 /// The kinds of values that a node's form leaves for the model to resolve.
 pub(super) const TOKEN: u8 = 1;
 const CALL: u8 = 0;
 
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 fn config((me, directory): Replica) -> Config {
     Config {
@@ -143,19 +143,19 @@ fn config((me, directory): Replica) -> Config {
         listener: "CONTROLLER".into(),
         may_vote: true,
         bootstrap: Vec::new(),
-        election_timeout: PATIENCE / 2,
-        fetch_timeout: PATIENCE,
-        request_timeout: PATIENCE,
-        backoff_max: PATIENCE / 2,
+        election_timeout: TIMEOUT / 2,
+        fetch_timeout: TIMEOUT,
+        request_timeout: TIMEOUT,
+        backoff_max: TIMEOUT / 2,
     }
 }
 
 fn address(id: BrokerId) -> Address {
-    Address { host: "node".into(), port: u16::try_from(id.0).expect("few") }
+    Address { host: "node".into(), port: u16::try_from(id.0).expect("the model is small") }
 }
 
 pub(super) fn replica(i: usize) -> Replica {
-    let id = u8::try_from(i + 1).expect("few");
+    let id = u8::try_from(i + 1).expect("the model is small");
     (BrokerId(i32::from(id)), Uuid([id; 16]))
 }
 
@@ -170,7 +170,7 @@ impl Node {
     pub(super) fn new(i: usize, voters: usize) -> Self {
         let disk = Disk::default();
         let clock = Instant(0);
-        let quorum = Memo::new(born(i, &disk, voters, clock), clock);
+        let quorum = Memo::new(start_process(i, &disk, voters, clock), clock);
         Self {
             replica: replica(i),
             disk,
@@ -178,40 +178,40 @@ impl Node {
             actions: VecDeque::new(),
             last_save: 0,
             clock,
-            life: 0,
+            incarnation: 0,
             open: SortedSet::new(),
             waiting: None,
             parked: Vec::new(),
             high: Offset::ZERO,
-            led_from: Offset::ZERO,
+            epoch_start_offset: Offset::ZERO,
             form: OnceCell::new(),
         }
     }
 
     /// Starts a new process on the same disk.
     pub(super) fn restart(&mut self, i: usize, voters: usize) {
-        self.quorum.replace(born(i, &self.disk, voters, self.clock), self.clock);
+        self.quorum.replace(start_process(i, &self.disk, voters, self.clock), self.clock);
         self.last_save = 0;
         self.waiting = None;
         self.high = Offset::ZERO;
-        self.life += 1;
+        self.incarnation += 1;
         self.open.clear();
         self.parked.clear();
     }
 
     /// Passes an input to its quorum, along with the tail of its log.
-    pub(super) fn tell<A: Hash, T: Copy + 'static>(&mut self, what: A, act: Act<A, T>) -> T {
-        let (answer, step) = self.quorum.tell(self.clock, &(what, self.disk.tail()), act);
+    pub(super) fn step<A: Hash, T: Copy + 'static>(&mut self, what: A, act: StepFn<A, T>) -> T {
+        let (response, step) = self.quorum.step(self.clock, &(what, self.disk.tail()), act);
         self.actions.extend(step.effects.iter().cloned());
-        answer
+        response
     }
 
     /// Its canonical form, except for the parts that depend on other nodes.
     pub(super) fn form(&self) -> &Form {
-        self.form.get_or_init(|| self.form_anew())
+        self.form.get_or_init(|| self.compute_form())
     }
 
-    fn form_anew(&self) -> Form {
+    fn compute_form(&self) -> Form {
         let mut digest = Digest::default();
         let mut rest: Vec<Word> = Vec::new();
         for word in self.quorum.form().iter().copied() {
@@ -223,7 +223,7 @@ impl Node {
                 Word::Open(..) => rest.push(word),
             }
         }
-        (&self.disk, self.waiting, &self.parked, self.high, self.led_from).hash(&mut digest);
+        (&self.disk, self.waiting, &self.parked, self.high, self.epoch_start_offset).hash(&mut digest);
         rest.insert(0, Word::Text(digest.end()));
         rest
     }
@@ -234,16 +234,16 @@ impl Node {
     }
 }
 
-fn born(i: usize, disk: &Disk, count: usize, now: Instant) -> Quorum {
-    Quorum::new(config(replica(i)), disk.election, voters(count), disk.tail(), now, chance())
+fn start_process(i: usize, disk: &Disk, count: usize, now: Instant) -> Quorum {
+    Quorum::new(config(replica(i)), disk.election, voters(count), disk.tail(), now, fixed_rng())
 }
 
 impl Machine for Quorum {
     type Effect = Action;
     /// Each takes about 4 KiB.
-    const KEPT: usize = 100_000;
+    const CACHE_CAPACITY: usize = 100_000;
 
-    fn draw_from(&mut self, rng: Rng) {
+    fn set_rng(&mut self, rng: Rng) {
         self.reseed(rng);
     }
 
@@ -251,17 +251,17 @@ impl Machine for Quorum {
         self.poll_action()
     }
 
-    fn take(word: &str) -> Take {
+    fn treatment(word: &str) -> Treatment {
         match word {
             // The model writes no voter sets, and never calls DescribeQuorum.
-            "config" | "rng" | "next_call" | "caught_up" => Take::Skip,
-            "Instant" => Take::Instant,
-            "next" => Take::Due,
-            "CallId" => Take::Open(CALL),
-            "seq" => Take::Open(TOKEN),
+            "config" | "rng" | "next_call" | "caught_up" => Treatment::Skip,
+            "Instant" => Treatment::Instant,
+            "next" => Treatment::Due,
+            "CallId" => Treatment::Open(CALL),
+            "seq" => Treatment::Open(TOKEN),
             // Save numbers. The bare bracket matches the tuples that wait for a save.
-            "own" | "last_save" | "saved" | "number" | "(" => Take::Name(0),
-            _ => Take::Plain,
+            "own" | "last_save" | "saved" | "number" | "(" => Treatment::Name(0),
+            _ => Treatment::Plain,
         }
     }
 }

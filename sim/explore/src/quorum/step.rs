@@ -2,7 +2,7 @@
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
-use super::node::{Act, Asked, Entry, Node, Value, Waiting, offset, place, replica};
+use super::node::{StepFn, FetchParams, Entry, Node, Value, Waiting, offset, position, replica};
 use klamm_core::broker::io::Unreachable;
 use klamm_metadata::invariant::Verdict;
 use klamm_metadata::quorum::io::Action;
@@ -21,15 +21,15 @@ impl State {
     }
 
     /// Passes an input to the quorum of node `i`, and executes the resulting actions.
-    pub(super) fn with<A: Hash, T: Copy + 'static>(
+    pub(super) fn step_quorum<A: Hash, T: Copy + 'static>(
         &mut self,
         i: usize,
         what: A,
-        act: Act<A, T>,
+        act: StepFn<A, T>,
     ) -> Result<T, String> {
-        let answer = self.node(i).tell(what, act);
+        let response = self.node(i).step(what, act);
         self.drain(i)?;
-        Ok(answer)
+        Ok(response)
     }
 
     pub(super) fn drain(&mut self, i: usize) -> Verdict {
@@ -51,23 +51,23 @@ impl State {
             Action::HangUp { call } => {
                 self.node(i).open.remove(&call);
                 self.net.retain(|message| {
-                    !(matches!(message.body, Body::Answer(_))
+                    !(matches!(message.body, Body::Response(_))
                         && message.caller.is_some_and(|it| it.node == i && it.call == call))
                 });
             }
             Action::Reply { token, body } => return self.reply(i, Caller::of(token.seq), body),
             Action::Lead { epoch, .. } => {
                 let node = self.node(i);
-                node.led_from = offset(node.disk.log.len());
+                node.epoch_start_offset = offset(node.disk.log.len());
                 let who = node.replica;
                 let voters = (0..self.voters).map(replica).collect();
                 let node = Rc::clone(&self.nodes[i]);
-                Rc::make_mut(&mut self.truth).leads(who, epoch, &node.disk, &voters)?;
+                Rc::make_mut(&mut self.history).on_elected(who, epoch, &node.disk, &voters)?;
                 self.append(i, &[Entry { epoch, value: Value::LeaderChange(who.0) }]);
             }
-            Action::Follow { .. } => self.give_up_fetch(i),
+            Action::Follow { .. } => self.abandon_fetch(i),
             Action::High(high) => {
-                self.commits(i, high)?;
+                self.on_commit(i, high)?;
                 self.node(i).high = high;
                 self.unpark(i);
             }
@@ -79,27 +79,27 @@ impl State {
     }
 
     fn call(&mut self, i: usize, call: CallId, to: usize, body: Request) {
-        let votes = matches!(&body, Request::Vote(body) if body.topics.iter().any(|topic| topic.partitions.iter().any(|ask| !ask.pre_vote)));
+        let votes = matches!(&body, Request::Vote(body) if body.topics.iter().any(|topic| topic.partitions.iter().any(|request| !request.pre_vote)));
         let node = self.node(i);
         node.open.insert(call);
-        let caller = Caller { node: i, life: node.life, call, votes };
-        self.send(Message::new(i, to, Some(caller), Body::Ask(body)));
+        let caller = Caller { node: i, incarnation: node.incarnation, call, votes };
+        self.send(Message::new(i, to, Some(caller), Body::Request(body)));
     }
 
     fn reply(&mut self, i: usize, caller: Caller, body: Response) -> Verdict {
         if let Response::Vote(vote) = &body
-            && let Some(answer) = vote.topics.first().and_then(|topic| topic.partitions.first())
+            && let Some(response) = vote.topics.first().and_then(|topic| topic.partitions.first())
             && caller.votes
-            && answer.vote_granted
+            && response.vote_granted
         {
-            Rc::make_mut(&mut self.truth).votes(
+            Rc::make_mut(&mut self.history).on_vote(
                 replica(i),
-                answer.leader_epoch,
+                response.leader_epoch,
                 replica(caller.node),
             )?;
         }
         if caller.rank(&self.nodes).is_some() {
-            self.send(Message::new(i, caller.node, Some(caller), Body::Answer(body)));
+            self.send(Message::new(i, caller.node, Some(caller), Body::Response(body)));
         }
         Ok(())
     }
@@ -112,41 +112,41 @@ impl State {
     pub(super) fn append(&mut self, i: usize, entries: &[Entry]) {
         let node = self.node(i);
         node.disk.log.extend_from_slice(entries);
-        node.tell((), |quorum, now, ((), tail)| quorum.appended(now, *tail));
+        node.step((), |quorum, now, ((), tail)| quorum.appended(now, *tail));
         self.unpark(i);
     }
 
     /// Delivers a message.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "of all requests, those that a quorum makes"
+        reason = "a quorum sends only these requests"
     )]
-    pub(super) fn arrive(&mut self, message: &Message) -> Verdict {
+    pub(super) fn deliver(&mut self, message: &Message) -> Verdict {
         let (i, from) = (message.to, message.from);
         match (&message.body, message.caller) {
-            (Body::Ask(body), Some(caller)) => {
-                self.with(i, (caller.token(), body), |quorum, now, &((token, body), tail)| {
+            (Body::Request(body), Some(caller)) => {
+                self.step_quorum(i, (caller.token(), body), |quorum, now, &((token, body), tail)| {
                     match body.clone() {
                         Request::Vote(body) => quorum.vote(now, token, body, tail),
                         Request::BeginQuorumEpoch(body) => {
                             quorum.begin_epoch(now, token, body, tail)
                         }
                         Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
-                        other => panic!("a quorum asks {:?}", other.api()),
+                        other => panic!("unexpected quorum request {:?}", other.api()),
                     }
                 })
             }
-            (Body::Answer(body), Some(caller)) => {
+            (Body::Response(body), Some(caller)) => {
                 self.node(i).open.remove(&caller.call);
-                self.with(i, (caller.call, body), |quorum, now, &((call, body), tail)| {
+                self.step_quorum(i, (caller.call, body), |quorum, now, &((call, body), tail)| {
                     quorum.on_response(now, call, Ok(body.clone()), tail)
                 })
             }
-            (Body::Fetch { asked, is_stale }, _) => self.serve(i, from, *asked, *is_stale),
+            (Body::Fetch { params, is_stale }, _) => self.serve(i, from, *params, *is_stale),
             (Body::Fetched { epoch, leader, outcome }, _) => {
                 self.fetched(i, from, *epoch, leader.clone(), outcome)
             }
-            (Body::Ask(_) | Body::Answer(_), None) => Ok(()),
+            (Body::Request(_) | Body::Response(_), None) => Ok(()),
         }
     }
 
@@ -154,62 +154,62 @@ impl State {
     /// response.
     pub(super) fn lose(&mut self, message: &Message) -> Verdict {
         match (&message.body, message.caller) {
-            (Body::Ask(_) | Body::Answer(_), Some(caller))
+            (Body::Request(_) | Body::Response(_), Some(caller))
                 if caller.rank(&self.nodes).is_some() =>
             {
                 let i = caller.node;
                 self.node(i).open.remove(&caller.call);
-                self.with(i, caller.call, |quorum, now, &(call, tail)| {
+                self.step_quorum(i, caller.call, |quorum, now, &(call, tail)| {
                     quorum.on_response(now, call, Err(Unreachable::Lost), tail)
                 })
             }
             (Body::Fetch { is_stale: false, .. }, _) => self.fetch_failed(message.from),
             (Body::Fetched { .. }, _) => self.fetch_failed(message.to),
-            (Body::Ask(_) | Body::Answer(_) | Body::Fetch { .. }, _) => Ok(()),
+            (Body::Request(_) | Body::Response(_) | Body::Fetch { .. }, _) => Ok(()),
         }
     }
 
     fn fetch_failed(&mut self, i: usize) -> Verdict {
         self.node(i).waiting = None;
-        self.with(i, (), |quorum, now, _| quorum.fetch_failed(now))
+        self.step_quorum(i, (), |quorum, now, _| quorum.fetch_failed(now))
     }
 
     /// A power loss. Unsynced records are lost except for `kept` records, and pending saves of the
-    /// election state except for `landed` of them.
-    pub(super) fn crash(&mut self, i: usize, kept: usize, landed: usize) -> Verdict {
-        self.give_up_fetch(i);
-        self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Answer(_))));
+    /// election state except for `durable_saves` of them.
+    pub(super) fn crash(&mut self, i: usize, kept: usize, durable_saves: usize) -> Verdict {
+        self.abandon_fetch(i);
+        self.net.retain(|message| !(message.to == i && matches!(message.body, Body::Response(_))));
         // Other nodes resend their requests on new connections.
         let parked = std::mem::take(&mut self.node(i).parked);
-        for (from, asked) in parked {
-            self.send(Message::new(from, i, None, Body::Fetch { asked, is_stale: false }));
+        for (from, params) in parked {
+            self.send(Message::new(from, i, None, Body::Fetch { params, is_stale: false }));
         }
         let voters = self.voters;
         let node = self.node(i);
         node.disk.log.truncate(kept);
         node.disk.durable = kept;
-        for _ in 0..landed {
+        for _ in 0..durable_saves {
             self.saved(i)?;
         }
         let node = self.node(i);
         node.disk.saving.clear();
         node.restart(i, voters);
-        self.with(i, (), |_, _, _| ())
+        self.step_quorum(i, (), |_, _, _| ())
     }
 
     /// The store completes the oldest save of the election state.
-    pub(super) fn save_ends(&mut self, i: usize) -> Verdict {
+    pub(super) fn complete_save(&mut self, i: usize) -> Verdict {
         self.saved(i)?;
         let node = self.node(i);
         let number = node.last_save - node.disk.saving.len() as u64;
-        self.with(i, number, |quorum, now, &(number, _)| quorum.saved(now, number))
+        self.step_quorum(i, number, |quorum, now, &(number, _)| quorum.saved(now, number))
     }
 
     /// The store has synced all that is written.
-    pub(super) fn sync_ends(&mut self, i: usize) -> Verdict {
+    pub(super) fn complete_sync(&mut self, i: usize) -> Verdict {
         let node = self.node(i);
         node.disk.durable = node.disk.log.len();
-        self.with(i, (), |quorum, now, &((), tail)| quorum.durable(now, tail))
+        self.step_quorum(i, (), |quorum, now, &((), tail)| quorum.durable(now, tail))
     }
 
     /// The oldest pending save of the election state is durable.
@@ -218,7 +218,7 @@ impl State {
         let Some(election) = node.disk.saving.pop_front() else { return Ok(()) };
         node.disk.election = election;
         if let Some(voted) = election.voted {
-            Rc::make_mut(&mut self.truth).votes(replica(i), election.epoch, voted)?;
+            Rc::make_mut(&mut self.history).on_vote(replica(i), election.epoch, voted)?;
         }
         Ok(())
     }
@@ -240,59 +240,59 @@ impl State {
             return;
         }
         let Some(to) =
-            node.tell((), |quorum, now, _| quorum.fetch_target(now).map(|target| index(target.id)))
+            node.step((), |quorum, now, _| quorum.fetch_target(now).map(|target| index(target.id)))
         else {
             return;
         };
-        node.waiting = Some(Waiting::Asked(to));
+        node.waiting = Some(Waiting::Sent(to));
         let epoch = node.quorum.epoch();
         let last_epoch = node.disk.last_epoch();
         let at = offset(node.disk.log.len());
-        let asked = Asked { epoch, offset: at, last_epoch, high: node.high };
-        self.send(Message::new(i, to, None, Body::Fetch { asked, is_stale: false }));
+        let params = FetchParams { epoch, offset: at, last_epoch, high: node.high };
+        self.send(Message::new(i, to, None, Body::Fetch { params, is_stale: false }));
     }
 
     /// Abandons its fetch. The request may still arrive.
-    fn give_up_fetch(&mut self, i: usize) {
-        let Some(Waiting::Asked(to)) = self.node(i).waiting.take() else { return };
+    fn abandon_fetch(&mut self, i: usize) {
+        let Some(Waiting::Sent(to)) = self.node(i).waiting.take() else { return };
         self.net
             .retain(|message| !(message.to == i && matches!(message.body, Body::Fetched { .. })));
         self.node(to).parked.retain(|(from, _)| *from != i);
         for message in self.net.iter_mut().filter(|message| message.from == i) {
-            if let Body::Fetch { asked, is_stale: false } = message.body {
+            if let Body::Fetch { params, is_stale: false } = message.body {
                 *message = Rc::new(Message::new(
                     i,
                     message.to,
                     None,
-                    Body::Fetch { asked, is_stale: true },
+                    Body::Fetch { params, is_stale: true },
                 ));
             }
         }
     }
 
-    fn serve(&mut self, i: usize, from: usize, asked: Asked, is_stale: bool) -> Verdict {
-        let epoch = asked.epoch;
-        self.with(i, epoch, |quorum, now, &(epoch, _)| {
+    fn serve(&mut self, i: usize, from: usize, params: FetchParams, is_stale: bool) -> Verdict {
+        let epoch = params.epoch;
+        self.step_quorum(i, epoch, |quorum, now, &(epoch, _)| {
             if epoch > quorum.epoch() {
                 quorum.heard(now, epoch, None, None);
             }
         })?;
         let node = &self.nodes[i];
         if !node.quorum.is_leader() || epoch != node.quorum.epoch() {
-            self.answer(i, from, is_stale, Outcome::Refused);
+            self.respond_to_fetch(i, from, is_stale, Outcome::Rejected);
             return Ok(());
         }
-        let (held, end) = node.disk.end_of(asked.last_epoch);
-        if held != asked.last_epoch || offset(end) < asked.offset {
-            self.with(i, from, |quorum, now, &(from, _)| quorum.listens(now, replica(from)))?;
-            self.answer(i, from, is_stale, Outcome::Diverging { epoch: held, end: offset(end) });
+        let (held, end) = node.disk.end_of(params.last_epoch);
+        if held != params.last_epoch || offset(end) < params.offset {
+            self.step_quorum(i, from, |quorum, now, &(from, _)| quorum.listens(now, replica(from)))?;
+            self.respond_to_fetch(i, from, is_stale, Outcome::Diverging { epoch: held, end: offset(end) });
             return Ok(());
         }
-        self.with(i, (from, asked.offset), |quorum, at, &((from, offset), _)| {
+        self.step_quorum(i, (from, params.offset), |quorum, at, &((from, offset), _)| {
             quorum.fetched(Now { at, ..Now::default() }, replica(from), offset)
         })?;
         if !is_stale {
-            self.node(i).parked.push((from, asked));
+            self.node(i).parked.push((from, params));
             self.unpark(i);
         }
         Ok(())
@@ -304,24 +304,24 @@ impl State {
             return;
         }
         let node = self.node(i);
-        let leads = node.quorum.is_leader();
+        let is_leader = node.quorum.is_leader();
         let epoch = node.quorum.epoch();
         let high = node.quorum.high();
-        for (from, asked) in std::mem::take(&mut node.parked) {
+        for (from, params) in std::mem::take(&mut node.parked) {
             let log = &self.nodes[i].disk.log;
-            if !leads || epoch != asked.epoch {
-                self.answer(i, from, false, Outcome::Refused);
-            } else if log.len() > place(asked.offset) || high.is_some_and(|high| high > asked.high)
+            if !is_leader || epoch != params.epoch {
+                self.respond_to_fetch(i, from, false, Outcome::Rejected);
+            } else if log.len() > position(params.offset) || high.is_some_and(|high| high > params.high)
             {
-                let entries = log[place(asked.offset)..].to_vec();
-                self.answer(i, from, false, Outcome::Records { entries, high });
+                let entries = log[position(params.offset)..].to_vec();
+                self.respond_to_fetch(i, from, false, Outcome::Records { entries, high });
             } else {
-                self.node(i).parked.push((from, asked));
+                self.node(i).parked.push((from, params));
             }
         }
     }
 
-    fn answer(&mut self, i: usize, to: usize, is_stale: bool, outcome: Outcome) {
+    fn respond_to_fetch(&mut self, i: usize, to: usize, is_stale: bool, outcome: Outcome) {
         if is_stale {
             return;
         }
@@ -339,29 +339,29 @@ impl State {
         outcome: &Outcome,
     ) -> Verdict {
         let id = replica(from).0;
-        let refused = *outcome == Outcome::Refused;
+        let is_rejected = *outcome == Outcome::Rejected;
         // The next fetch depends on the content of this response.
         self.node(i).waiting = Some(Waiting::Answered);
-        let follows = self.with(
+        let follows = self.step_quorum(
             i,
-            (id, refused, epoch, leader),
-            |quorum, now, &((id, refused, epoch, ref leader), _)| {
+            (id, is_rejected, epoch, leader),
+            |quorum, now, &((id, is_rejected, epoch, ref leader), _)| {
                 // Do this before passing on the response: if that names a leader, a fetch is sent
                 // to it immediately.
-                if refused {
+                if is_rejected {
                     quorum.fetch_failed(now);
                 }
-                let asked_in = quorum.epoch();
+                let sent_epoch = quorum.epoch();
                 quorum.heard(
                     now,
                     epoch,
                     leader.as_ref().map(|(id, _)| *id),
                     leader.as_ref().map(|(_, address)| address.clone()),
                 );
-                let follows = asked_in == epoch
+                let follows = sent_epoch == epoch
                     && !quorum.is_leader()
                     && quorum.leader().is_some_and(|(leader, _)| leader == id);
-                if follows && !refused {
+                if follows && !is_rejected {
                     quorum.fetch_answered(now, epoch);
                 }
                 follows
@@ -370,9 +370,9 @@ impl State {
         // A node that now follows another leader has abandoned the fetch.
         if follows && self.nodes[i].waiting == Some(Waiting::Answered) {
             match outcome {
-                Outcome::Refused => {}
-                Outcome::Diverging { epoch, end } => self.cut(i, *epoch, *end)?,
-                Outcome::Records { entries, high } => self.take_records(i, entries, *high)?,
+                Outcome::Rejected => {}
+                Outcome::Diverging { epoch, end } => self.truncate(i, *epoch, *end)?,
+                Outcome::Records { entries, high } => self.append_fetched(i, entries, *high)?,
             }
         }
         let node = self.node(i);
@@ -380,10 +380,10 @@ impl State {
         self.drain(i)
     }
 
-    fn cut(&mut self, i: usize, epoch: LeaderEpoch, end: Offset) -> Verdict {
+    fn truncate(&mut self, i: usize, epoch: LeaderEpoch, end: Offset) -> Verdict {
         let node = self.node(i);
-        let (_, mine) = node.disk.end_of(epoch);
-        let to = mine.min(place(end));
+        let (_, local_end) = node.disk.end_of(epoch);
+        let to = local_end.min(position(end));
         if offset(to) < node.high {
             return Err(format!(
                 "node {} must truncate its log to {to}, below its high watermark {}",
@@ -392,20 +392,20 @@ impl State {
         }
         node.disk.log.truncate(to);
         node.disk.durable = node.disk.durable.min(to);
-        self.with(i, (), |quorum, now, &((), tail)| {
+        self.step_quorum(i, (), |quorum, now, &((), tail)| {
             quorum.appended(now, tail);
             quorum.truncated(now, tail.end);
         })
     }
 
-    fn take_records(&mut self, i: usize, entries: &[Entry], high: Option<Offset>) -> Verdict {
+    fn append_fetched(&mut self, i: usize, entries: &[Entry], high: Option<Offset>) -> Verdict {
         if !entries.is_empty() {
             self.append(i, entries);
         }
         let node = self.node(i);
         let reached = high.unwrap_or_default().min(offset(node.disk.log.len()));
         node.high = node.high.max(reached);
-        self.with(i, reached, |quorum, now, &(reached, _)| quorum.committed(now, reached))
+        self.step_quorum(i, reached, |quorum, now, &(reached, _)| quorum.committed(now, reached))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Actions on ACLs. They give nobody access that they did not have before.
+//! Actions on ACLs. They never grant new access.
 
 use super::{entries, succeeded};
 use crate::client::{Client, Failure, Outcome, To};
@@ -29,7 +29,7 @@ fn for_everyone(
 }
 
 /// A principal that no client has.
-fn nobody(client: &Client<'_>) -> String {
+fn unused_principal(client: &Client<'_>) -> String {
     format!("User:{}", client.name("nobody"))
 }
 
@@ -84,7 +84,10 @@ async fn probe(client: &mut Client<'_>) -> Outcome<Access> {
             to.clone(),
             1,
             CreateAclsRequest {
-                creations: vec![denied, AclCreation { principal: nobody(client), ..unrelated }],
+                creations: vec![
+                    denied,
+                    AclCreation { principal: unused_principal(client), ..unrelated },
+                ],
             },
         )
         .await?;
@@ -145,7 +148,7 @@ pub(super) async fn create(client: &mut Client<'_>) -> Outcome {
         let acl = for_everyone(draw.pick(&[ALLOW, ALLOW, DENY]), operation, resource, name);
         let would_grant = acl.permission_type == ALLOW && access != Access::Open;
         let principal =
-            if draw.chance(15) || would_grant { nobody(client) } else { EVERYONE.into() };
+            if draw.chance(15) || would_grant { unused_principal(client) } else { EVERYONE.into() };
         AclCreation {
             resource_pattern_type: draw.pick(&[LITERAL, PREFIXED]),
             principal: draw.mostly(principal, &[client.name("no-type")]),
@@ -184,7 +187,7 @@ fn filter(client: &Client<'_>) -> DeleteAclsFilter {
         resource_type_filter: number(acl.resource, Resource::Group as i8),
         resource_name_filter: Some(draw.mostly(acl.name, &[client.topic()])),
         pattern_type_filter: number(acl.pattern, PREFIXED),
-        principal_filter: text(acl.principal, &nobody(client)),
+        principal_filter: text(acl.principal, &unused_principal(client)),
         host_filter: text(acl.host, "*"),
         operation: number(acl.operation, Operation::All as i8),
         permission_type: number(acl.permission, DENY),

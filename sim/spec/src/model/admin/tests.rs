@@ -139,7 +139,7 @@ fn a_topic_is_listed_only_if_the_acls_allow_it() {
 }
 
 #[test]
-fn a_config_is_refused_exactly_if_it_is_invalid() {
+fn only_invalid_configs_are_rejected() {
     let allows = |value: &str, error_code| {
         let configs = vec![AlterableConfig {
             name: "retention.ms".into(),

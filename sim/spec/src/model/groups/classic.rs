@@ -80,7 +80,7 @@ impl Member {
         self.protocols.iter().find(|it| it.name == protocol).map(|it| it.metadata.clone())
     }
 
-    fn answer(&mut self, reply: Reply, replies: &mut Replies) {
+    fn respond(&mut self, reply: Reply, replies: &mut Replies) {
         if let Some(call) = self.waiting.take() {
             replies.insert(call, reply);
         }
@@ -138,7 +138,7 @@ impl ClassicGroup {
                 let former_leader = self.leader();
                 let member = &mut self.members[index];
                 let former_id = std::mem::take(&mut member.id);
-                member.answer(Reply::Refused(ErrorCode::FENCED_INSTANCE_ID, former_id), replies);
+                member.respond(Reply::Refused(ErrorCode::FENCED_INSTANCE_ID, former_id), replies);
                 (member.protocols, member.last_join) = (request.protocols.clone(), call);
                 if self.state == State::Stable
                     && self.preferred_protocols().contains(&self.protocol)
@@ -213,7 +213,7 @@ impl ClassicGroup {
         }
         if self.state == State::Stable {
             for member in &mut self.members {
-                member.answer(Reply::Assigned(member.assignment.clone()), replies);
+                member.respond(Reply::Assigned(member.assignment.clone()), replies);
             }
         }
         Ok(())
@@ -303,7 +303,7 @@ impl ClassicGroup {
         }?;
         self.members
             .remove(index)
-            .answer(Reply::Refused(ErrorCode::UNKNOWN_MEMBER_ID, String::new()), replies);
+            .respond(Reply::Refused(ErrorCode::UNKNOWN_MEMBER_ID, String::new()), replies);
         Ok(())
     }
 
@@ -311,7 +311,7 @@ impl ClassicGroup {
         if self.state == State::CompletingRebalance {
             for member in &mut self.members {
                 member.assignment = Bytes::new();
-                member.answer(
+                member.respond(
                     Reply::Refused(ErrorCode::REBALANCE_IN_PROGRESS, String::new()),
                     replies,
                 );
@@ -325,7 +325,7 @@ impl ClassicGroup {
         self.protocol.clear();
         self.state =
             if self.members.is_empty() { State::Empty } else { State::CompletingRebalance };
-        self.members.iter_mut().for_each(|it| it.answer(Reply::Joined, replies));
+        self.members.iter_mut().for_each(|it| it.respond(Reply::Joined, replies));
         if self.state == State::Empty {
             self.store();
         }

@@ -60,7 +60,7 @@ pub(crate) enum Unspecified {
     /// arbitrary time.
     UnwrittenChange,
     /// A member without a subscription joins while a target assignment is due. Kafka can then give
-    /// it partitions, which nobody reads.
+    /// it partitions, which are unused.
     EmptySubscription,
     /// After a fault, a join may wait in one possible state and be answered in another.
     UncertainGroup,

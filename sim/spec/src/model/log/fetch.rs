@@ -39,7 +39,7 @@ pub(crate) struct Cached {
     /// The name that the topic had when the partition was added.
     pub topic: Option<String>,
     pub wanted: FetchPartition,
-    /// The high watermark and log start offset that the client has been told.
+    /// The high watermark and log start offset that the client was last sent.
     reported: Option<(Offset, Offset)>,
 }
 

@@ -2,7 +2,7 @@
 //! need.
 
 use super::State;
-use super::node::{Disk, Entry, offset, place};
+use super::node::{Disk, Entry, offset, position};
 use crate::show;
 use klamm_metadata::invariant::{self, Given, Verdict};
 use klamm_metadata::quorum::Replica;
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Truth {
+pub(super) struct History {
     leaders: Given<LeaderEpoch, BrokerId>,
     votes: Given<(Replica, LeaderEpoch), Replica>,
     committed: Vec<Entry>,
@@ -20,7 +20,7 @@ pub(super) struct Truth {
     by: SortedMap<LeaderEpoch, usize>,
 }
 
-impl Truth {
+impl History {
     pub(super) fn new() -> Self {
         Self {
             leaders: Given::new("the leadership of epoch"),
@@ -31,7 +31,7 @@ impl Truth {
     }
 
     /// Records a vote that `voter` has sent or has on its disk.
-    pub(super) fn votes(
+    pub(super) fn on_vote(
         &mut self,
         voter: Replica,
         epoch: LeaderEpoch,
@@ -43,7 +43,7 @@ impl Truth {
     }
 
     /// Records that `leader` has become leader.
-    pub(super) fn leads(
+    pub(super) fn on_elected(
         &mut self,
         leader: Replica,
         epoch: LeaderEpoch,
@@ -61,11 +61,11 @@ impl Truth {
         // A node that learns late of its election, after a newer one, lacks what was committed
         // since.
         let before = self.by.range(..epoch).map(|(_, len)| *len).max().unwrap_or(0);
-        self.holds(leader, disk, before)
+        self.check_prefix(leader, disk, before)
     }
 
     /// Checks that a log has the committed records below `len`.
-    fn holds(&self, who: Replica, disk: &Disk, len: usize) -> Verdict {
+    fn check_prefix(&self, who: Replica, disk: &Disk, len: usize) -> Verdict {
         if disk.log.get(..len) == self.committed.get(..len) {
             return Ok(());
         }
@@ -78,21 +78,21 @@ impl Truth {
     }
 
     /// A follower has learned that its records below `high` are committed.
-    pub(super) fn knows(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
-        if place(high) > self.committed.len() {
+    pub(super) fn check_follower_high_watermark(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
+        if position(high) > self.committed.len() {
             return Err(format!(
                 "node {} has high watermark {high}, beyond the committed log {}",
                 who.0,
                 show::list(&self.committed)
             ));
         }
-        self.holds(who, disk, place(high))
+        self.check_prefix(who, disk, position(high))
     }
 }
 
 impl State {
     /// The leader `i` has advanced its high watermark to `high`.
-    pub(super) fn commits(&mut self, i: usize, high: Offset) -> Verdict {
+    pub(super) fn on_commit(&mut self, i: usize, high: Offset) -> Verdict {
         let node = &self.nodes[i];
         if high < node.high {
             return Err(format!(
@@ -100,30 +100,30 @@ impl State {
                 node.replica.0, node.high
             ));
         }
-        invariant::committed_in_own_epoch(high, node.led_from)?;
-        let log = &node.disk.log[..place(high)];
-        let holds = |disk: &Disk| disk.durable >= log.len() && disk.log.starts_with(log);
+        invariant::committed_in_own_epoch(high, node.epoch_start_offset)?;
+        let log = &node.disk.log[..position(high)];
+        let is_durable_on = |disk: &Disk| disk.durable >= log.len() && disk.log.starts_with(log);
         let ends = self.nodes[..self.voters]
             .iter()
-            .map(|other| if holds(&other.disk) { high } else { Offset::ZERO });
+            .map(|other| if is_durable_on(&other.disk) { high } else { Offset::ZERO });
         invariant::committed_by_majority(high, self.voters, ends)?;
         let epoch = node.quorum.epoch();
-        let known = self.truth.committed.len();
-        self.truth.holds(node.replica, &node.disk, place(high).min(known))?;
+        let known = self.history.committed.len();
+        self.history.check_prefix(node.replica, &node.disk, position(high).min(known))?;
         let new = log.get(known..).unwrap_or_default().to_vec();
-        let truth = std::rc::Rc::make_mut(&mut self.truth);
-        truth.committed.extend(new);
-        truth.by.insert(epoch, place(high));
+        let history = std::rc::Rc::make_mut(&mut self.history);
+        history.committed.extend(new);
+        history.by.insert(epoch, position(high));
         Ok(())
     }
 
     /// Checks the invariants of every state, on all nodes, whether or not the last step touched
     /// them.
-    pub(super) fn judge(&self) -> Verdict {
-        self.logs_match()?;
-        let committed = &self.truth.committed;
+    pub(super) fn check_invariants(&self) -> Verdict {
+        self.check_log_matching()?;
+        let committed = &self.history.committed;
         let ends = self.nodes[..self.voters].iter().map(|node| {
-            let agrees = node
+            let prefix = node
                 .disk
                 .log
                 .iter()
@@ -131,16 +131,16 @@ impl State {
                 .take(node.disk.durable)
                 .take_while(|(a, b)| a == b)
                 .count();
-            offset(agrees)
+            offset(prefix)
         });
         invariant::committed_by_majority(offset(committed.len()), self.voters, ends)
             .map_err(|what| format!("committed records lost: {what}"))?;
-        self.nodes.iter().try_for_each(|node| self.truth.knows(node.replica, &node.disk, node.high))
+        self.nodes.iter().try_for_each(|node| self.history.check_follower_high_watermark(node.replica, &node.disk, node.high))
     }
 
     /// Raft 5.3: logs that have a record of the same epoch at the same offset are the same up to
     /// there.
-    fn logs_match(&self) -> Verdict {
+    fn check_log_matching(&self) -> Verdict {
         for (i, a) in self.nodes.iter().enumerate() {
             for b in &self.nodes[i + 1..] {
                 let (a, b) = (&a.disk.log, &b.disk.log);

@@ -13,18 +13,18 @@ use klamm_protocol::wire::batch::Batch;
 use std::collections::BTreeSet;
 
 /// Identifies a batch by its leader epoch and its content.
-type Mark = (LeaderEpoch, u32);
+type BatchId = (LeaderEpoch, u32);
 
 /// Formats a log for a violation message.
-fn marks(log: &[Mark]) -> String {
+fn format_batches(log: &[BatchId]) -> String {
     show::list(log.iter().map(|(epoch, crc)| format!("epoch {epoch} checksum {crc}")))
 }
 
 /// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Truth {
+pub(super) struct History {
     /// The batches that leaders have committed. Each has one record.
-    committed: Vec<Mark>,
+    committed: Vec<BatchId>,
     /// The batch that is durable on some node for each epoch and offset.
     batches: Given<(LeaderEpoch, Offset), u32>,
     /// The records that clients sent, by number.
@@ -33,19 +33,19 @@ pub(super) struct Truth {
     acknowledged: SortedMap<Offset, u32>,
 }
 
-fn mark(batch: &Batch) -> Mark {
+fn batch_id(batch: &Batch) -> BatchId {
     (batch.header().leader_epoch, batch.header().crc)
 }
 
-fn place(offset: Offset) -> usize {
-    usize::try_from(offset.0).expect("offsets of a log")
+fn position(offset: Offset) -> usize {
+    usize::try_from(offset.0).expect("the offset is not negative")
 }
 
 fn offset(at: usize) -> Offset {
-    Offset(i64::try_from(at).expect("short logs"))
+    Offset(i64::try_from(at).expect("the model's logs are short"))
 }
 
-impl Truth {
+impl History {
     pub(super) fn new() -> Self {
         Self {
             committed: Vec::new(),
@@ -60,25 +60,25 @@ impl Truth {
     }
 
     /// The length of the prefix in which a log matches the committed batches.
-    fn agrees(&self, batches: &[Batch]) -> usize {
+    fn matching_prefix(&self, batches: &[Batch]) -> usize {
         batches
             .iter()
-            .map(mark)
+            .map(batch_id)
             .zip(&self.committed)
             .take_while(|(held, committed)| held == *committed)
             .count()
     }
 
     /// Checks that a log has the committed batches below `high`.
-    fn holds(&self, who: BrokerId, log: &Log, high: Offset) -> Verdict {
-        if place(high) <= self.agrees(&log.batches) {
+    fn check_prefix(&self, who: BrokerId, log: &Log, high: Offset) -> Verdict {
+        if position(high) <= self.matching_prefix(&log.batches) {
             return Ok(());
         }
-        let held: Vec<Mark> = log.batches.iter().map(mark).collect();
+        let held: Vec<BatchId> = log.batches.iter().map(batch_id).collect();
         Err(format!(
             "{who} has high watermark {high}, but its log {} differs from the committed log {}",
-            marks(&held),
-            marks(&self.committed)
+            format_batches(&held),
+            format_batches(&self.committed)
         ))
     }
 }
@@ -89,32 +89,32 @@ fn partition(node: &Node) -> Option<&Partition> {
 
 impl State {
     /// Checks the invariants after a step.
-    pub(super) fn judge(&mut self) -> Verdict {
+    pub(super) fn check_invariants(&mut self) -> Verdict {
         let touched = self.touched;
         for i in (0..BROKERS).filter(|i| touched >> i & 1 == 1) {
-            self.durable_once(i)?;
-            self.look(i)?;
+            self.check_unique_batches(i)?;
+            self.check_high_watermark(i)?;
         }
-        self.acknowledged_is_committed()?;
-        self.candidates_hold_everything()
+        self.check_acknowledged_records()?;
+        self.check_isr_has_committed()
     }
 
     /// One batch for each epoch and offset is ever durable.
-    fn durable_once(&mut self, i: usize) -> Verdict {
+    fn check_unique_batches(&mut self, i: usize) -> Verdict {
         let node = std::rc::Rc::clone(&self.nodes[i]);
         let Some(log) = node.log() else { return Ok(()) };
-        let truth = std::rc::Rc::make_mut(&mut self.truth);
+        let history = std::rc::Rc::make_mut(&mut self.history);
         log.batches[..log.synced].iter().try_for_each(|batch| {
-            let (epoch, crc) = mark(batch);
+            let (epoch, crc) = batch_id(batch);
             let offset = batch.header().base_offset;
-            truth.batches.give((epoch, offset), crc).map_err(|_| {
+            history.batches.give((epoch, offset), crc).map_err(|_| {
                 format!("two different batches are durable at offset {offset} in epoch {epoch}")
             })
         })
     }
 
     /// Checks a broker's high watermark.
-    fn look(&mut self, i: usize) -> Verdict {
+    fn check_high_watermark(&mut self, i: usize) -> Verdict {
         let node = std::rc::Rc::clone(&self.nodes[i]);
         let (Some(partition), Some(log)) = (partition(&node), node.log()) else { return Ok(()) };
         let high = partition.high();
@@ -129,10 +129,10 @@ impl State {
                     node.high
                 ));
             }
-            let (known, end) = (self.truth.committed.len(), place(high));
+            let (known, end) = (self.history.committed.len(), position(high));
             if end > known && log.batches.len() >= end {
-                let new = log.batches[known..end].iter().map(mark).collect::<Vec<_>>();
-                std::rc::Rc::make_mut(&mut self.truth).committed.extend(new);
+                let new = log.batches[known..end].iter().map(batch_id).collect::<Vec<_>>();
+                std::rc::Rc::make_mut(&mut self.history).committed.extend(new);
             }
             if leader.epoch == self.script.leader_epoch {
                 let counting: BTreeSet<BrokerId> =
@@ -144,34 +144,34 @@ impl State {
             }
             self.node(i).high = high;
         }
-        self.truth.holds(id(i), log, high.min(offset(log.batches.len())))
+        self.history.check_prefix(id(i), log, high.min(offset(log.batches.len())))
     }
 
     /// Each acknowledged record is committed at the acknowledged offset.
-    fn acknowledged_is_committed(&mut self) -> Verdict {
+    fn check_acknowledged_records(&mut self) -> Verdict {
         for (number, at) in std::mem::take(&mut self.acknowledged) {
-            let sent = self.truth.sent.get(&number).copied();
-            let is = self.truth.committed.get(place(at)).map(|(_, crc)| *crc);
+            let sent = self.history.sent.get(&number).copied();
+            let is = self.history.committed.get(position(at)).map(|(_, crc)| *crc);
             if sent.is_none() || is != sent {
                 return Err(format!(
                     "record {number} was acknowledged at offset {at}, but the committed log is {}",
-                    marks(&self.truth.committed)
+                    format_batches(&self.history.committed)
                 ));
             }
             if let Some(crc) = sent {
-                std::rc::Rc::make_mut(&mut self.truth).acknowledged.insert(at, crc);
+                std::rc::Rc::make_mut(&mut self.history).acknowledged.insert(at, crc);
             }
         }
         Ok(())
     }
 
     /// Every electable replica durably has all committed records.
-    fn candidates_hold_everything(&self) -> Verdict {
+    fn check_isr_has_committed(&self) -> Verdict {
         let ends = self.script.isr.iter().map(|member| {
             let node = &self.nodes[usize::try_from(member.0 - 1).expect("ids count from 1")];
-            let end = node.log().map_or(0, |log| self.truth.agrees(&log.batches[..log.synced]));
+            let end = node.log().map_or(0, |log| self.history.matching_prefix(&log.batches[..log.synced]));
             (*member, offset(end))
         });
-        invariant::committed_by_all(offset(self.truth.committed.len()), ends)
+        invariant::committed_by_all(offset(self.history.committed.len()), ends)
     }
 }
