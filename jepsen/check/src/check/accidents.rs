@@ -1,6 +1,6 @@
-//! Where the program that is Jepsen's checker judges otherwise than its own definitions say. Asked
-//! only where its verdict is wanted ([`Options::only_jepsens`](super::Options::only_jepsens)), so
-//! that the two agree on every history.
+//! Cases in which Jepsen's checker departs from its own definitions. They apply only with
+//! [`Options::only_jepsens`](super::Options::only_jepsens), so that both checkers agree on every
+//! history.
 
 use std::collections::BTreeSet;
 
@@ -10,19 +10,19 @@ use super::orders::Orders;
 use super::report::{Case, Findings};
 use crate::history::{Process, Stage};
 
-/// Whether it fails on the history, and so calls the outcome unknown.
+/// Whether Jepsen's checker throws on this history, and so reports an unknown result.
 pub(super) fn fails(index: &Index<'_>, orders: &Orders) -> bool {
     reads_unsent(index) || reads_without_place(index, orders)
 }
 
-/// It needs an end of the operation that sent a value which any poll delivered.
+/// It throws if a polled value has no completed send.
 fn reads_unsent(index: &Index<'_>) -> bool {
     let is_sent =
         |value: ValueId| index.values[value].writer.is_some_and(|writer| index.done[writer].ended);
     index.runs.iter().flat_map(|run| index.reads_of(run)).any(|read| !is_sent(read.value))
 }
 
-/// It needs to know the offset of some value of each key that a poll which ended well names.
+/// It throws if a successful poll names a key for which no offset is known.
 fn reads_without_place(index: &Index<'_>, orders: &Orders) -> bool {
     let placed: BTreeSet<KeyId> = (0..index.values.len())
         .filter(|value| index.values[*value].read_ok && orders.placed(*value).is_some())
@@ -32,8 +32,9 @@ fn reads_without_place(index: &Index<'_>, orders: &Orders) -> bool {
     polls.flat_map(|done| index.runs_of(done)).any(|run| !placed.contains(&run.key))
 }
 
-/// It finds the graph of transactions empty where there are none, and takes for unseen what only
-/// the last operation of all polled of a key that no operation which ended well had touched before.
+/// Jepsen reports an empty transaction graph if there are no transactions. It also reports as
+/// unseen the values that only the last operation polled, if no earlier successful operation
+/// touched their key.
 pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     if index.done.is_empty() && index.ops.iter().any(|op| op.process != Process::Nemesis) {
         findings.add(Kind::EmptyTransactionGraph, || Case {

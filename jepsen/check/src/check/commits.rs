@@ -1,6 +1,5 @@
-//! Commits of a consumer group: nothing that was committed is forgotten, and the group goes past no
-//! record that none of its members got. Judged where a history tells of commits
-//! ([`Op::commits`](crate::history::Op::commits)).
+//! Checks a consumer group's commits: no commit is lost, and the group skips no record. Applies to
+//! histories with [`Op::commits`](crate::history::Op::commits).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,7 @@ use super::orders::Orders;
 use super::report::{Case, Findings};
 use crate::history::{Action, Key, Mop, Offset, Op, Polled, Process, Record, Stage};
 
-/// A commit, and the entry that told of it.
+/// A commit, and the index of the entry that reported it.
 #[derive(Clone, Copy)]
 struct Commit {
     op: u64,
@@ -20,10 +19,10 @@ struct Commit {
 #[derive(Default)]
 struct Group {
     members: BTreeMap<Process, Member>,
-    /// What follows the records that members got without a gap, and the entry that showed the last
-    /// of them.
+    /// The offset after the records that members received without a gap, and the entry with the
+    /// last of them.
     next: BTreeMap<Key, Commit>,
-    /// Each went further than all before it.
+    /// The commits of each key, with increasing offsets.
     commits: BTreeMap<Key, Vec<Commit>>,
     /// The records that were polled and committed by transactions that have begun and do not fail.
     transacted: BTreeSet<(Key, Offset)>,
@@ -34,7 +33,7 @@ struct Member {
     /// Its last poll since it subscribed.
     polled: Option<u64>,
     holds: BTreeSet<Key>,
-    /// Of what it got since, and has read nothing of yet: the last commit before.
+    /// For each newly assigned key that it has not read yet, the last commit before the assignment.
     begins: BTreeMap<Key, Commit>,
 }
 
@@ -130,8 +129,8 @@ impl Group {
 }
 
 impl Member {
-    /// Notes what it holds now. What it did not hold at the end of its last poll, it asked for
-    /// after that: so it must have been told of every commit that had been acknowledged by then.
+    /// Updates the assignment. The member fetched the offset of a new key after its previous poll,
+    /// so it must have seen every commit that was acknowledged by then.
     fn hold(&mut self, op: &Op, commits: &BTreeMap<Key, Vec<Commit>>) {
         let before = self.polled.replace(op.index);
         let Some(holding) = op.holds.last() else { return };

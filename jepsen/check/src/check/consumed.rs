@@ -1,4 +1,4 @@
-//! How often subscribed processes consumed the same record: information, never part of a verdict.
+//! Counts how often subscribed processes consumed the same record. It does not affect the verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,8 +8,7 @@ use serde::Serialize;
 use super::index::{Event, Index};
 use crate::history::{Action, Stage};
 
-/// How often the same process, while subscribed, was delivered the same record by operations that
-/// ended well.
+/// How often successful operations delivered the same record to one subscribed process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Consumed {
     /// How many records were consumed once by their process, how many twice, and so on.

@@ -63,7 +63,7 @@ pub(super) fn check(
     }
 }
 
-/// Edges from the sender of a value to all who read it, where `keep` says so.
+/// Adds the edges from the sender of a value to its readers for which `keep` is true.
 fn wr_edges(
     index: &Index<'_>,
     keep: impl Fn(&Done, &Done) -> bool,
@@ -106,9 +106,9 @@ fn process_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) {
     }
 }
 
-/// Nodes are the operations, then one *barrier* for each that ended well. A barrier is reached from
-/// all that ended well up to it, and leads to all that begin before the next: real-time order in
-/// linear size.
+/// Encodes real-time order in linear size. The nodes are the operations, and one barrier for each
+/// successful completion. All earlier successful operations reach a barrier, and it leads to those
+/// that begin before the next one. Returns the number of nodes.
 fn realtime_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) -> usize {
     let mut nodes = index.done.len();
     let mut barrier: Option<u32> = None;
@@ -129,7 +129,7 @@ fn realtime_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) -> usize {
     nodes
 }
 
-/// A part of the graph in which every node reaches every other.
+/// A strongly connected component.
 struct Part<'i, 'h> {
     index: &'i Index<'h>,
     graph: Graph,
@@ -138,7 +138,7 @@ struct Part<'i, 'h> {
 }
 
 impl Part<'_, '_> {
-    /// Reports each anomaly that this part holds and that no worse one implies.
+    /// Reports each anomaly of the component that no worse one implies.
     fn name(&self, findings: &mut Findings) {
         if self.found(Kind::G0, WW, findings) {
             return;
@@ -185,7 +185,7 @@ impl Part<'_, '_> {
     }
 }
 
-/// From how many nodes a short cycle is looked for.
+/// The maximum number of start nodes in the search for a short cycle.
 const STARTS_MAX: usize = 8;
 
 fn edge_name(bits: u8) -> &'static str {

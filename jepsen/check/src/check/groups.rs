@@ -1,5 +1,5 @@
-//! Consumer groups: in one generation, a partition has one owner. Judged where a history tells what
-//! members held ([`Op::holds`](crate::history::Op::holds)).
+//! Checks that a partition has one owner in each generation of a group. Applies to histories with
+//! [`Op::holds`](crate::history::Op::holds).
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::history::{Action, Key, Op, Process, Stage};
 /// A partition in one generation of a group.
 type Place<'h> = (&'h str, i32, Key);
 
-/// Who held it first, and the entry that told so.
+/// The first owner, and the index of the entry that reported it.
 struct Owner<'h> {
     member: &'h str,
     process: Process,
@@ -46,8 +46,8 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     }
 }
 
-/// A group that all have left may be forgotten, and begin again with its first generation: what
-/// they held says nothing then.
+/// Whether the process leaves its group. An empty group may be deleted and start again at its first
+/// generation, so earlier ownership no longer counts.
 fn leaves(op: &Op) -> bool {
     op.stage == Stage::Info || (op.stage == Stage::Ok && matches!(op.action, Action::Assign { .. }))
 }

@@ -1,5 +1,5 @@
-//! A history laid out for the checks: operations paired, keys and values numbered, sends and reads
-//! in flat arrays. Decides nothing about consistency.
+//! An index of a history for the checks: operations are paired, keys and values are numbered, and
+//! sends and reads are in flat arrays.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -11,7 +11,7 @@ use crate::history::{Action, History, Key, Micro, Mop, Offset, Op, Process, Reco
 pub(super) type KeyId = usize;
 /// A value of one key by number, in the order of first appearance.
 pub(super) type ValueId = usize;
-/// A send, poll or transaction by number, in the order of ends; those never ended come last.
+/// The number of a send, poll or transaction, in order of completion. Incomplete ones come last.
 pub(super) type DoneId = usize;
 
 pub(super) struct Index<'a> {
@@ -29,25 +29,25 @@ pub(super) struct Index<'a> {
 pub(super) struct ValueInfo {
     pub(super) key: KeyId,
     pub(super) value: Value,
-    /// Who sent it, whatever came of it.
+    /// The operation that sent it, whatever its outcome.
     pub(super) writer: Option<DoneId>,
     /// A send of it failed.
     pub(super) failed: bool,
-    /// A poll that ended well delivered it.
+    /// A successful poll delivered it.
     pub(super) read_ok: bool,
 }
 
-/// A send, poll or transaction with its end. One that never ended counts as unknown.
+/// A send, poll or transaction. One that never completed has an unknown outcome.
 pub(super) struct Done {
-    /// The entry that tells its outcome.
+    /// The entry with its outcome.
     pub(super) op: usize,
     pub(super) invoked: usize,
     pub(super) ended: bool,
     pub(super) stage: Stage,
     pub(super) process: Process,
-    /// Into `sends`; of one key together, in order.
+    /// A range of `sends`, grouped by key and otherwise in order.
     pub(super) sends: Range<usize>,
-    /// Into `runs`; at most one of each key.
+    /// A range of `runs`, with at most one for each key.
     pub(super) runs: Range<usize>,
 }
 
@@ -95,7 +95,7 @@ impl<'a> Index<'a> {
         self.ops[done.op].index
     }
 
-    /// The entry that tells what came of the value's send: none, if nobody sent it.
+    /// The entry with the outcome of the value's send. Empty if it was never sent.
     pub(super) fn writer_op(&self, value: ValueId) -> Vec<u64> {
         self.values[value]
             .writer
@@ -104,8 +104,8 @@ impl<'a> Index<'a> {
             .collect()
     }
 
-    /// The first operation that ended well and read the value. Looks through the whole history: for
-    /// evidence only.
+    /// The first successful operation that read the value. It scans the whole history, so use it
+    /// only for evidence.
     pub(super) fn first_reader_op(&self, value: ValueId) -> Option<u64> {
         let mut readers = self.done.iter().filter(|done| done.stage == Stage::Ok);
         let reads = |done: &&Done| {
@@ -139,7 +139,7 @@ impl<'a> Index<'a> {
             .map(|run| (self.key_of(run[0].value), run))
     }
 
-    /// Whether its sends certainly stand in the log: it ended well, or one of its values was read.
+    /// Whether its sends must be in the log: it succeeded, or one of its values was read.
     pub(super) fn must_have_committed(&self, done: &Done) -> bool {
         match done.stage {
             Stage::Ok => true,
@@ -151,8 +151,8 @@ impl<'a> Index<'a> {
     }
 }
 
-/// A fast hash of whole numbers. Its order reaches nothing: numbers are given out in the order of
-/// first appearance.
+/// A fast hasher for integers. Hash order has no effect, because ids are assigned in order of first
+/// appearance.
 #[derive(Default)]
 struct Mixer(u64);
 
@@ -183,8 +183,7 @@ impl Hasher for Mixer {
 #[derive(Default)]
 struct Builder {
     key_ids: HashMap<Key, KeyId>,
-    /// Histories are numbered thickly, and looked up once for each record read: this is the hottest
-    /// place of a check.
+    /// Looked up once for each record read, which is the hot path of a check.
     value_ids: HashMap<(KeyId, Value), ValueId, BuildHasherDefault<Mixer>>,
     keys: Vec<Key>,
     values: Vec<ValueInfo>,
@@ -220,7 +219,7 @@ impl Builder {
         Index { ops, keys, key_ids, values, done, sends, runs, reads, events }
     }
 
-    /// `at` is `invoked` where the operation never ended.
+    /// `at` equals `invoked` if the operation never completed.
     fn end(&mut self, ops: &[Op], invoked: usize, at: usize, events: &mut [Event]) {
         let op = &ops[at];
         match &op.action {

@@ -1,5 +1,4 @@
-//! The anomalies by name: Jepsen's, and ours beside them. Decides which of them a test allows,
-//! never whether one is there.
+//! The anomalies, both Jepsen's and klamm's extensions, and which of them a test allows.
 
 use std::fmt;
 
@@ -7,15 +6,15 @@ use super::Options;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal),* $(,)?) => {
-        /// One way in which a log can disappoint its clients.
+        /// A kind of anomaly.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind { $($(#[$doc])* $kind),* }
 
         impl Kind {
-            /// All of them: Jepsen's first.
+            /// All kinds, with Jepsen's first.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
-            /// The name as Jepsen writes it (ours in the same style).
+            /// Its name in Jepsen's style.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Self::$kind => $name),* }
@@ -25,31 +24,31 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// One value stands at two or more offsets of a key.
+    /// One value is at two or more offsets of a key.
     Duplicate = "duplicate",
     /// One offset of a key holds two or more values.
     InconsistentOffsets = "inconsistent-offsets",
-    /// A committed value that nobody read, although a later one of its key was read.
+    /// A committed value was never read, although a later one of its key was.
     LostWrite = "lost-write",
-    /// An acknowledged value that nobody had read by the end.
+    /// An acknowledged value was not read by the end of the test.
     Unseen = "unseen",
     /// A value whose send failed was read (aborted read).
     G1a = "G1a",
     /// A transaction read its own send.
     PrecommittedRead = "precommitted-read",
-    /// A consumer's poll jumped over records after its poll before.
+    /// A consumer skipped records between two polls.
     PollSkip = "poll-skip",
-    /// A consumer's poll began at or before the end of its poll before.
+    /// A consumer's poll began at or before the end of its previous poll.
     NonmonotonicPoll = "nonmonotonic-poll",
-    /// Records were jumped over inside one operation.
+    /// Records were skipped inside one operation.
     IntPollSkip = "int-poll-skip",
     /// Records came out of order, or twice, inside one operation.
     IntNonmonotonicPoll = "int-nonmonotonic-poll",
-    /// A producer's send got an offset at or before that of its send before.
+    /// A producer's send got an offset at or before that of its previous send.
     NonmonotonicSend = "nonmonotonic-send",
-    /// The sends of one transaction stand out of order.
+    /// The sends of one transaction are out of order.
     IntNonmonotonicSend = "int-nonmonotonic-send",
-    /// Others' records stand between two sends of one transaction.
+    /// Other producers' records are between two sends of one transaction.
     IntSendSkip = "int-send-skip",
     /// A cycle of write dependencies.
     G0 = "G0",
@@ -59,33 +58,33 @@ kinds! {
     G0Realtime = "G0-realtime",
     /// A cycle of write and read dependencies: information flows in a circle.
     G1c = "G1c",
-    /// The same with process order.
+    /// A cycle of write and read dependencies and process order.
     G1cProcess = "G1c-process",
-    /// The same with real time.
+    /// A cycle of write and read dependencies and real time.
     G1cRealtime = "G1c-realtime",
     /// No operation could be related to any other: something is wrong with the test.
     EmptyTransactionGraph = "empty-transaction-graph",
-    /// Ours: a value was read that nobody ever sent. (Jepsen's checker gives up on such a history.)
+    /// Extension: a value was read but never sent. Jepsen's checker throws on such a history.
     Phantom = "phantom",
-    /// Ours: a record does not stand at exactly its acknowledged offset, or not alone there.
+    /// Extension: a record is not at exactly its acknowledged offset, or shares it with another.
     LinearOffset = "linear-offset",
-    /// Ours: a send got an offset below one that was known to exist before the send began.
+    /// Extension: a send got an offset below one that existed before the send began.
     LinearAppend = "linear-append",
-    /// Ours: a poll delivered a record before its send began.
+    /// Extension: a poll delivered a record before its send began.
     LinearFuture = "linear-future",
-    /// Ours: a poll left out a record of the log's slice.
+    /// Extension: a poll omitted a record of the range that it read.
     LinearGap = "linear-gap",
-    /// Ours: a poll delivered a record from before its position.
+    /// Extension: a poll delivered a record from before its position.
     LinearRegress = "linear-regress",
-    /// Ours: the leader of the newest epoch told an end of the log that had been passed before it
-    /// was asked.
+    /// Extension: the latest leader returned an end offset that the log had passed before the
+    /// request.
     LinearStale = "linear-stale",
-    /// Ours: two members of a group held one partition in the same generation.
+    /// Extension: two members of a group owned one partition in the same generation.
     GroupOverlap = "group-overlap",
-    /// Ours: a group went past a record that none of its members got, or a share group past one
-    /// that none acknowledged.
+    /// Extension: a group skipped a record that no member received, or a share group one that no
+    /// member acknowledged.
     GroupSkip = "group-skip",
-    /// Ours: a member began before an offset that its group had committed, or got a record whose
+    /// Extension: a member started before its group's committed offset, or received a record whose
     /// acknowledgement was confirmed.
     LostCommit = "lost-commit",
 }
@@ -97,7 +96,7 @@ impl Kind {
         Self::ALL.iter().copied().find(|kind| kind.name() == name)
     }
 
-    /// Whether Jepsen's own checker knows it. The others are more than Jepsen demands.
+    /// Whether Jepsen's checker has it. The others are extensions.
     #[must_use]
     pub fn is_jepsens(self) -> bool {
         self < Self::Phantom
@@ -110,12 +109,12 @@ impl Kind {
             return true;
         }
         match self {
-            // Kafka isolates no writes: other producers' records may stand anywhere between a
-            // transaction's own.
+            // Kafka does not isolate writes: other producers' records may be between those of a
+            // transaction.
             Self::IntSendSkip | Self::G0 | Self::G0Process | Self::G0Realtime => true,
             // A rebalance between two polls may take a partition away and bring it back.
             Self::PollSkip | Self::NonmonotonicPoll => subscribes,
-            // Without write isolation, write edges close circles that mean nothing.
+            // Without write isolation, cycles with write edges are expected.
             Self::G1c | Self::G1cProcess | Self::G1cRealtime => options.ww_deps,
             Self::Duplicate
             | Self::InconsistentOffsets

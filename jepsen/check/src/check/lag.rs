@@ -1,5 +1,4 @@
-//! How far polls lagged behind acknowledged sends: a lower bound, for information. Never part of a
-//! verdict.
+//! A lower bound on how far polls lagged behind acknowledged sends. It does not affect the verdict.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,11 +15,11 @@ pub struct Lag {
     pub lag: u64,
     /// When that poll began, in nanoseconds since the test began.
     pub time: u64,
-    /// Of which key.
+    /// The key that lagged.
     pub key: Option<Key>,
 }
 
-/// For one key, times at which ever higher offsets were known to exist: both grow.
+/// For one key, increasing offsets and the times at which each was known to exist.
 type Known = Vec<(i64, u64)>;
 
 pub(super) fn worst(index: &Index<'_>) -> Lag {
@@ -90,8 +89,8 @@ fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
     highest
 }
 
-/// Where one process stands in each of its keys, −1 at the start. A key's lag only grows while its
-/// place stays the same, so it is taken when the place changes: then for the last poll before.
+/// The position of one process in each of its keys, −1 at the start. Lag grows while a position is
+/// unchanged, so it is measured when the position changes, for the previous poll.
 #[derive(Default)]
 struct Reader {
     places: BTreeMap<KeyId, i64>,

@@ -47,7 +47,7 @@ pub(super) fn check(
     }
 }
 
-/// Each offset from 0 on holds one value, and each value stands at one offset.
+/// Each offset holds one value, and each value is at one offset that is not negative.
 fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     for (key, name) in index.keys.iter().enumerate() {
         for (at, slot) in orders.slots(key).iter().enumerate() {
@@ -92,13 +92,13 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     }
 }
 
-/// Where a log that holds nothing ends is behind this.
+/// An offset below the end of an empty log.
 const BEFORE_ALL: Offset = Offset(-1);
 
 /// The highest offset known to exist, and the entry that showed it.
 type Known = Option<(Offset, usize)>;
 
-/// One walk through the history in real time.
+/// One pass over the history in real-time order.
 struct Sweep<'i, 'h> {
     index: &'i Index<'h>,
     orders: &'i Orders,
@@ -106,7 +106,7 @@ struct Sweep<'i, 'h> {
     known: Vec<Known>,
     /// Of each value, whether a poll has delivered it.
     delivered: Vec<bool>,
-    /// For open operations that tell ends: what was known of those keys when they began.
+    /// For open operations that report end offsets, the highest known offsets when they began.
     floors: BTreeMap<DoneId, Vec<(KeyId, Known)>>,
     readers: BTreeMap<Process, Reader>,
 }
@@ -115,7 +115,7 @@ struct Sweep<'i, 'h> {
 #[derive(Default)]
 struct Reader {
     subscribed: bool,
-    /// The offset from which it reads on, where that is known.
+    /// Its position in each key, if known.
     positions: BTreeMap<KeyId, Offset>,
 }
 
@@ -134,7 +134,7 @@ impl Sweep<'_, '_> {
         }
     }
 
-    /// A send that begins now lands behind all that is known now.
+    /// A send that begins now must be written after every known offset.
     fn append(&self, done: &Done, sent: &Sent, findings: &mut Findings) {
         let value = sent.value;
         let key = self.index.key_of(value);
@@ -142,7 +142,7 @@ impl Sweep<'_, '_> {
         else {
             return;
         };
-        // Of a record delivered before its send, that is said already.
+        // A record that was delivered before its send is already reported.
         if offset > known || done.stage == Stage::Fail || self.delivered[value] {
             return;
         }
@@ -158,7 +158,7 @@ impl Sweep<'_, '_> {
         });
     }
 
-    /// Where a send landed: where it was told, or else where polls show it.
+    /// The offset of a send: from its response, or else from the polls.
     fn landed(&self, done: &Done, sent: &Sent) -> Option<Offset> {
         let told = sent.offset.filter(|offset| done.stage == Stage::Ok && offset.0 >= 0);
         let key = self.index.key_of(sent.value);
@@ -191,8 +191,8 @@ impl Sweep<'_, '_> {
         }
     }
 
-    /// The end told by the leader of the newest epoch lies behind all that was known when it was
-    /// asked.
+    /// An end offset from the latest leader must be above every offset known when the request
+    /// began.
     fn fresh(&mut self, id: DoneId, findings: &mut Findings) {
         let done = &self.index.done[id];
         for (key, floor) in self.floors.remove(&id).unwrap_or_default() {
@@ -296,8 +296,8 @@ impl Sweep<'_, '_> {
 }
 
 impl Reader {
-    /// A consumer that assigns itself keys keeps its place in those it had; others begin where its
-    /// group once committed, or where its reset policy says, which nobody told us.
+    /// A manual assignment keeps the positions of the keys that the consumer already had. Other
+    /// keys start at a committed or reset offset, which the history does not record.
     fn assign(&mut self, index: &Index<'_>, keys: &[Key], seek_to_beginning: bool) {
         let ids = keys.iter().filter_map(|key| index.key_id(*key));
         let held = std::mem::take(&mut self.positions);
@@ -310,7 +310,7 @@ impl Reader {
     }
 }
 
-/// The next record from `position` on is the one at `offset`.
+/// Checks that the first record at or after `position` is the one at `offset`.
 fn step(
     index: &Index<'_>,
     orders: &Orders,

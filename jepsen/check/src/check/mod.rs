@@ -1,9 +1,7 @@
-//! Judges a history: Jepsen's anomalies for Kafka-like logs by their names and allowances, and the
-//! linearizability of each partition, all in O(n log n). Offsets make the order of a log observed,
-//! so nothing has to be searched for.
+//! Checks a history for Jepsen's anomalies of Kafka-like logs, and each partition for
+//! linearizability, in O(n log n). Offsets reveal the order of a log, so no search is needed.
 //!
-//! A history shows only what clients saw. So a valid one is no proof: it says that no client could
-//! tell that anything was wrong.
+//! A valid verdict is not a proof of correctness. It means that no client observed an anomaly.
 
 mod accidents;
 mod commits;
@@ -35,28 +33,27 @@ pub use report::{Case, Ended, Found, Report, Verdict};
 /// What a test allows, and what its histories mean.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Whether consumers subscribed to groups, so that polls may skip and go back at a rebalance.
-    /// `None`: the history tells, by any `subscribe` in it.
+    /// Whether consumers subscribed to groups, so that polls may skip or go back at a rebalance.
+    /// `None` means whether the history has a `subscribe`.
     pub subscribes: Option<bool>,
-    /// Whether cycles are sought with write dependencies too. Kafka does not isolate writes, so
-    /// most of what they find is allowed.
+    /// Whether the cycle search includes write dependencies. Kafka does not isolate writes, so most
+    /// of these cycles are allowed.
     pub ww_deps: bool,
-    /// Whether cycles are told apart by process order. Jepsen's kafka workload does not, and calls
-    /// them by real time.
+    /// Whether cycles of process order are reported separately. Jepsen's kafka workload reports
+    /// them as real-time cycles.
     pub process_edges: bool,
-    /// Whether each change of a subscribed consumer's assignment stands in
-    /// [`Op::rebalances`](crate::history::Op::rebalances). Then the linearizability check follows
-    /// subscribed consumers from poll to poll; otherwise only assigned ones.
+    /// Whether [`Op::rebalances`](crate::history::Op::rebalances) has every assignment change. If
+    /// so, the linearizability check also tracks the positions of subscribed consumers between
+    /// polls.
     pub rebalances_logged: bool,
-    /// Judge as Jepsen's own checker does, its accidents included; our anomalies are still
+    /// Whether to match Jepsen's checker exactly, including its quirks. The extensions are still
     /// reported, as allowed.
     pub only_jepsens: bool,
-    /// Further anomalies in spite of which the test is valid, as gaps are where retention may
-    /// delete records.
+    /// Further anomalies to allow, such as gaps if retention may delete records.
     pub allow: BTreeSet<Kind>,
 }
 
-/// Judges `history`.
+/// Checks `history` for anomalies.
 ///
 /// ```
 /// use klamm_checker::check::{Kind, Options, Verdict, check};

@@ -1,6 +1,5 @@
-//! The version order of each key: what stands at which offset, by all that polls delivered and
-//! committed sends told. Gaps between offsets mean nothing (markers stand there), so an *index*
-//! counts the offsets known, densely from 0.
+//! The version order of each key: the value at each offset, according to polls and committed sends.
+//! Markers leave gaps between offsets, so an *index* numbers the known offsets densely from 0.
 
 use std::ops::Range;
 
@@ -21,12 +20,12 @@ pub(super) struct Slot {
     held: Range<usize>,
 }
 
-/// Where a value stands, as indexes into its key's slots.
+/// The location of a value, as indexes into its key's slots.
 #[derive(Clone, Copy)]
 pub(super) struct Placed {
     pub(super) first: usize,
     pub(super) last: usize,
-    /// At how many offsets it stands.
+    /// The number of offsets that hold it.
     pub(super) times: usize,
     /// The last index at which it is the slot's chosen value. Where an offset holds several values,
     /// one is chosen, and the others have no place in the order.
@@ -55,12 +54,12 @@ impl Orders {
         &self.slots[self.by_key[key].clone()]
     }
 
-    /// The values seen at one offset: more than one only where the log contradicts itself.
+    /// The values seen at one offset. More than one is an anomaly.
     pub(super) fn held(&self, slot: &Slot) -> &[ValueId] {
         &self.held[slot.held.clone()]
     }
 
-    /// Where a value stands, if that is known.
+    /// The location of a value, if known.
     pub(super) fn placed(&self, value: ValueId) -> Option<Placed> {
         self.placed[value]
     }
@@ -70,13 +69,12 @@ impl Orders {
         self.placed[value].and_then(|placed| placed.chosen)
     }
 
-    /// The value that stands for the slot in the version order.
+    /// The value that represents the slot in the version order.
     pub(super) fn chosen(&self, key: KeyId, index: usize) -> ValueId {
         self.held(&self.slots(key)[index])[0]
     }
 
-    /// How far `to` stands behind `from` in the version order; 1, as if it were next, where one of
-    /// them is unknown.
+    /// The distance from `from` to `to` in the version order, or 1 if either is unknown.
     pub(super) fn delta(&self, from: Option<ValueId>, to: Option<ValueId>) -> i64 {
         let place = |value: Option<ValueId>| value.and_then(|value| self.index_of(value));
         match (place(from), place(to)) {
@@ -115,15 +113,15 @@ impl Orders {
     }
 }
 
-/// Orders values as a set of Clojure's does: by five bits of their hash after the other. Where an
-/// offset holds several values, Jepsen's checker goes on with the first of such a set, and what
-/// follows from a choice is only the same where the choice is.
+/// The sort key of a value in a Clojure set: its hash, five bits at a time. If an offset holds
+/// several values, Jepsen's checker uses the first of such a set, and later anomalies depend on
+/// that choice.
 fn place_in_set(value: Value) -> u64 {
     let hash = murmur3(value.0);
     (0..7).fold(0, |place, digit| place << 5 | u64::from(hash >> (5 * digit) & 31))
 }
 
-/// The 32-bit hash of a whole number by Murmur3 with seed 0, but 0 for 0, as Clojure has it.
+/// Clojure's hash of an integer: 32-bit Murmur3 with seed 0, except that 0 hashes to 0.
 fn murmur3(number: i64) -> u32 {
     if number == 0 {
         return 0;
@@ -139,16 +137,15 @@ fn murmur3(number: i64) -> u32 {
     mixed ^ mixed >> 16
 }
 
-/// Polls are believed whatever came of their operation, for a consumer must never be shown what is
-/// unsafe; sends only where they certainly took effect.
+/// The observed offsets. Polls count whatever their outcome, because a consumer must never see
+/// uncommitted records. Sends count only if they must have committed.
 fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
-    // A record read many times stands at one offset, as a rule: only its first mention, and others
-    // that differ, are kept.
+    // Most records are read many times at one offset. Keep only the first observation, and those
+    // that differ from it.
     let mut first: Vec<Option<Offset>> = vec![None; index.values.len()];
     let mut entries = Vec::with_capacity(index.values.len());
     let mut mention = |value: ValueId, offset: Offset| {
-        // No log has a place there: it means that the offset is unknown, or that something is very
-        // wrong.
+        // A negative offset is unknown or invalid.
         if offset.0 < 0 {
             return;
         }

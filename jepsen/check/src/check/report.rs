@@ -1,4 +1,4 @@
-//! What a check found, in a form for people and for programs.
+//! The result of a check, as text and as serializable data.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::history::{Key, Offset, Value};
 /// How many cases of one kind are shown; the others are only counted.
 const SHOWN_MAX: usize = 16;
 
-/// The judgement over a history.
+/// Whether a history is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -21,14 +21,14 @@ pub enum Verdict {
     Valid,
     /// Something was found that the test does not allow.
     Invalid,
-    /// Nothing was found, but nothing was observed either: no send and no poll ended well.
+    /// No anomaly was found, but no send or poll succeeded either.
     Undecided,
 }
 
 /// One case of an anomaly: the smallest evidence that shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Case {
-    /// Where.
+    /// The partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<Key>,
     /// The values concerned.
@@ -39,14 +39,14 @@ pub struct Case {
     pub offsets: Vec<Offset>,
     /// The entries of the history that show it, by index.
     pub ops: Vec<u64>,
-    /// What happened, in words.
+    /// A description.
     pub what: String,
 }
 
 /// All cases of one anomaly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Found {
-    /// How many.
+    /// The number of cases.
     pub count: usize,
     /// The first few.
     pub cases: Vec<Case>,
@@ -54,15 +54,15 @@ pub struct Found {
     pub allowed: bool,
 }
 
-/// A judged history.
+/// The result of checking a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// The judgement.
+    /// The overall result.
     pub verdict: Verdict,
     /// What was found, by anomaly, the allowed ones too.
     #[serde(serialize_with = "by_name")]
     pub found: BTreeMap<Kind, Found>,
-    /// How many operations ended well, failed, and have an unknown outcome.
+    /// The number of operations with each outcome.
     pub ended: Ended,
     /// The longest that a poll is known to have lagged behind. Information only.
     pub worst_realtime_lag: Lag,
@@ -79,7 +79,7 @@ pub struct Ended {
     pub ok: usize,
     /// Had no effect.
     pub fail: usize,
-    /// Unknown, those included that never ended.
+    /// Had an unknown outcome, or never completed.
     pub info: usize,
 }
 
@@ -90,7 +90,7 @@ impl Report {
     }
 }
 
-/// Where checks put what they find.
+/// Collects the anomalies that the checks find.
 #[derive(Default)]
 pub(super) struct Findings {
     found: BTreeMap<Kind, Found>,

@@ -135,7 +135,7 @@ fn sends(
     }
 }
 
-/// What a process still remembers after an assign or subscribe: the keys it keeps.
+/// Forgets the keys that an assign or subscribe takes away from a process.
 fn keep_only(index: &Index<'_>, last: &mut Last, action: &Action) {
     let kept: &[Key] = match action {
         Action::Assign { keys, .. } | Action::Subscribe { keys } => keys,

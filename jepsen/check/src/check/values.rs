@@ -49,8 +49,8 @@ fn inconsistent_offsets(index: &Index<'_>, orders: &Orders, findings: &mut Findi
     }
 }
 
-/// A value is lost that certainly stands in the log, and last no later than the highest index
-/// anybody read, and was never read.
+/// A value is lost if it must be in the log, no later than the highest index that was read, but was
+/// never read.
 fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     // For each key, the highest index that polls reached for certain: a value at several places
     // counts by its first.
@@ -106,8 +106,8 @@ fn unseen(index: &Index<'_>, findings: &mut Findings) {
     }
 }
 
-/// What polls must not deliver: a value whose send failed (to one that ended well), or which nobody
-/// sent (to any).
+/// Reports successful polls of a value whose send failed, and any poll of a value that was never
+/// sent.
 fn reads(index: &Index<'_>, findings: &mut Findings) {
     for done in &index.done {
         for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {

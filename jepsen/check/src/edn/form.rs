@@ -1,5 +1,4 @@
-//! A small reader of EDN forms for text of any origin: bounded in depth, linear in time, and never
-//! at a loss for an error. Knows nothing of histories.
+//! A small EDN reader for untrusted text. It limits nesting, takes linear time, and does not panic.
 
 use std::fmt;
 
@@ -54,7 +53,7 @@ impl<'a> Forms<'a> {
     /// The next form; `None` at the end of the text.
     ///
     /// # Errors
-    /// Where no whole form follows.
+    /// If the next form is malformed or incomplete.
     pub fn form(&mut self) -> Result<Option<Edn>, Malformed> {
         self.skip_blank(0)?;
         if self.peek().is_none() { Ok(None) } else { self.read(0).map(Some) }
@@ -63,7 +62,7 @@ impl<'a> Forms<'a> {
     /// Steps over `open` if it comes next.
     ///
     /// # Errors
-    /// Where what stands before it is malformed.
+    /// If a discarded form before it is malformed.
     pub(super) fn step_over(&mut self, open: &[u8]) -> Result<Option<u8>, Malformed> {
         self.skip_blank(0)?;
         let next = self.peek().filter(|byte| open.contains(byte));
@@ -71,7 +70,7 @@ impl<'a> Forms<'a> {
         Ok(next)
     }
 
-    /// What is wrong with the place where the reader stands.
+    /// An error at the current line.
     pub(super) fn malformed(&self, why: impl Into<String>) -> Malformed {
         let line =
             1 + self.text.as_bytes()[..self.at].iter().filter(|byte| **byte == b'\n').count();

@@ -1,4 +1,5 @@
-//! Operations from EDN, ours or a foreign test's: maps one after the other, or one vector of maps.
+//! Reads operations from EDN, including that of other tools: a sequence of maps, or one vector of
+//! maps.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::history::{
 #[derive(Clone, Debug)]
 pub struct EdnOps<'a> {
     forms: Forms<'a>,
-    /// How the list of operations closes, if they stand in one.
+    /// The closing bracket, if the operations are in a list.
     close: Option<u8>,
     begun: bool,
     failed: bool,

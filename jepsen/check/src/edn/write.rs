@@ -1,4 +1,4 @@
-//! Writes operations as Jepsen's EDN. Decides nothing: what the history holds is what is written.
+//! Writes operations in Jepsen's EDN format.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -10,7 +10,7 @@ use crate::history::{Action, Holding, Key, Mop, Offset, Op, Process, Record};
 /// Writes one operation as a map, and a line feed.
 ///
 /// # Errors
-/// Those of the writer.
+/// If the write fails.
 pub fn write_edn_line(op: &Op, mut to: impl Write) -> io::Result<()> {
     writeln!(to, "{}", Line(op))
 }

@@ -13,7 +13,7 @@ use super::{
     Action, Holding, Key, Micro, Mop, Offset, Op, Polled, Process, Stage, Value, is_ignored,
 };
 
-/// A line that is no operation.
+/// A line that is not a valid operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Malformed {
     /// The line, from 1.
@@ -34,7 +34,7 @@ pub struct JsonLines<R> {
 /// Writes one operation and a line feed.
 ///
 /// # Errors
-/// Those of the writer.
+/// If the write fails.
 pub fn write_json_line(op: &Op, mut to: impl Write) -> io::Result<()> {
     serde_json::to_writer(&mut to, op)?;
     to.write_all(b"\n")
@@ -234,7 +234,7 @@ struct Change {
     keys: Vec<Key>,
 }
 
-/// What may stand under `value`: its shape is known before `f` is.
+/// The contents of `value`, which may be parsed before `f` is known.
 #[derive(Default)]
 enum Given {
     #[default]

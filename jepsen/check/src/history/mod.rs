@@ -1,6 +1,6 @@
-//! What clients invoked and saw, in the form that Jepsen's kafka workload uses: the shapes only.
-//! What makes a list of them a history is in `rules`, how one is written down while a test runs in
-//! `record`, and its text forms in `json` and `crate::edn`.
+//! The types of a history: what clients invoked and observed, in the form of Jepsen's kafka
+//! workload. `rules` validates a history, `record` builds one during a test, and `json` and
+//! `crate::edn` convert it to and from text.
 
 mod acknowledgement;
 mod json;
@@ -29,7 +29,7 @@ pub struct Key(pub u32);
 )]
 pub struct Value(pub i64);
 
-/// Where a record stands in its partition's log, from 0.
+/// A record's offset in its partition, from 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -41,22 +41,22 @@ pub struct Offset(pub i64);
 pub enum Process {
     /// A client process by its number.
     Client(u32),
-    /// Whoever brings the faults; its operations are notes that no check judges.
+    /// The fault injector. The checks ignore its operations.
     Nemesis,
 }
 
-/// What an entry says of its operation; Jepsen's `:type`.
+/// The invocation or outcome of an operation: Jepsen's `:type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// It begins.
+    /// It was invoked.
     Invoke,
     /// It certainly took effect. A send is `Ok` only where the system promised to keep the record,
     /// so an acks=0 or acks=1 send whose loss would be no fault ends as `Info`.
     Ok,
     /// It certainly had no effect.
     Fail,
-    /// Nobody knows whether it took effect, or ever will.
+    /// Its outcome is unknown, and it may still take effect.
     Info,
 }
 
@@ -65,9 +65,9 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "(Option<Offset>, Value)", into = "(Option<Offset>, Value)")]
 pub struct Record {
-    /// Where it stood, if known.
+    /// Its offset, if known.
     pub offset: Option<Offset>,
-    /// What it held.
+    /// Its value.
     pub value: Value,
 }
 
@@ -81,7 +81,7 @@ pub enum Mop {
     Send {
         /// The partition.
         key: Key,
-        /// Where the record was put, if the answer said so.
+        /// The record's offset, if the response had one.
         offset: Option<Offset>,
         /// The record.
         value: Value,
@@ -91,7 +91,7 @@ pub enum Mop {
     Poll(Option<Polled>),
 }
 
-/// Which of the three names an operation made of micro-operations bears; Jepsen's `:f`.
+/// The kind of an operation that consists of micro-operations: Jepsen's `:f`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Micro {
     /// Only sends.
@@ -102,17 +102,17 @@ pub enum Micro {
     Txn,
 }
 
-/// What an operation asks for, and in its completion what came of it.
+/// The request of an operation, and in its completion the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Sends and polls, several of them only in a transaction.
     Micro {
-        /// The name it goes by.
+        /// Its kind.
         f: Micro,
         /// Its steps in order.
         mops: Vec<Mop>,
     },
-    /// The consumer takes exactly these keys by itself.
+    /// The consumer manually assigns exactly these keys.
     Assign {
         /// The partitions.
         keys: Vec<Key>,
@@ -121,17 +121,17 @@ pub enum Action {
     },
     /// The consumer joins a group for the topics of these keys.
     Subscribe {
-        /// The partitions whose topics are meant.
+        /// The partitions whose topics it subscribes to.
         keys: Vec<Key>,
     },
     /// The client is torn down; always ends as `Info`.
     Crash,
-    /// The state of these partitions was asked for, for people to read.
+    /// A request for the state of these partitions, for debugging.
     DebugTopicPartitions {
         /// The partitions.
         keys: Vec<Key>,
     },
-    /// Anything else, kept as text: the nemesis' doings, or what a foreign test did beside.
+    /// Any other operation, such as a fault or an operation of another tool, kept as text.
     Other {
         /// Its name.
         f: String,
@@ -143,30 +143,29 @@ pub enum Action {
 /// One entry of a history: an operation begins or ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Its place in the history: 0, 1, 2 and on.
+    /// Its index in the history, from 0.
     pub index: u64,
-    /// When, in nanoseconds since the test began.
+    /// Nanoseconds since the test began.
     pub time: u64,
-    /// Who.
+    /// The process that ran it.
     pub process: Process,
-    /// Beginning, or one of three ends.
+    /// Whether it is the invocation, or else the outcome.
     pub stage: Stage,
-    /// What.
+    /// The request or its result.
     pub action: Action,
-    /// Why it failed or is unknown, in words.
+    /// Why it failed or has an unknown outcome.
     pub error: Option<String>,
-    /// The keys of each change of assignment that fell into a poll or transaction.
+    /// The keys of each assignment change during a poll or transaction.
     pub rebalances: Vec<Vec<Key>>,
-    /// Ours, not Jepsen's: for keys whose answer came from the leader of the newest epoch, the high
-    /// watermark that answer told. Only of these may a checker demand that the read is fresh.
+    /// Extension: the high watermarks from responses of the latest leader. Only reads of these keys
+    /// must be fresh.
     pub ends: BTreeMap<Key, Offset>,
-    /// Ours, not Jepsen's: what a member of a group held, each time that it or the group's
-    /// generation changed while this ran.
+    /// Extension: a group member's assignment, after each change of it or of the generation during
+    /// this operation.
     pub holds: Vec<Holding>,
-    /// Ours, not Jepsen's: where its group is to go on, by the commits that a member was
-    /// acknowledged since its last poll. It commits no more than its polls delivered, and all
-    /// subscribed clients of such a history are one group. A transaction lists the offsets that it
-    /// commits, also if its outcome is unknown.
+    /// Extension: the offset commits that were acknowledged to a member since its last poll. A
+    /// member commits only what it has polled, and all subscribed clients of such a history form
+    /// one group. A transaction lists its offsets even if its outcome is unknown.
     pub commits: BTreeMap<Key, Offset>,
 }
 
@@ -175,8 +174,7 @@ pub struct Op {
 pub struct Holding {
     /// The group's id.
     pub group: String,
-    /// Who holds: the instance id of a static member, which outlives its processes; else the member
-    /// id.
+    /// The instance id of a static member, which outlives its processes, or else the member id.
     pub member: String,
     /// The generation, or member epoch.
     pub generation: i32,
@@ -184,7 +182,7 @@ pub struct Holding {
     pub keys: Vec<Key>,
 }
 
-/// A list of operations which keeps the rules of [`Rules`].
+/// A list of operations that satisfies [`Rules`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     ops: Vec<Op>,
@@ -194,7 +192,7 @@ impl History {
     /// Takes a list of operations in file order.
     ///
     /// # Errors
-    /// The first rule broken.
+    /// The first rule that is violated.
     pub fn new(ops: Vec<Op>) -> Result<Self, Broken> {
         let mut rules = Rules::default();
         for op in &ops {
@@ -203,7 +201,7 @@ impl History {
         Ok(Self { ops })
     }
 
-    /// The operations in file order; each stands at its own index.
+    /// The operations in index order.
     #[must_use]
     pub fn ops(&self) -> &[Op] {
         &self.ops
@@ -242,7 +240,7 @@ impl Action {
         Self::Micro { f: Micro::Send, mops: vec![Mop::Send { key, offset: None, value }] }
     }
 
-    /// A single send, answered with the record's offset.
+    /// A single send with the offset from its response.
     #[must_use]
     pub fn sent(key: Key, offset: Offset, value: Value) -> Self {
         Self::Micro { f: Micro::Send, mops: vec![Mop::Send { key, offset: Some(offset), value }] }
@@ -254,15 +252,14 @@ impl Action {
         Self::Micro { f: Micro::Poll, mops: vec![Mop::Poll(None)] }
     }
 
-    /// A single poll, answered. Keys without records are left out, as a real consumer leaves them
-    /// out.
+    /// A single poll with its result. Keys without records are omitted, as by a real consumer.
     #[must_use]
     pub fn polled(mut seen: Polled) -> Self {
         seen.retain(|_, records| !records.is_empty());
         Self::Micro { f: Micro::Poll, mops: vec![Mop::Poll(Some(seen))] }
     }
 
-    /// Several steps, named by what they are.
+    /// Several steps, as a send, a poll or a transaction according to their kinds.
     #[must_use]
     pub fn micro(mops: Vec<Mop>) -> Self {
         let sends = mops.iter().filter(|mop| matches!(mop, Mop::Send { .. })).count();
@@ -321,7 +318,7 @@ impl Record {
 }
 
 impl Stage {
-    /// Jepsen's word for it.
+    /// Its name in Jepsen.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

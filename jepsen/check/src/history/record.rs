@@ -1,5 +1,4 @@
-//! Writes a history down while a test runs. A caller that breaks a rule of histories has a bug, and
-//! stops here.
+//! Records a history during a test. It panics if the caller violates a rule of histories.
 
 use std::collections::BTreeMap;
 
@@ -50,42 +49,42 @@ impl Completion {
         Self::new(Stage::Fail, None, Some(error.into()))
     }
 
-    /// Nobody knows whether it took effect.
+    /// Its outcome is unknown.
     #[must_use]
     pub fn info(error: impl Into<String>) -> Self {
         Self::new(Stage::Info, None, Some(error.into()))
     }
 
-    /// With what was nevertheless seen of a failed or unknown operation; without it the invocation
-    /// is repeated.
+    /// Adds the partial result of a failed or unknown operation. By default, the completion repeats
+    /// the invocation.
     #[must_use]
     pub fn seeing(mut self, seen: Action) -> Self {
         self.action = Some(seen);
         self
     }
 
-    /// With one change of assignment that touched these keys while it ran.
+    /// Adds an assignment change of these keys during the operation.
     #[must_use]
     pub fn rebalanced(mut self, keys: Vec<Key>) -> Self {
         self.rebalances.push(keys);
         self
     }
 
-    /// With the high watermarks that leaders of the newest epoch told; see [`Op::ends`].
+    /// Sets the high watermarks from the latest leaders; see [`Op::ends`].
     #[must_use]
     pub fn ends(mut self, ends: BTreeMap<Key, Offset>) -> Self {
         self.ends = ends;
         self
     }
 
-    /// With what this member of a group held from some time on while it ran; see [`Op::holds`].
+    /// Adds an assignment that the member had during the operation; see [`Op::holds`].
     #[must_use]
     pub fn holding(mut self, holding: Holding) -> Self {
         self.holds.push(holding);
         self
     }
 
-    /// With the offsets of acknowledged commits; see [`Op::commits`].
+    /// Sets the offsets of acknowledged commits; see [`Op::commits`].
     #[must_use]
     pub fn committed(mut self, commits: BTreeMap<Key, Offset>) -> Self {
         self.commits = commits;
@@ -130,7 +129,7 @@ impl Recorder {
         self.push(time, Process::Nemesis, Completion::new(Stage::Info, Some(action), None))
     }
 
-    /// Whether this process number may not be used again; its thread goes on under another.
+    /// Whether this process may not be used again. Its thread continues as another process.
     #[must_use]
     pub fn is_retired(&self, process: Process) -> bool {
         self.rules.is_retired(process)
@@ -142,7 +141,7 @@ impl Recorder {
         &self.history
     }
 
-    /// The history. Operations still open stay so, which is one more way of being unknown.
+    /// Returns the history. Operations that are still open have an unknown outcome.
     #[must_use]
     pub fn finish(self) -> History {
         self.history

@@ -1,5 +1,5 @@
-//! Decides whether one more entry may join a history. Holds one small entry per process, never the
-//! history itself, so that it can watch a history being streamed to a file.
+//! Validates a history entry by entry. It keeps only a small state for each process, so it can
+//! validate a history that is streamed to a file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,47 +28,47 @@ enum State {
 pub enum Broken {
     /// The index is not the next one.
     Index {
-        /// The next one.
+        /// The expected index.
         want: u64,
-        /// What it was.
+        /// The actual index.
         got: u64,
     },
     /// Time went back.
     Time {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
     },
     /// The process began an operation before its last one ended.
     AlreadyOpen {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
-        /// Whose.
+        /// The entry's process.
         process: Process,
     },
-    /// The process ended what it had not begun.
+    /// The process completed an operation that it had not invoked.
     NothingOpen {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
-        /// Whose.
+        /// The entry's process.
         process: Process,
     },
-    /// The process ended another kind of operation than it had begun.
+    /// The completion is of another kind than the invocation.
     OtherEnd {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
-        /// Whose.
+        /// The entry's process.
         process: Process,
     },
-    /// The process returned although the outcome of an earlier operation is unknown.
+    /// The process was reused after an operation with an unknown outcome.
     Retired {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
-        /// Which.
+        /// The entry's process.
         process: Process,
     },
-    /// A crash ended in another way than as `Info`.
+    /// A crash did not complete as `Info`.
     CrashSurvived {
-        /// At which entry.
+        /// The index of the entry.
         index: u64,
     },
 }
@@ -77,7 +77,7 @@ impl Rules {
     /// Takes `op` as the next entry.
     ///
     /// # Errors
-    /// The rule it breaks; it has then not joined.
+    /// The rule that it violates. The entry is then not added.
     pub fn admit(&mut self, op: &Op) -> Result<(), Broken> {
         let index = op.index;
         if index != self.next {

@@ -1,5 +1,5 @@
-//! The last phase: each thread reads everything with a fresh client, and starts over with another
-//! if it gets nowhere.
+//! The last phase: each thread reads everything with a new client, which it replaces after too many
+//! polls.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +62,7 @@ impl LastPhase {
     pub(super) fn completed(&mut self, thread: u32, op: &Op) {
         let Some(reader) = self.threads.get_mut(&thread) else { return };
         match (&op.action, op.stage) {
-            // Whatever a client did when its outcome became unknown, another one follows, with no
-            // partitions.
+            // After an unknown outcome a new client follows, which has no partitions.
             (_, Stage::Info) => reader.step = Step::Assign,
             (Action::Assign { .. }, Stage::Ok) => reader.step = Step::Poll { left: self.polls_max },
             (_, Stage::Ok) => {

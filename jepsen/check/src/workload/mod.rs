@@ -1,12 +1,11 @@
-//! What clients do: pure generators, which the simulator steps and the process runner steps alike.
+//! Generators of client operations, shared by the simulator and the process runner.
 //!
-//! A workload has two phases. In the main one every client sends, polls, changes its assignment,
-//! and sometimes crashes. In the last one each thread starts a fresh client which reads all keys
-//! from the beginning, until it has reached the highest offset that anybody saw: only then may a
-//! checker call a record lost.
+//! A workload has two phases. In the main one, every client sends, polls, changes its assignment,
+//! and sometimes crashes. In the last one, each thread starts a new client that reads all keys from
+//! the beginning up to the highest observed offset. Only then may a checker report a record as
+//! lost.
 //!
-//! Never waits, and never speaks to a broker: the caller runs each action and tells what came of
-//! it.
+//! It does no I/O: the caller runs each action and reports its outcome.
 
 mod keys;
 mod last;
@@ -24,13 +23,13 @@ use mix::Mix;
 /// How consumers get their partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SubVia {
-    /// They take them by themselves.
+    /// They assign partitions manually.
     Assign,
     /// They join a group.
     Subscribe,
 }
 
-/// What a workload is made of. The defaults are those of Jepsen's kafka workload, without
+/// The parameters of a workload. The defaults are those of Jepsen's kafka workload, without
 /// transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
@@ -45,13 +44,13 @@ pub struct Options {
     pub sends_per_key_max: i64,
     /// How many sends and polls one operation has at most. More than one means transactions.
     pub mops_max: usize,
-    /// The ways to get partitions, at least one, drawn anew each time.
+    /// The ways to get partitions, at least one. Each assignment change picks one at random.
     pub sub_via: Vec<SubVia>,
     /// One in so many operations changes the client's assignment.
     pub assign_one_in: u32,
     /// One in so many operations crashes its client; 0 for never.
     pub crash_one_in: u32,
-    /// How often a client of the last phase polls before its thread gives it up and starts over.
+    /// How often a client of the last phase polls before it is replaced.
     pub last_polls_max: u32,
 }
 
@@ -91,7 +90,7 @@ pub struct Workload {
     last: Option<LastPhase>,
     /// The thread whose client is to be replaced next.
     deploying: Option<u32>,
-    /// The highest offset that anybody is known to have sent or read.
+    /// The highest offset of each key that was sent or read.
     reached: BTreeMap<Key, Offset>,
 }
 
@@ -125,7 +124,7 @@ impl Workload {
         }
     }
 
-    /// Takes note of an operation's end.
+    /// Handles the completion of an operation.
     pub fn completed(&mut self, op: &Op) {
         if op.stage == Stage::Ok {
             for (key, offset) in sent_offsets(op).into_iter().chain(polled_offsets(op)) {
@@ -142,25 +141,25 @@ impl Workload {
         }
     }
 
-    /// From now on each thread's client is replaced by a fresh one, one after the other, as when a
-    /// new version of an application is deployed. Where that goes on already, it just does.
+    /// Replaces the threads' clients one after another, as in a rolling deployment. Does nothing if
+    /// a deployment is in progress.
     pub fn deploy(&mut self) {
         self.deploying.get_or_insert(0);
     }
 
-    /// Whether it is the turn of this process to be replaced; it then ends in order, and not as in
-    /// a crash.
+    /// Whether this process is the next to be replaced. It then shuts down cleanly instead of
+    /// crashing.
     #[must_use]
     pub fn is_deploying(&self, process: Process) -> bool {
         self.last.is_none() && self.deploying == Some(self.thread(process))
     }
 
-    /// Goes over to the last phase: call it once faults have stopped and the cluster has healed.
+    /// Starts the last phase. Call it once faults have stopped and the cluster has healed.
     pub fn begin_last_phase(&mut self) {
         self.last = Some(LastPhase::new(self.reached.clone(), self.last_polls_max));
     }
 
-    /// The process under which a thread goes on after an operation of `process` ended as unknown.
+    /// The process that continues a thread after an operation of `process` had an unknown outcome.
     #[must_use]
     pub fn successor(&self, process: Process) -> Process {
         match process {
@@ -169,7 +168,7 @@ impl Workload {
         }
     }
 
-    /// Every key that anybody is known to have sent to or read from, with the highest offset.
+    /// The highest offset of each key that was sent or read.
     #[must_use]
     pub fn reached(&self) -> &BTreeMap<Key, Offset> {
         &self.reached

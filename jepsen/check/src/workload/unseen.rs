@@ -1,4 +1,4 @@
-//! Which keys hold records that were sent and that nobody has read yet.
+//! The keys with records that were sent but not read yet.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(super) struct Unseen {
 }
 
 impl Unseen {
-    /// Takes note of an operation that ended well.
+    /// Handles a successful operation.
     pub(super) fn completed(&mut self, op: &Op) {
         for (key, offset) in sent_offsets(op) {
             raise(&mut self.sent, key, offset);

@@ -1,5 +1,4 @@
-//! Valid histories, broken in one systematic way after the other: each must be caught, by the right
-//! name.
+//! Mutations of valid histories. Each must be reported as the expected anomaly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,7 @@ enum Mix {
     Transactions,
 }
 
-/// Breaks the history at a place of its choice; `false` where there is none.
+/// Mutates the history. Returns `false` if the mutation does not apply to it.
 type Break = fn(&mut Broken) -> bool;
 
 /// Name, workload, what to do, and the anomaly that must be found.
@@ -205,11 +204,11 @@ fn each_mutation_is_caught_by_its_name() {
     }
 }
 
-/// What three simulated nodes did under faults, without the polls that brought nothing:
-/// `cargo sim run --seed 5 --nodes 3`.
+/// A history of three simulated nodes under faults, without empty polls: `cargo sim run --seed 5
+/// --nodes 3`.
 const REAL: &str = include_str!("real/three-nodes.jsonl");
 
-/// That history, and what each mutation that finds a place there makes of it.
+/// That history, and the result of each mutation that applies to it.
 pub(crate) fn real() -> Vec<(&'static str, Option<Kind>, History)> {
     let ops: Vec<Op> =
         JsonLines::new(REAL.as_bytes()).collect::<Result<_, _>>().expect("a history");
@@ -278,7 +277,7 @@ struct Broken {
     dice: Dice,
 }
 
-/// A record of a poll, by where it stands in the history.
+/// The position of a polled record in the history.
 #[derive(Clone, Copy)]
 struct Seen {
     op: usize,
@@ -288,7 +287,7 @@ struct Seen {
     record: Record,
 }
 
-/// A send that ended well, by where it stands in the history.
+/// The position of a successful send in the history.
 #[derive(Clone, Copy)]
 struct Sent {
     invoked: usize,
@@ -356,7 +355,7 @@ impl Broken {
         &mut mops[mop]
     }
 
-    /// Takes a record out of every poll, whatever came of it.
+    /// Removes a record from every poll, whatever its outcome.
     fn unsee(&mut self, key: Key, value: Value) {
         for op in &mut self.ops {
             let Action::Micro { mops, .. } = &mut op.action else { continue };

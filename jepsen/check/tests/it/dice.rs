@@ -1,5 +1,5 @@
-//! Chance from a seed, by our own means: what was recorded of a seed stays true whatever becomes of
-//! other people's generators.
+//! A seeded random number generator. It is defined here so that library updates cannot change the
+//! histories of recorded seeds.
 
 /// Splitmix64.
 pub(crate) struct Dice(pub(crate) u64);

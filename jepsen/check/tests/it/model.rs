@@ -115,7 +115,7 @@ impl Model {
     }
 
     fn effect(&mut self, client: &mut Client, action: Action, last: bool) -> Completion {
-        // In the last phase all is well.
+        // The last phase has no faults.
         let fate = if last { 9 } else { self.rng.random_range(0..40) };
         match &action {
             Action::Crash => Completion::info("crashed"),
@@ -167,7 +167,7 @@ impl Model {
                 .map(|key| (*key, self.committed.get(key).copied().unwrap_or_default()))
                 .collect();
         }
-        // Polls come first: nobody sees what is not yet committed, not even who sends it.
+        // Polls come first, because a transaction does not see its own uncommitted sends.
         let polled: Vec<Option<Polled>> =
             mops.iter().map(|mop| matches!(mop, Mop::Poll(_)).then(|| self.poll(client))).collect();
         let polls = polled.iter().any(Option::is_some);

@@ -1,6 +1,6 @@
-//! Jepsen's own checker as the outside judge: its verdicts on our hand-made, wild and broken
-//! histories are recorded in `original/verdicts.txt`, and ours must be the same. To record them
-//! anew, name a command that runs `original/judge.clj`:
+//! Compares verdicts with Jepsen's checker. Its verdicts on the hand-made, random and mutated
+//! histories are in `original/verdicts.txt`. To record them again, name a command that runs
+//! `original/judge.clj`:
 //!
 //! ```text
 //! JEPSEN_ORIGINAL='java -cp … clojure.main original/judge.clj' cargo test -p klamm-checker original

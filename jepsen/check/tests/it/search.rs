@@ -57,7 +57,7 @@ fn text(history: &History) -> String {
 /// What takes effect at one instant.
 #[derive(Clone, Debug)]
 enum What {
-    /// At the offset that was told, or else at one of those where polls show the value.
+    /// At the acknowledged offset, or else at one at which polls show the value.
     Append {
         value: Value,
         offsets: BTreeSet<Offset>,
@@ -79,7 +79,7 @@ struct Log {
 }
 
 impl Log {
-    /// What it may be afterwards; nothing where that cannot happen to it.
+    /// The possible states afterwards. Empty if the step is impossible.
     fn after(&self, what: &What) -> Vec<Self> {
         match what {
             What::End(told) => (*told >= self.end)
@@ -104,7 +104,7 @@ impl Log {
 }
 
 impl Model for Log {
-    /// All that it may be by now, since an append may have several places.
+    /// All possible states, since an append may have several offsets.
     type State = BTreeSet<Self>;
     type Op = What;
     type Metadata = ();
@@ -138,8 +138,7 @@ fn operations(ops: &[Op]) -> Vec<Operation<Log>> {
         if let Action::Assign { seek_to_beginning: true, .. } = op.action {
             positions.insert(op.process, Offset(0));
         }
-        // An append that nobody was told of and nobody saw may have happened or not: it explains
-        // nothing and spoils nothing.
+        // An append that was neither acknowledged nor read does not affect the result.
         if let [Mop::Send { value, offset, .. }] = op.action.mops()
             && let Some(offsets) =
                 offset.map(|told| [told].into()).or_else(|| shown.get(value).cloned())
@@ -170,7 +169,7 @@ fn records(op: &Op) -> Vec<(Offset, Value)> {
     polled.flatten().map(|record| (record.offset.expect("told"), record.value)).collect()
 }
 
-/// A run of three clients against a correct log, spoilt now and then.
+/// A run of three clients against a correct log, with occasional corruption.
 fn random(rng: &mut ChaCha8Rng) -> Vec<Op> {
     let mut run = Run::default();
     let clients = [Process::Client(0), Process::Client(1), Process::Client(2)];
@@ -308,7 +307,7 @@ impl Run {
     }
 }
 
-/// One thing that a correct log would not have done; sometimes nobody can tell.
+/// Injects one anomaly, which may be undetectable.
 fn spoil(ops: &mut [Op], rng: &mut ChaCha8Rng) {
     let at = rng.random_range(0..ops.len());
     let nudge = if rng.random() { 1 } else { -1 };

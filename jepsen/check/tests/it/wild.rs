@@ -1,4 +1,4 @@
-//! Small histories of a log that errs in every way a history can show, from a seed.
+//! Small random histories with every kind of anomaly.
 
 use std::collections::BTreeMap;
 
