@@ -44,7 +44,7 @@ pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings)
     let mut group = Group::default();
     for (op, event) in index.ops.iter().zip(&index.events) {
         if let Event::Begin(id) = event {
-            group.begin(&index.ops[index.done[*id].op]);
+            group.begin(&index.ops[index.txns[*id].op]);
         }
         match (&op.action, op.stage) {
             (_, Stage::Info) | (Action::Assign { .. }, Stage::Ok) => {
@@ -137,10 +137,10 @@ impl Member {
         let now: BTreeSet<Key> = holding.keys.iter().copied().collect();
         self.begins.retain(|key, _| now.contains(key));
         for key in now.difference(&self.holds) {
-            let told = commits.get(key).map_or(&[][..], Vec::as_slice);
-            let told = &told
-                [..told.partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
-            self.begins.extend(told.last().map(|commit| (*key, *commit)));
+            let reported = commits.get(key).map_or(&[][..], Vec::as_slice);
+            let reported = &reported
+                [..reported.partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
+            self.begins.extend(reported.last().map(|commit| (*key, *commit)));
         }
         self.holds = now;
     }

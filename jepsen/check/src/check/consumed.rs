@@ -28,7 +28,7 @@ pub(super) fn count(index: &Index<'_>) -> Consumed {
             }
             Event::End(id) if op.stage == Stage::Ok && subscribed.contains(&op.process) => {
                 let reads =
-                    index.runs_of(&index.done[*id]).iter().flat_map(|run| index.reads_of(run));
+                    index.runs_of(&index.txns[*id]).iter().flat_map(|run| index.reads_of(run));
                 consumed.extend(reads.map(|read| (op.process, read.value)));
             }
             Event::Begin(_) | Event::End(_) | Event::Assigned | Event::Other => {}

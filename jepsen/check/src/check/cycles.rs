@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Done, Event, Index};
+use super::index::{Txn, Event, Index};
 use super::orders::Orders;
 use super::report::{Case, Findings};
-use super::scc::{Graph, NOWHERE};
+use super::scc::{Graph, ABSENT};
 use super::{Kind, Options};
 use crate::history::Stage;
 
@@ -23,7 +23,7 @@ pub(super) fn check(
     options: &Options,
     findings: &mut Findings,
 ) {
-    if index.done.is_empty() {
+    if index.txns.is_empty() {
         return;
     }
     let mut edges = Vec::new();
@@ -42,7 +42,7 @@ pub(super) fn check(
         |writer, reader| !(writer.stage == Stage::Ok && writer.op < reader.invoked),
         &mut edges,
     );
-    let related = edges.iter().any(|(_, to, _)| (*to as usize) < index.done.len());
+    let related = edges.iter().any(|(_, to, _)| (*to as usize) < index.txns.len());
     if !related {
         findings.add(Kind::EmptyTransactionGraph, || Case {
             what: "no operation depends on or follows another".to_owned(),
@@ -56,9 +56,9 @@ pub(super) fn check(
     edges.truncate(ordered);
     wr_edges(index, |_, _| true, &mut edges);
     let graph = Graph::new(nodes, &edges);
-    let mut numbers = vec![NOWHERE; nodes];
+    let mut numbers = vec![ABSENT; nodes];
     for members in graph.components(ANY) {
-        let part = Part { index, graph: graph.select(&members, &mut numbers), members };
+        let part = Component { index, graph: graph.select(&members, &mut numbers), members };
         part.name(findings);
     }
 }
@@ -66,17 +66,17 @@ pub(super) fn check(
 /// Adds the edges from the sender of a value to its readers for which `keep` is true.
 fn wr_edges(
     index: &Index<'_>,
-    keep: impl Fn(&Done, &Done) -> bool,
+    keep: impl Fn(&Txn, &Txn) -> bool,
     edges: &mut Vec<(u32, u32, u8)>,
 ) {
-    for (reader, done) in index.done.iter().enumerate() {
+    for (reader, txn) in index.txns.iter().enumerate() {
         let mut last = None;
-        for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
+        for read in index.runs_of(txn).iter().flat_map(|run| index.reads_of(run)) {
             let writer = index.values[read.value]
                 .writer
                 .filter(|writer| *writer != reader && last != Some(*writer));
             last = writer.or(last);
-            if let Some(writer) = writer.filter(|writer| keep(&index.done[*writer], done)) {
+            if let Some(writer) = writer.filter(|writer| keep(&index.txns[*writer], txn)) {
                 edges.push((node(writer), node(reader), WR));
             }
         }
@@ -99,8 +99,8 @@ fn ww_edges(index: &Index<'_>, orders: &Orders, edges: &mut Vec<(u32, u32, u8)>)
 
 fn process_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) {
     let mut last = BTreeMap::new();
-    for (id, done) in index.done.iter().enumerate().filter(|(_, done)| done.stage == Stage::Ok) {
-        if let Some(before) = last.insert(done.process, id) {
+    for (id, txn) in index.txns.iter().enumerate().filter(|(_, txn)| txn.stage == Stage::Ok) {
+        if let Some(before) = last.insert(txn.process, id) {
             edges.push((node(before), node(id), PROCESS));
         }
     }
@@ -110,13 +110,13 @@ fn process_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) {
 /// successful completion. All earlier successful operations reach a barrier, and it leads to those
 /// that begin before the next one. Returns the number of nodes.
 fn realtime_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) -> usize {
-    let mut nodes = index.done.len();
+    let mut nodes = index.txns.len();
     let mut barrier: Option<u32> = None;
     for event in &index.events {
         match event {
             Event::Begin(id) => edges.extend(barrier.map(|barrier| (barrier, node(*id), REALTIME))),
             // Nothing is known to come after an operation that failed or may never have happened.
-            Event::End(id) if index.done[*id].stage == Stage::Ok => {
+            Event::End(id) if index.txns[*id].stage == Stage::Ok => {
                 let next = node(nodes);
                 nodes += 1;
                 edges.push((node(*id), next, REALTIME));
@@ -130,14 +130,14 @@ fn realtime_edges(index: &Index<'_>, edges: &mut Vec<(u32, u32, u8)>) -> usize {
 }
 
 /// A strongly connected component.
-struct Part<'i, 'h> {
+struct Component<'i, 'h> {
     index: &'i Index<'h>,
     graph: Graph,
     /// Which node of the whole graph each of its nodes is.
     members: Vec<u32>,
 }
 
-impl Part<'_, '_> {
+impl Component<'_, '_> {
     /// Reports each anomaly of the component that no worse one implies.
     fn name(&self, findings: &mut Findings) {
         if self.found(Kind::G0, WW, findings) {
@@ -161,16 +161,16 @@ impl Part<'_, '_> {
     }
 
     fn evidence(&self, component: &[u32], mask: u8) -> Case {
-        let mut numbers = vec![NOWHERE; self.members.len()];
+        let mut numbers = vec![ABSENT; self.members.len()];
         let graph = self.graph.select(component, &mut numbers);
         let tries = (0..graph.nodes()).take(STARTS_MAX);
         let cycle = tries
             .filter_map(|start| graph.cycle(start, mask))
             .min_by_key(Vec::len)
-            .expect("a component is a cycle and more");
+            .expect("a component contains a cycle");
         let ops = cycle.iter().filter_map(|(node, bits)| {
             let node = self.members[component[*node as usize] as usize];
-            Some((self.index.op_index(self.index.done.get(node as usize)?), bits & mask))
+            Some((self.index.op_index(self.index.txns.get(node as usize)?), bits & mask))
         });
         let mut ops: Vec<(u64, u8)> = ops.collect();
         let first = ops.iter().enumerate().min_by_key(|(_, step)| **step).map_or(0, |(at, _)| at);

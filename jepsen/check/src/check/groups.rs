@@ -23,9 +23,9 @@ pub(super) fn check(index: &Index<'_>, findings: &mut Findings) {
     for op in index.ops {
         for holding in &op.holds {
             for key in &holding.keys {
-                let anew = Owner { member: &holding.member, process: op.process, op: op.index };
+                let claim = Owner { member: &holding.member, process: op.process, op: op.index };
                 let owner =
-                    owners.entry((&holding.group, holding.generation, *key)).or_insert(anew);
+                    owners.entry((&holding.group, holding.generation, *key)).or_insert(claim);
                 if owner.member == holding.member {
                     continue;
                 }

@@ -12,14 +12,14 @@ pub(super) type KeyId = usize;
 /// A value of one key by number, in the order of first appearance.
 pub(super) type ValueId = usize;
 /// The number of a send, poll or transaction, in order of completion. Incomplete ones come last.
-pub(super) type DoneId = usize;
+pub(super) type TxnId = usize;
 
 pub(super) struct Index<'a> {
     pub(super) ops: &'a [Op],
     pub(super) keys: Vec<Key>,
     key_ids: HashMap<Key, KeyId>,
     pub(super) values: Vec<ValueInfo>,
-    pub(super) done: Vec<Done>,
+    pub(super) txns: Vec<Txn>,
     pub(super) sends: Vec<Sent>,
     pub(super) runs: Vec<Run>,
     pub(super) reads: Vec<Read>,
@@ -30,7 +30,7 @@ pub(super) struct ValueInfo {
     pub(super) key: KeyId,
     pub(super) value: Value,
     /// The operation that sent it, whatever its outcome.
-    pub(super) writer: Option<DoneId>,
+    pub(super) writer: Option<TxnId>,
     /// A send of it failed.
     pub(super) failed: bool,
     /// A successful poll delivered it.
@@ -38,7 +38,7 @@ pub(super) struct ValueInfo {
 }
 
 /// A send, poll or transaction. One that never completed has an unknown outcome.
-pub(super) struct Done {
+pub(super) struct Txn {
     /// The entry with its outcome.
     pub(super) op: usize,
     pub(super) invoked: usize,
@@ -70,8 +70,8 @@ pub(super) struct Read {
 /// What happens at one entry of the history.
 #[derive(Clone, Copy)]
 pub(super) enum Event {
-    Begin(DoneId),
-    End(DoneId),
+    Begin(TxnId),
+    End(TxnId),
     /// An assign or subscribe took effect, or may have.
     Assigned,
     /// Nothing that a check looks at.
@@ -91,15 +91,15 @@ impl<'a> Index<'a> {
         self.key_ids.get(&key).copied()
     }
 
-    pub(super) fn op_index(&self, done: &Done) -> u64 {
-        self.ops[done.op].index
+    pub(super) fn op_index(&self, txn: &Txn) -> u64 {
+        self.ops[txn.op].index
     }
 
     /// The entry with the outcome of the value's send. Empty if it was never sent.
     pub(super) fn writer_op(&self, value: ValueId) -> Vec<u64> {
         self.values[value]
             .writer
-            .map(|writer| self.op_index(&self.done[writer]))
+            .map(|writer| self.op_index(&self.txns[writer]))
             .into_iter()
             .collect()
     }
@@ -107,44 +107,44 @@ impl<'a> Index<'a> {
     /// The first successful operation that read the value. It scans the whole history, so use it
     /// only for evidence.
     pub(super) fn first_reader_op(&self, value: ValueId) -> Option<u64> {
-        let mut readers = self.done.iter().filter(|done| done.stage == Stage::Ok);
-        let reads = |done: &&Done| {
-            self.runs_of(done)
+        let mut readers = self.txns.iter().filter(|txn| txn.stage == Stage::Ok);
+        let reads = |txn: &&Txn| {
+            self.runs_of(txn)
                 .iter()
                 .any(|run| self.reads_of(run).iter().any(|read| read.value == value))
         };
-        readers.find(reads).map(|done| self.op_index(done))
+        readers.find(reads).map(|txn| self.op_index(txn))
     }
 
     pub(super) fn reads_of(&self, run: &Run) -> &[Read] {
         &self.reads[run.reads.clone()]
     }
 
-    pub(super) fn runs_of(&self, done: &Done) -> &[Run] {
-        &self.runs[done.runs.clone()]
+    pub(super) fn runs_of(&self, txn: &Txn) -> &[Run] {
+        &self.runs[txn.runs.clone()]
     }
 
-    pub(super) fn sends_of(&self, done: &Done) -> &[Sent] {
-        &self.sends[done.sends.clone()]
+    pub(super) fn sends_of(&self, txn: &Txn) -> &[Sent] {
+        &self.sends[txn.sends.clone()]
     }
 
     /// The sends of an operation, key by key.
     pub(super) fn send_runs<'i>(
         &'i self,
-        done: &Done,
+        txn: &Txn,
     ) -> impl Iterator<Item = (KeyId, &'i [Sent])> + use<'i, 'a> {
-        let sends = &self.sends[done.sends.clone()];
+        let sends = &self.sends[txn.sends.clone()];
         sends
             .chunk_by(|a, b| self.key_of(a.value) == self.key_of(b.value))
             .map(|run| (self.key_of(run[0].value), run))
     }
 
     /// Whether its sends must be in the log: it succeeded, or one of its values was read.
-    pub(super) fn must_have_committed(&self, done: &Done) -> bool {
-        match done.stage {
+    pub(super) fn must_have_committed(&self, txn: &Txn) -> bool {
+        match txn.stage {
             Stage::Ok => true,
             Stage::Info | Stage::Invoke => {
-                self.sends_of(done).iter().any(|sent| self.values[sent.value].read_ok)
+                self.sends_of(txn).iter().any(|sent| self.values[sent.value].read_ok)
             }
             Stage::Fail => false,
         }
@@ -154,9 +154,9 @@ impl<'a> Index<'a> {
 /// A fast hasher for integers. Hash order has no effect, because ids are assigned in order of first
 /// appearance.
 #[derive(Default)]
-struct Mixer(u64);
+struct IntHasher(u64);
 
-impl Hasher for Mixer {
+impl Hasher for IntHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -184,10 +184,10 @@ impl Hasher for Mixer {
 struct Builder {
     key_ids: HashMap<Key, KeyId>,
     /// Looked up once for each record read, which is the hot path of a check.
-    value_ids: HashMap<(KeyId, Value), ValueId, BuildHasherDefault<Mixer>>,
+    value_ids: HashMap<(KeyId, Value), ValueId, BuildHasherDefault<IntHasher>>,
     keys: Vec<Key>,
     values: Vec<ValueInfo>,
-    done: Vec<Done>,
+    txns: Vec<Txn>,
     sends: Vec<Sent>,
     runs: Vec<Run>,
     reads: Vec<Read>,
@@ -207,7 +207,7 @@ impl Builder {
                 }
                 Stage::Ok | Stage::Fail | Stage::Info => {
                     let invoked =
-                        open.remove(&op.process).expect("a history's rules: what ends has begun");
+                        open.remove(&op.process).expect("a completion has an invocation");
                     self.end(ops, invoked, at, &mut events);
                 }
             }
@@ -215,8 +215,8 @@ impl Builder {
         for invoked in open.into_values() {
             self.end(ops, invoked, invoked, &mut events);
         }
-        let Self { key_ids, value_ids: _, keys, values, done, sends, runs, reads } = self;
-        Index { ops, keys, key_ids, values, done, sends, runs, reads, events }
+        let Self { key_ids, value_ids: _, keys, values, txns, sends, runs, reads } = self;
+        Index { ops, keys, key_ids, values, txns, sends, runs, reads, events }
     }
 
     /// `at` equals `invoked` if the operation never completed.
@@ -224,7 +224,7 @@ impl Builder {
         let op = &ops[at];
         match &op.action {
             Action::Micro { f, mops } => {
-                let id = self.done.len();
+                let id = self.txns.len();
                 events[invoked] = Event::Begin(id);
                 if at != invoked {
                     events[at] = Event::End(id);
@@ -245,7 +245,7 @@ impl Builder {
     }
 
     fn add(&mut self, op: &Op, f: Micro, mops: &[Mop], invoked: usize, at: usize) {
-        let id = self.done.len();
+        let id = self.txns.len();
         let (sends, runs) = (self.sends.len(), self.runs.len());
         // As in Jepsen: a "send" polls nothing, and a "poll" sends nothing, whatever it holds.
         if f != Micro::Poll {
@@ -257,7 +257,7 @@ impl Builder {
         for key in op.ends.keys() {
             self.key(*key);
         }
-        self.done.push(Done {
+        self.txns.push(Txn {
             op: at,
             invoked,
             ended: at != invoked,
@@ -268,7 +268,7 @@ impl Builder {
         });
     }
 
-    fn add_sends(&mut self, mops: &[Mop], writer: DoneId, failed: bool) {
+    fn add_sends(&mut self, mops: &[Mop], writer: TxnId, failed: bool) {
         let first = self.sends.len();
         for mop in mops {
             let Mop::Send { key, offset, value } = mop else { continue };

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::index::{Done, Event, Index, KeyId};
+use super::index::{Txn, Event, Index, KeyId};
 use crate::history::{Action, Key, Process, Stage};
 
 /// The longest lag known.
@@ -34,7 +34,7 @@ pub(super) fn worst(index: &Index<'_>) -> Lag {
         let reader = readers.entry(op.process).or_default();
         match event {
             Event::Assigned => reader.assign(index, &known, &op.action, &mut worst),
-            Event::End(id) => reader.poll(index, &known, &index.done[*id], &mut worst),
+            Event::End(id) => reader.poll(index, &known, &index.txns[*id], &mut worst),
             Event::Begin(_) | Event::Other => {}
         }
     }
@@ -48,12 +48,12 @@ fn known_offsets(index: &Index<'_>) -> Vec<Known> {
     let mut known: Vec<Known> = vec![Vec::new(); index.keys.len()];
     for event in &index.events {
         let Event::End(id) = event else { continue };
-        let done = &index.done[*id];
-        if done.stage == Stage::Fail {
+        let txn = &index.txns[*id];
+        if txn.stage == Stage::Fail {
             continue;
         }
-        let time = index.ops[done.op].time;
-        for (key, offset) in highest(index, done) {
+        let time = index.ops[txn.op].time;
+        for (key, offset) in highest(index, txn) {
             if known[key].last().is_none_or(|(before, _)| *before < offset) {
                 known[key].push((offset, time));
             }
@@ -63,13 +63,13 @@ fn known_offsets(index: &Index<'_>) -> Vec<Known> {
 }
 
 /// The highest offset of each key that an operation touched.
-fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
+fn highest(index: &Index<'_>, txn: &Txn) -> BTreeMap<KeyId, i64> {
     let mut highest: BTreeMap<KeyId, i64> = BTreeMap::new();
     let mut seen = |key, offset: i64| {
         let highest = highest.entry(key).or_insert(-1);
         *highest = offset.max(*highest);
     };
-    for run in index.runs_of(done) {
+    for run in index.runs_of(txn) {
         seen(
             run.key,
             index
@@ -81,7 +81,7 @@ fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
                 .unwrap_or(-1),
         );
     }
-    for sent in index.sends_of(done) {
+    for sent in index.sends_of(txn) {
         if let Some(offset) = sent.offset {
             seen(index.key_of(sent.value), offset.0);
         }
@@ -93,45 +93,45 @@ fn highest(index: &Index<'_>, done: &Done) -> BTreeMap<KeyId, i64> {
 /// unchanged, so it is measured when the position changes, for the previous poll.
 #[derive(Default)]
 struct Reader {
-    places: BTreeMap<KeyId, i64>,
+    positions: BTreeMap<KeyId, i64>,
     last_poll: u64,
 }
 
 impl Reader {
     fn assign(&mut self, index: &Index<'_>, known: &[Known], action: &Action, worst: &mut Lag) {
-        let before = std::mem::take(&mut self.places);
-        for (key, place) in &before {
-            self.measure(index, known, *key, *place, worst);
+        let before = std::mem::take(&mut self.positions);
+        for (key, position) in &before {
+            self.measure(index, known, *key, *position, worst);
         }
         if let Action::Assign { keys, .. } = action {
             let ids = keys.iter().filter_map(|key| index.key_id(*key));
-            self.places = ids.map(|key| (key, before.get(&key).copied().unwrap_or(-1))).collect();
+            self.positions = ids.map(|key| (key, before.get(&key).copied().unwrap_or(-1))).collect();
         }
         self.last_poll = 0;
     }
 
-    fn poll(&mut self, index: &Index<'_>, known: &[Known], done: &Done, worst: &mut Lag) {
-        if done.runs.is_empty() && !done.sends.is_empty() {
+    fn poll(&mut self, index: &Index<'_>, known: &[Known], txn: &Txn, worst: &mut Lag) {
+        if txn.runs.is_empty() && !txn.sends.is_empty() {
             return;
         }
-        for (key, place) in highest(index, done) {
-            let before = self.places.get(&key).copied();
-            if let Some(before) = before.filter(|before| *before < place) {
+        for (key, position) in highest(index, txn) {
+            let before = self.positions.get(&key).copied();
+            if let Some(before) = before.filter(|before| *before < position) {
                 self.measure(index, known, key, before, worst);
             }
-            self.places.insert(key, place.max(before.unwrap_or(-1)));
+            self.positions.insert(key, position.max(before.unwrap_or(-1)));
         }
-        self.last_poll = index.ops[done.invoked].time;
+        self.last_poll = index.ops[txn.invoked].time;
     }
 
     fn leave(self, index: &Index<'_>, known: &[Known], worst: &mut Lag) {
-        for (key, place) in &self.places {
-            self.measure(index, known, *key, *place, worst);
+        for (key, position) in &self.positions {
+            self.measure(index, known, *key, *position, worst);
         }
     }
 
-    fn measure(&self, index: &Index<'_>, known: &[Known], key: KeyId, place: i64, worst: &mut Lag) {
-        let next = known[key].partition_point(|(offset, _)| *offset <= place);
+    fn measure(&self, index: &Index<'_>, known: &[Known], key: KeyId, position: i64, worst: &mut Lag) {
+        let next = known[key].partition_point(|(offset, _)| *offset <= position);
         let Some((_, expired)) = known[key].get(next) else { return };
         let lag = self.last_poll.saturating_sub(*expired);
         if lag > worst.lag {

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Done, DoneId, Event, Index, KeyId, Run, Sent, ValueId};
+use super::index::{Txn, TxnId, Event, Index, KeyId, Run, Sent, ValueId};
 use super::orders::Orders;
 use super::report::{Case, Findings};
 use super::{Kind, Options};
@@ -27,7 +27,7 @@ pub(super) fn check(
     options: &Options,
     findings: &mut Findings,
 ) {
-    places(index, orders, findings);
+    check_offsets(index, orders, findings);
     let mut sweep = Sweep {
         index,
         orders,
@@ -48,7 +48,7 @@ pub(super) fn check(
 }
 
 /// Each offset holds one value, and each value is at one offset that is not negative.
-fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
+fn check_offsets(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     for (key, name) in index.keys.iter().enumerate() {
         for (at, slot) in orders.slots(key).iter().enumerate() {
             let held = orders.held(slot);
@@ -66,14 +66,14 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
             });
         }
     }
-    for done in &index.done {
+    for txn in &index.txns {
         let sent = index
-            .sends_of(done)
+            .sends_of(txn)
             .iter()
-            .filter(|_| index.must_have_committed(done))
+            .filter(|_| index.must_have_committed(txn))
             .map(|sent| (sent.value, sent.offset));
         let read = index
-            .runs_of(done)
+            .runs_of(txn)
             .iter()
             .flat_map(|run| index.reads_of(run))
             .map(|read| (read.value, read.offset));
@@ -85,7 +85,7 @@ fn places(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
                 key: Some(index.keys[index.key_of(value)]),
                 values: vec![index.values[value].value],
                 offsets: vec![offset],
-                ops: vec![index.op_index(done)],
+                ops: vec![index.op_index(txn)],
                 what: format!("offset {} is not a valid log offset", offset.0),
             });
         }
@@ -107,7 +107,7 @@ struct Sweep<'i, 'h> {
     /// Of each value, whether a poll has delivered it.
     delivered: Vec<bool>,
     /// For open operations that report end offsets, the highest known offsets when they began.
-    floors: BTreeMap<DoneId, Vec<(KeyId, Known)>>,
+    floors: BTreeMap<TxnId, Vec<(KeyId, Known)>>,
     readers: BTreeMap<Process, Reader>,
 }
 
@@ -120,37 +120,37 @@ struct Reader {
 }
 
 impl Sweep<'_, '_> {
-    fn begin(&mut self, id: DoneId, findings: &mut Findings) {
-        let done = &self.index.done[id];
-        for sent in self.index.sends_of(done) {
-            self.append(done, sent, findings);
+    fn begin(&mut self, id: TxnId, findings: &mut Findings) {
+        let txn = &self.index.txns[id];
+        for sent in self.index.sends_of(txn) {
+            self.append(txn, sent, findings);
         }
-        let ends = &self.index.ops[done.op].ends;
+        let ends = &self.index.ops[txn.op].ends;
         if !ends.is_empty() {
             let keys = ends.keys().map(|key| {
-                self.index.key_id(*key).expect("the index knows each key that an end is told of")
+                self.index.key_id(*key).expect("the index has every key with an end offset")
             });
             self.floors.insert(id, keys.map(|key| (key, self.known[key])).collect());
         }
     }
 
     /// A send that begins now must be written after every known offset.
-    fn append(&self, done: &Done, sent: &Sent, findings: &mut Findings) {
+    fn append(&self, txn: &Txn, sent: &Sent, findings: &mut Findings) {
         let value = sent.value;
         let key = self.index.key_of(value);
-        let (Some(offset), Some((known, shown))) = (self.landed(done, sent), self.known[key])
+        let (Some(offset), Some((known, shown))) = (self.offset_of(txn, sent), self.known[key])
         else {
             return;
         };
         // A record that was delivered before its send is already reported.
-        if offset > known || done.stage == Stage::Fail || self.delivered[value] {
+        if offset > known || txn.stage == Stage::Fail || self.delivered[value] {
             return;
         }
         findings.add(Kind::LinearAppend, || Case {
             key: Some(self.index.keys[key]),
             values: vec![self.index.values[value].value],
             offsets: vec![offset, known],
-            ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
+            ops: vec![self.index.ops[shown].index, self.index.op_index(txn)],
             what: format!(
                 "a send that started after offset {} existed was written at offset {}",
                 known.0, offset.0
@@ -159,29 +159,29 @@ impl Sweep<'_, '_> {
     }
 
     /// The offset of a send: from its response, or else from the polls.
-    fn landed(&self, done: &Done, sent: &Sent) -> Option<Offset> {
-        let told = sent.offset.filter(|offset| done.stage == Stage::Ok && offset.0 >= 0);
+    fn offset_of(&self, txn: &Txn, sent: &Sent) -> Option<Offset> {
+        let reported = sent.offset.filter(|offset| txn.stage == Stage::Ok && offset.0 >= 0);
         let key = self.index.key_of(sent.value);
-        told.or_else(|| {
+        reported.or_else(|| {
             self.orders.placed(sent.value).map(|placed| self.orders.slots(key)[placed.first].offset)
         })
     }
 
-    fn end(&mut self, id: DoneId, findings: &mut Findings) {
-        let done = &self.index.done[id];
-        self.fresh(id, findings);
-        for run in self.index.runs_of(done) {
-            self.not_from_the_future(done, run, findings);
-            self.slice(done, run, findings);
+    fn end(&mut self, id: TxnId, findings: &mut Findings) {
+        let txn = &self.index.txns[id];
+        self.check_freshness(id, findings);
+        for run in self.index.runs_of(txn) {
+            self.check_not_from_future(txn, run, findings);
+            self.check_contiguous(txn, run, findings);
             let highest = self.index.reads_of(run).iter().filter_map(|read| read.offset).max();
-            self.learn(run.key, highest, done.op);
+            self.learn(run.key, highest, txn.op);
         }
-        if done.stage == Stage::Ok {
-            for sent in self.index.sends_of(done) {
-                self.learn(self.index.key_of(sent.value), self.landed(done, sent), done.op);
+        if txn.stage == Stage::Ok {
+            for sent in self.index.sends_of(txn) {
+                self.learn(self.index.key_of(sent.value), self.offset_of(txn, sent), txn.op);
             }
         }
-        self.rebalanced(done);
+        self.rebalanced(txn);
     }
 
     fn learn(&mut self, key: KeyId, offset: Option<Offset>, op: usize) {
@@ -193,17 +193,17 @@ impl Sweep<'_, '_> {
 
     /// An end offset from the latest leader must be above every offset known when the request
     /// began.
-    fn fresh(&mut self, id: DoneId, findings: &mut Findings) {
-        let done = &self.index.done[id];
+    fn check_freshness(&mut self, id: TxnId, findings: &mut Findings) {
+        let txn = &self.index.txns[id];
         for (key, floor) in self.floors.remove(&id).unwrap_or_default() {
-            let end = self.index.ops[done.op].ends[&self.index.keys[key]];
-            let (known, shown) = floor.unwrap_or((BEFORE_ALL, done.invoked));
+            let end = self.index.ops[txn.op].ends[&self.index.keys[key]];
+            let (known, shown) = floor.unwrap_or((BEFORE_ALL, txn.invoked));
             if end <= known {
                 findings.add(Kind::LinearStale, || Case {
                     key: Some(self.index.keys[key]),
                     values: Vec::new(),
                     offsets: vec![known, end],
-                    ops: vec![self.index.ops[shown].index, self.index.op_index(done)],
+                    ops: vec![self.index.ops[shown].index, self.index.op_index(txn)],
                     what: format!(
                         "offset {} already existed, but the latest leader returned the end offset \
                          {}",
@@ -211,26 +211,26 @@ impl Sweep<'_, '_> {
                     ),
                 });
             }
-            self.learn(key, end.0.checked_sub(1).filter(|last| *last >= 0).map(Offset), done.op);
+            self.learn(key, end.0.checked_sub(1).filter(|last| *last >= 0).map(Offset), txn.op);
         }
     }
 
-    fn not_from_the_future(&mut self, done: &Done, run: &Run, findings: &mut Findings) {
+    fn check_not_from_future(&mut self, txn: &Txn, run: &Run, findings: &mut Findings) {
         for read in self.index.reads_of(run) {
             self.delivered[read.value] = true;
             let Some(writer) =
-                self.index.values[read.value].writer.map(|writer| &self.index.done[writer])
+                self.index.values[read.value].writer.map(|writer| &self.index.txns[writer])
             else {
                 continue;
             };
-            if writer.invoked < done.op {
+            if writer.invoked < txn.op {
                 continue;
             }
             findings.add(Kind::LinearFuture, || Case {
                 key: Some(self.index.keys[run.key]),
                 values: vec![self.index.values[read.value].value],
                 offsets: read.offset.into_iter().collect(),
-                ops: vec![self.index.op_index(done), self.index.ops[writer.invoked].index],
+                ops: vec![self.index.op_index(txn), self.index.ops[writer.invoked].index],
                 what: format!(
                     "value {} was delivered before its send started",
                     self.index.values[read.value].value.0
@@ -240,10 +240,10 @@ impl Sweep<'_, '_> {
     }
 
     /// A poll delivers the records from its position on, every one, in order.
-    fn slice(&mut self, done: &Done, run: &Run, findings: &mut Findings) {
+    fn check_contiguous(&mut self, txn: &Txn, run: &Run, findings: &mut Findings) {
         let rebalanced =
-            self.index.ops[done.op].rebalanced().any(|key| key == self.index.keys[run.key]);
-        let reader = self.readers.entry(done.process).or_default();
+            self.index.ops[txn.op].rebalanced().any(|key| key == self.index.keys[run.key]);
+        let reader = self.readers.entry(txn.process).or_default();
         let follows = !reader.subscribed || self.rebalances_logged;
         let mut position =
             reader.positions.get(&run.key).copied().filter(|_| follows && !rebalanced);
@@ -255,21 +255,21 @@ impl Sweep<'_, '_> {
             if let Some(position) = position
                 && !rebalanced
             {
-                step(self.index, self.orders, done, run.key, position, offset, findings);
+                step(self.index, self.orders, txn, run.key, position, offset, findings);
             }
             position = Some(Offset(offset.0.saturating_add(1)));
         }
         // An aborted poll is read again from where it began.
-        if done.stage == Stage::Ok
+        if txn.stage == Stage::Ok
             && let Some(position) = position
         {
             reader.positions.insert(run.key, position);
         }
     }
 
-    fn rebalanced(&mut self, done: &Done) {
-        let Some(reader) = self.readers.get_mut(&done.process) else { return };
-        for key in self.index.ops[done.op].rebalanced() {
+    fn rebalanced(&mut self, txn: &Txn) {
+        let Some(reader) = self.readers.get_mut(&txn.process) else { return };
+        for key in self.index.ops[txn.op].rebalanced() {
             if let Some(key) = self.index.key_id(key) {
                 reader.positions.remove(&key);
             }
@@ -314,7 +314,7 @@ impl Reader {
 fn step(
     index: &Index<'_>,
     orders: &Orders,
-    done: &Done,
+    txn: &Txn,
     key: KeyId,
     position: Offset,
     offset: Offset,
@@ -324,7 +324,7 @@ fn step(
         key: Some(index.keys[key]),
         values: Vec::new(),
         offsets,
-        ops: vec![index.op_index(done)],
+        ops: vec![index.op_index(txn)],
         what,
     };
     if offset < position {

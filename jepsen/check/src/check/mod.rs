@@ -3,7 +3,7 @@
 //!
 //! A valid verdict is not a proof of correctness. It means that no client observed an anomaly.
 
-mod accidents;
+mod quirks;
 mod commits;
 mod consumed;
 mod cycles;
@@ -86,12 +86,12 @@ pub fn check(history: &History, options: &Options) -> Report {
         commits::check(&index, &orders, &mut findings);
     }
     if options.only_jepsens {
-        accidents::check(&index, &mut findings);
+        quirks::check(&index, &mut findings);
     }
     let subscribes = options.subscribes.unwrap_or_else(|| subscribes(history));
-    let found = findings.judged(|kind| kind.is_allowed(options, subscribes));
+    let found = findings.finish(|kind| kind.is_allowed(options, subscribes));
     let ended = ended(&index);
-    let verdict = if options.only_jepsens && accidents::fails(&index, &orders) {
+    let verdict = if options.only_jepsens && quirks::fails(&index, &orders) {
         Verdict::Undecided
     } else if found.values().any(|found| !found.allowed) {
         Verdict::Invalid
@@ -116,8 +116,8 @@ fn subscribes(history: &History) -> bool {
 
 fn ended(index: &Index<'_>) -> Ended {
     let mut ended = Ended::default();
-    for done in &index.done {
-        match done.stage {
+    for txn in &index.txns {
+        match txn.stage {
             Stage::Ok => ended.ok += 1,
             Stage::Fail => ended.fail += 1,
             Stage::Info | Stage::Invoke => ended.info += 1,
@@ -128,8 +128,8 @@ fn ended(index: &Index<'_>) -> Ended {
 
 fn info_causes(index: &Index<'_>) -> BTreeMap<String, usize> {
     let mut causes: BTreeMap<String, usize> = BTreeMap::new();
-    for done in index.done.iter().filter(|done| done.stage == Stage::Info) {
-        if let Some(error) = &index.ops[done.op].error {
+    for txn in index.txns.iter().filter(|txn| txn.stage == Stage::Info) {
+        if let Some(error) = &index.ops[txn.op].error {
             *causes.entry(error.clone()).or_default() += 1;
         }
     }

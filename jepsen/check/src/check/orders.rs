@@ -92,7 +92,7 @@ impl Orders {
             self.held.extend(of_offset.iter().map(|(_, _, value)| *value));
             let held = &mut self.held[first..];
             if held.len() > 1 {
-                held.sort_by_key(|value| place_in_set(index.values[*value].value));
+                held.sort_by_key(|value| clojure_set_order(index.values[*value].value));
             }
             for (nth, value) in held.iter().enumerate() {
                 let placed = self.placed[*value].get_or_insert(Placed {
@@ -116,7 +116,7 @@ impl Orders {
 /// The sort key of a value in a Clojure set: its hash, five bits at a time. If an offset holds
 /// several values, Jepsen's checker uses the first of such a set, and later anomalies depend on
 /// that choice.
-fn place_in_set(value: Value) -> u64 {
+fn clojure_set_order(value: Value) -> u64 {
     let hash = murmur3(value.0);
     (0..7).fold(0, |place, digit| place << 5 | u64::from(hash >> (5 * digit) & 31))
 }
@@ -144,7 +144,7 @@ fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
     // that differ from it.
     let mut first: Vec<Option<Offset>> = vec![None; index.values.len()];
     let mut entries = Vec::with_capacity(index.values.len());
-    let mut mention = |value: ValueId, offset: Offset| {
+    let mut observe = |value: ValueId, offset: Offset| {
         // A negative offset is unknown or invalid.
         if offset.0 < 0 {
             return;
@@ -153,16 +153,16 @@ fn entries(index: &Index<'_>) -> Vec<(KeyId, Offset, ValueId)> {
             entries.push((index.key_of(value), offset, value));
         }
     };
-    for done in &index.done {
-        for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
+    for txn in &index.txns {
+        for read in index.runs_of(txn).iter().flat_map(|run| index.reads_of(run)) {
             if let Some(offset) = read.offset {
-                mention(read.value, offset);
+                observe(read.value, offset);
             }
         }
-        if index.must_have_committed(done) {
-            for sent in index.sends_of(done) {
+        if index.must_have_committed(txn) {
+            for sent in index.sends_of(txn) {
                 if let Some(offset) = sent.offset {
-                    mention(sent.value, offset);
+                    observe(sent.value, offset);
                 }
             }
         }

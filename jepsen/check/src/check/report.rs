@@ -110,7 +110,7 @@ impl Findings {
         }
     }
 
-    pub(super) fn judged(mut self, allowed: impl Fn(Kind) -> bool) -> BTreeMap<Kind, Found> {
+    pub(super) fn finish(mut self, allowed: impl Fn(Kind) -> bool) -> BTreeMap<Kind, Found> {
         for (kind, found) in &mut self.found {
             found.allowed = allowed(*kind);
         }

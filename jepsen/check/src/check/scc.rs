@@ -55,7 +55,7 @@ impl Graph {
     }
 
     /// The graph among `members` alone: its node i is `members[i]` here. `numbers` is scratch
-    /// space, one entry for each node of this graph, all [`NOWHERE`] before and after.
+    /// space, one entry for each node of this graph, all [`ABSENT`] before and after.
     pub(super) fn select(&self, members: &[u32], numbers: &mut [u32]) -> Self {
         for (number, member) in (0..).zip(members) {
             numbers[*member as usize] = number;
@@ -64,24 +64,24 @@ impl Graph {
         for (number, member) in (0..).zip(members) {
             let inside =
                 self.out(*member).iter().map(|(to, bits)| (number, numbers[*to as usize], *bits));
-            edges.extend(inside.filter(|(_, to, _)| *to != NOWHERE));
+            edges.extend(inside.filter(|(_, to, _)| *to != ABSENT));
         }
         for member in members {
-            numbers[*member as usize] = NOWHERE;
+            numbers[*member as usize] = ABSENT;
         }
         Self::new(members.len(), &edges)
     }
 
     /// A shortest cycle through `start`: its nodes, and the bits of the edge out of each.
     pub(super) fn cycle(&self, start: u32, mask: u8) -> Option<Vec<(u32, u8)>> {
-        let mut came = BTreeMap::new();
+        let mut predecessors = BTreeMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
             for (to, bits) in self.out(node).iter().filter(|(_, bits)| bits & mask != 0) {
                 if *to == start {
-                    return Some(walk_back(&came, start, node, *bits));
+                    return Some(walk_back(&predecessors, start, node, *bits));
                 }
-                came.entry(*to).or_insert_with(|| {
+                predecessors.entry(*to).or_insert_with(|| {
                     queue.push_back(*to);
                     (node, *bits)
                 });
@@ -92,10 +92,10 @@ impl Graph {
 }
 
 /// In the scratch space of [`Graph::select`]: not a member.
-pub(super) const NOWHERE: u32 = u32::MAX;
+pub(super) const ABSENT: u32 = u32::MAX;
 
 fn walk_back(
-    came: &BTreeMap<u32, (u32, u8)>,
+    predecessors: &BTreeMap<u32, (u32, u8)>,
     start: u32,
     last: u32,
     closing: u8,
@@ -103,7 +103,7 @@ fn walk_back(
     let mut path = vec![(last, closing)];
     let mut node = last;
     while node != start {
-        let (before, bits) = came[&node];
+        let (before, bits) = predecessors[&node];
         path.push((before, bits));
         node = before;
     }
@@ -213,10 +213,10 @@ mod tests {
     #[test]
     fn a_selection_keeps_the_edges_among_its_members() {
         let graph = Graph::new(5, &[(0, 1, 1), (1, 2, 1), (2, 0, 1), (4, 2, 1), (2, 4, 2)]);
-        let mut numbers = vec![NOWHERE; 5];
+        let mut numbers = vec![ABSENT; 5];
         let part = graph.select(&[4, 2], &mut numbers);
         assert_eq!(part.cycle(0, 3), Some(vec![(0, 1), (1, 2)]));
-        assert_eq!(numbers, [NOWHERE; 5]);
+        assert_eq!(numbers, [ABSENT; 5]);
         assert_eq!(part.nodes(), 2);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Kind;
-use super::index::{Done, Event, Index, KeyId, ValueId};
+use super::index::{Txn, Event, Index, KeyId, ValueId};
 use super::orders::Orders;
 use super::report::{Case, Findings};
 use crate::history::{Action, Key, Process, Stage};
@@ -12,17 +12,17 @@ use crate::history::{Action, Key, Process, Stage};
 type Last = BTreeMap<KeyId, (usize, Option<ValueId>)>;
 
 pub(super) fn check(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
-    for done in &index.done {
-        inside_polls(index, orders, done, findings);
-        inside_sends(index, orders, done, findings);
+    for txn in &index.txns {
+        inside_polls(index, orders, txn, findings);
+        inside_sends(index, orders, txn, findings);
     }
     across(index, orders, findings);
 }
 
-fn inside_polls(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut Findings) {
-    for run in index.runs_of(done) {
+fn inside_polls(index: &Index<'_>, orders: &Orders, txn: &Txn, findings: &mut Findings) {
+    for run in index.runs_of(txn) {
         // While an assignment changes, a consumer may lose its place.
-        if index.ops[done.op].rebalanced().any(|key| key == index.keys[run.key]) {
+        if index.ops[txn.op].rebalanced().any(|key| key == index.keys[run.key]) {
             continue;
         }
         for pair in index.reads_of(run).windows(2) {
@@ -32,18 +32,18 @@ fn inside_polls(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut 
                 key: run.key,
                 from: Some(pair[0].value),
                 to: Some(pair[1].value),
-                ops: [done.op, done.op],
+                ops: [txn.op, txn.op],
             };
-            step.judge(Some(Kind::IntPollSkip), Kind::IntNonmonotonicPoll, findings);
+            step.verify(Some(Kind::IntPollSkip), Kind::IntNonmonotonicPoll, findings);
         }
     }
 }
 
-fn inside_sends(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut Findings) {
-    if done.sends.len() < 2 || !done.ended {
+fn inside_sends(index: &Index<'_>, orders: &Orders, txn: &Txn, findings: &mut Findings) {
+    if txn.sends.len() < 2 || !txn.ended {
         return;
     }
-    for (key, run) in index.send_runs(done) {
+    for (key, run) in index.send_runs(txn) {
         for pair in run.windows(2) {
             let step = Step {
                 index,
@@ -51,9 +51,9 @@ fn inside_sends(index: &Index<'_>, orders: &Orders, done: &Done, findings: &mut 
                 key,
                 from: Some(pair[0].value),
                 to: Some(pair[1].value),
-                ops: [done.op, done.op],
+                ops: [txn.op, txn.op],
             };
-            step.judge(Some(Kind::IntSendSkip), Kind::IntNonmonotonicSend, findings);
+            step.verify(Some(Kind::IntSendSkip), Kind::IntNonmonotonicSend, findings);
         }
     }
 }
@@ -64,12 +64,12 @@ fn across(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     for (at, event) in index.events.iter().enumerate() {
         match event {
             Event::End(id) => {
-                let done = &index.done[*id];
-                if !done.runs.is_empty() {
-                    polls(index, orders, done, polled.entry(done.process).or_default(), findings);
+                let txn = &index.txns[*id];
+                if !txn.runs.is_empty() {
+                    polls(index, orders, txn, polled.entry(txn.process).or_default(), findings);
                 }
-                if !done.sends.is_empty() && done.stage != Stage::Fail {
-                    sends(index, orders, done, sent.entry(done.process).or_default(), findings);
+                if !txn.sends.is_empty() && txn.stage != Stage::Fail {
+                    sends(index, orders, txn, sent.entry(txn.process).or_default(), findings);
                 }
             }
             Event::Assigned => {
@@ -88,11 +88,11 @@ fn across(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
 fn polls(
     index: &Index<'_>,
     orders: &Orders,
-    done: &Done,
+    txn: &Txn,
     last: &mut Last,
     findings: &mut Findings,
 ) {
-    for run in index.runs_of(done) {
+    for run in index.runs_of(txn) {
         let reads = index.reads_of(run);
         if let Some((op, from)) = last.get(&run.key) {
             let step = Step {
@@ -101,13 +101,13 @@ fn polls(
                 key: run.key,
                 from: *from,
                 to: reads.first().map(|read| read.value),
-                ops: [*op, done.op],
+                ops: [*op, txn.op],
             };
-            step.judge(Some(Kind::PollSkip), Kind::NonmonotonicPoll, findings);
+            step.verify(Some(Kind::PollSkip), Kind::NonmonotonicPoll, findings);
         }
         // An aborted or unknown poll leaves the consumer where it was.
-        if done.stage == Stage::Ok {
-            last.insert(run.key, (done.op, reads.last().map(|read| read.value)));
+        if txn.stage == Stage::Ok {
+            last.insert(run.key, (txn.op, reads.last().map(|read| read.value)));
         }
     }
 }
@@ -115,11 +115,11 @@ fn polls(
 fn sends(
     index: &Index<'_>,
     orders: &Orders,
-    done: &Done,
+    txn: &Txn,
     last: &mut Last,
     findings: &mut Findings,
 ) {
-    for (key, run) in index.send_runs(done) {
+    for (key, run) in index.send_runs(txn) {
         if let Some((op, from)) = last.get(&key) {
             let step = Step {
                 index,
@@ -127,11 +127,11 @@ fn sends(
                 key,
                 from: *from,
                 to: Some(run[0].value),
-                ops: [*op, done.op],
+                ops: [*op, txn.op],
             };
-            step.judge(None, Kind::NonmonotonicSend, findings);
+            step.verify(None, Kind::NonmonotonicSend, findings);
         }
-        last.insert(key, (done.op, run.last().map(|sent| sent.value)));
+        last.insert(key, (txn.op, run.last().map(|sent| sent.value)));
     }
 }
 
@@ -158,7 +158,7 @@ struct Step<'i, 'h> {
 }
 
 impl Step<'_, '_> {
-    fn judge(&self, skip: Option<Kind>, back: Kind, findings: &mut Findings) {
+    fn verify(&self, skip: Option<Kind>, back: Kind, findings: &mut Findings) {
         let delta = self.orders.delta(self.from, self.to);
         if delta < 1 {
             findings.add(back, || self.case(format!("moved back by {} in the log", -delta)));

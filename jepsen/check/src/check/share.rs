@@ -69,12 +69,12 @@ mod tests {
     use Disposition::{Confirmed, Released, Unconfirmed};
 
     /// The anomalies of one record with these deliveries, each by a broker.
-    fn judge(deliveries: &[(i32, Disposition)]) -> Vec<Kind> {
-        judge_aged(10, deliveries)
+    fn verify(deliveries: &[(i32, Disposition)]) -> Vec<Kind> {
+        verify_aged(10, deliveries)
     }
 
     /// Each delivery was fetched `age` before its acknowledgement.
-    fn judge_aged(age: u64, deliveries: &[(i32, Disposition)]) -> Vec<Kind> {
+    fn verify_aged(age: u64, deliveries: &[(i32, Disposition)]) -> Vec<Kind> {
         let (mut recorder, mut time) = (Recorder::default(), 0);
         let mut add = |invoked: Action, completed: &dyn Fn(u64) -> Action| {
             time += 10;
@@ -96,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn a_record_comes_back_exactly_until_it_is_acknowledged() {
-        assert_eq!(judge(&[(1, Released), (1, Unconfirmed), (2, Confirmed), (1, Unconfirmed)]), []);
-        assert_eq!(judge(&[(1, Released)]), [Kind::GroupSkip]);
-        assert_eq!(judge(&[(1, Confirmed), (1, Unconfirmed)]), [Kind::LostCommit]);
-        assert_eq!(judge(&[(1, Confirmed), (2, Confirmed)]), [Kind::LostCommit]);
-        assert_eq!(judge_aged(100, &[(1, Confirmed), (1, Confirmed)]), []);
+    fn a_record_is_redelivered_only_until_it_is_acknowledged() {
+        assert_eq!(verify(&[(1, Released), (1, Unconfirmed), (2, Confirmed), (1, Unconfirmed)]), []);
+        assert_eq!(verify(&[(1, Released)]), [Kind::GroupSkip]);
+        assert_eq!(verify(&[(1, Confirmed), (1, Unconfirmed)]), [Kind::LostCommit]);
+        assert_eq!(verify(&[(1, Confirmed), (2, Confirmed)]), [Kind::LostCommit]);
+        assert_eq!(verify_aged(100, &[(1, Confirmed), (1, Confirmed)]), []);
     }
 }

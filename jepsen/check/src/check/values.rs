@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::Kind;
-use super::index::{Done, Index, KeyId, ValueId};
+use super::index::{Txn, Index, KeyId, ValueId};
 use super::orders::{Orders, Placed};
 use super::report::{Case, Findings};
 use crate::history::{Offset, Stage};
@@ -68,7 +68,7 @@ fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
             continue;
         };
         let committed =
-            info.writer.is_some_and(|writer| index.must_have_committed(&index.done[writer]));
+            info.writer.is_some_and(|writer| index.must_have_committed(&index.txns[writer]));
         if !committed {
             continue;
         }
@@ -86,8 +86,8 @@ fn lost_writes(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
 }
 
 fn unseen(index: &Index<'_>, findings: &mut Findings) {
-    for done in index.done.iter().filter(|done| done.stage == Stage::Ok) {
-        for sent in index.sends_of(done) {
+    for txn in index.txns.iter().filter(|txn| txn.stage == Stage::Ok) {
+        for sent in index.sends_of(txn) {
             let info = &index.values[sent.value];
             if info.read_ok {
                 continue;
@@ -96,7 +96,7 @@ fn unseen(index: &Index<'_>, findings: &mut Findings) {
                 key: Some(index.keys[info.key]),
                 values: vec![info.value],
                 offsets: sent.offset.into_iter().collect(),
-                ops: vec![index.op_index(done)],
+                ops: vec![index.op_index(txn)],
                 what: format!(
                     "value {} was acknowledged, but no poll had returned it by the end of the test",
                     info.value.0
@@ -109,18 +109,18 @@ fn unseen(index: &Index<'_>, findings: &mut Findings) {
 /// Reports successful polls of a value whose send failed, and any poll of a value that was never
 /// sent.
 fn reads(index: &Index<'_>, findings: &mut Findings) {
-    for done in &index.done {
-        for read in index.runs_of(done).iter().flat_map(|run| index.reads_of(run)) {
+    for txn in &index.txns {
+        for read in index.runs_of(txn).iter().flat_map(|run| index.reads_of(run)) {
             let info = &index.values[read.value];
             if info.writer.is_none() {
                 findings.add(Kind::Phantom, || {
-                    read_case(index, done, read.value, read.offset, "was read but never sent")
+                    read_case(index, txn, read.value, read.offset, "was read but never sent")
                 });
-            } else if done.stage == Stage::Ok && info.failed {
+            } else if txn.stage == Stage::Ok && info.failed {
                 findings.add(Kind::G1a, || {
                     read_case(
                         index,
-                        done,
+                        txn,
                         read.value,
                         read.offset,
                         "was read although its send failed",
@@ -132,12 +132,12 @@ fn reads(index: &Index<'_>, findings: &mut Findings) {
 }
 
 fn precommitted(index: &Index<'_>, findings: &mut Findings) {
-    for done in &index.done {
-        if done.sends.is_empty() || done.runs.is_empty() {
+    for txn in &index.txns {
+        if txn.sends.is_empty() || txn.runs.is_empty() {
             continue;
         }
-        let sent: BTreeSet<ValueId> = index.sends_of(done).iter().map(|sent| sent.value).collect();
-        let reads = index.runs_of(done).iter().flat_map(|run| index.reads_of(run));
+        let sent: BTreeSet<ValueId> = index.sends_of(txn).iter().map(|sent| sent.value).collect();
+        let reads = index.runs_of(txn).iter().flat_map(|run| index.reads_of(run));
         if let Some(own) = reads
             .filter(|read| sent.contains(&read.value))
             .min_by_key(|read| index.key_of(read.value))
@@ -145,7 +145,7 @@ fn precommitted(index: &Index<'_>, findings: &mut Findings) {
             findings.add(Kind::PrecommittedRead, || {
                 read_case(
                     index,
-                    done,
+                    txn,
                     own.value,
                     own.offset,
                     "was read by the transaction that sent it",
@@ -157,7 +157,7 @@ fn precommitted(index: &Index<'_>, findings: &mut Findings) {
 
 fn read_case(
     index: &Index<'_>,
-    reader: &Done,
+    reader: &Txn,
     value: ValueId,
     offset: Option<Offset>,
     what: &str,

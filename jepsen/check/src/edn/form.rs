@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_comments_discards_and_tags_are_passed_over() {
+    fn blanks_comments_discards_and_tags_are_skipped() {
         assert_eq!(
             one(" ; a comment\n , #_ {:not [this]} #inst #my/tag [1, 2 #_3]"),
             Ok(Edn::Vector(vec![Edn::Int(1), Edn::Int(2)]))
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clojure_prints_is_read() {
+    fn clojure_syntax_is_accepted() {
         for (text, same) in [
             ("#:a{:b 1, :c/d 2}", "{:a/b 1, :c/d 2}"),
             (r#"[#"\d\"" 1]"#, r#"["\\d\\\"" 1]"#),
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_form_is_refused_with_its_line() {
+    fn malformed_forms_are_rejected_with_their_line() {
         let refused = |text: &str| one(text).expect_err("must be refused");
         assert_eq!(refused("\n\n[1 2"), "line 3: unexpected end of input inside a form");
         assert_eq!(refused("]"), "line 1: unmatched `]`");
@@ -451,13 +451,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_is_too_hostile(text in "[\\[\\](){}#_:;\"\\\\ 0-9a-z,\n-]{0,200}") {
+        fn random_edn_syntax_does_not_panic(text in "[\\[\\](){}#_:;\"\\\\ 0-9a-z,\n-]{0,200}") {
             let mut forms = Forms::new(&text);
             while let Ok(Some(_)) = forms.form() {}
         }
 
         #[test]
-        fn nor_any_other(text in any::<String>()) {
+        fn random_text_does_not_panic(text in any::<String>()) {
             let mut forms = Forms::new(&text);
             while let Ok(Some(_)) = forms.form() {}
         }

@@ -242,7 +242,7 @@ fn each_mutation_of_a_real_history_is_caught_by_its_name() {
 }
 
 #[test]
-fn there_are_enough_of_them() {
+fn enough_verdicts_are_recorded() {
     let ways: BTreeSet<usize> =
         MUTATIONS.iter().map(|(_, _, mutate, _)| *mutate as usize).collect();
     assert!(ways.len() >= 20, "{}", ways.len());

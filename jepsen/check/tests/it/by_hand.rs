@@ -34,7 +34,7 @@ fn wrong(case: &Case, report: &Report) -> Option<String> {
 }
 
 #[test]
-fn each_history_is_judged_as_it_says() {
+fn each_history_has_its_expected_anomalies() {
     // Jepsen's checker ignores offset commits, so those histories are not among the ones that are
     // compared with it.
     let cases: Vec<Case> =
@@ -46,7 +46,7 @@ fn each_history_is_judged_as_it_says() {
 }
 
 #[test]
-fn each_anomaly_is_shown_and_each_that_can_be_allowed_is() {
+fn histories_cover_every_anomaly_and_allowance() {
     let cases = all();
     let bad: BTreeSet<Kind> = cases.iter().flat_map(|case| case.bad.iter().copied()).collect();
     let allowed: BTreeSet<Kind> =
@@ -77,7 +77,7 @@ fn names_are_unique() {
 }
 
 #[test]
-fn both_text_forms_hold_the_whole_history() {
+fn json_and_edn_round_trip() {
     for case in all() {
         let (mut json, mut edn) = (Vec::new(), Vec::new());
         for op in case.history.ops() {

@@ -42,7 +42,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_correct_log_is_judged_valid(options in options(), ops in 20..800_usize, seed: u64, ww_deps: bool, process_edges: bool) {
+    fn a_correct_log_is_valid(options in options(), ops in 20..800_usize, seed: u64, ww_deps: bool, process_edges: bool) {
         let history = model::history(options, ops, seed);
         let allowed = Allowed { rebalances_logged: true, ww_deps, process_edges, ..Allowed::default() };
         let report = check(&history, &allowed);
@@ -51,7 +51,7 @@ proptest! {
 }
 
 #[test]
-fn a_seed_means_one_history() {
+fn a_seed_determines_its_history() {
     let text = |seed| {
         let history = model::history(
             Options { mops_max: 4, crash_one_in: 50, ..Options::default() },
@@ -71,7 +71,7 @@ fn a_seed_means_one_history() {
 
 /// A workload that never polls what it sent, or never fails, would prove little.
 #[test]
-fn a_generated_history_has_something_of_everything() {
+fn a_generated_history_has_every_kind_of_operation() {
     let options = Options {
         mops_max: 3,
         crash_one_in: 100,

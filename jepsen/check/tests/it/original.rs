@@ -25,7 +25,7 @@ const WILD: u64 = 1_000;
 type Judged = (String, History, bool);
 
 #[test]
-fn the_original_judges_as_we_do() {
+fn verdicts_match_jepsens_checker() {
     let judged: Vec<Judged> = by_hand::all()
         .into_iter()
         .map(|case| (case.name, case.history, case.options.ww_deps))
