@@ -3,6 +3,7 @@
 //!
 //! It never appends to a log itself, and never responds from state that could be lost.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod groups;
 pub mod share;

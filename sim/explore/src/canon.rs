@@ -13,7 +13,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 /// How a value is canonicalized, chosen by the word before it: a type name (`CallId(7)`), a field
 /// name (`next_call: 7`), or `(` for a tuple (`(7, …)`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Treatment {
+pub(crate) enum Treatment {
     /// Unchanged.
     Plain,
     /// Nanoseconds on the machine's clock, converted to the distance from now.
@@ -35,7 +35,7 @@ pub enum Treatment {
 
 /// A piece of a form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub(crate) enum Word {
     /// The digest of a span of text.
     Text(u128),
     /// A value that the model resolves once it knows the whole state: its kind and its number.
@@ -43,12 +43,12 @@ pub enum Word {
 }
 
 /// The canonical form of one machine.
-pub type Form = Vec<Word>;
+pub(crate) type Form = Vec<Word>;
 
 /// A 128-bit digest that is the same on every platform. States with equal digests are treated as
 /// equal.
 #[derive(Clone, Copy, Debug)]
-pub struct Digest(u64, u64);
+pub(crate) struct Digest(u64, u64);
 
 impl Default for Digest {
     fn default() -> Self {
@@ -64,20 +64,20 @@ fn fold(a: u64, b: u64) -> u64 {
 
 impl Digest {
     /// Hashes one word.
-    pub fn word(&mut self, word: u64) {
+    pub(crate) fn word(&mut self, word: u64) {
         self.0 = fold(self.0 ^ word, 0xa076_1d64_78bd_642f) ^ self.0.rotate_left(23);
         self.1 =
             fold(self.1 ^ word.rotate_left(32), 0xe703_7ed1_a0b4_28db) ^ self.1.rotate_left(29);
     }
 
     /// Hashes a 128-bit value.
-    pub fn wide(&mut self, value: u128) {
+    pub(crate) fn wide(&mut self, value: u128) {
         self.word(value as u64);
         self.word((value >> 64) as u64);
     }
 
     /// Hashes bytes.
-    pub fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         words.iter().for_each(|word| self.word(u64::from_le_bytes(*word)));
         let mut last = [0; 8];
@@ -87,7 +87,7 @@ impl Digest {
 
     /// The final digest.
     #[must_use]
-    pub fn end(self) -> u128 {
+    pub(crate) fn end(self) -> u128 {
         u128::from(self.0) << 64 | u128::from(self.1)
     }
 }
@@ -119,7 +119,7 @@ impl Hasher for Digest {
 }
 
 /// The digest of one value.
-pub fn digest(value: &impl std::hash::Hash) -> u128 {
+pub(crate) fn digest(value: &impl std::hash::Hash) -> u128 {
     let mut digest = Digest::default();
     value.hash(&mut digest);
     digest.end()
@@ -147,13 +147,13 @@ pub(super) type ByDigest<T> = HashMap<u128, T, BuildHasherDefault<IdentityHasher
 pub(super) type Digests = HashSet<u128, BuildHasherDefault<IdentityHasher>>;
 
 /// Replaces `text` with the `Debug` output of a value.
-pub fn write(value: &impl Debug, text: &mut String) {
+pub(crate) fn write(value: &impl Debug, text: &mut String) {
     text.clear();
     write!(text, "{value:?}").expect("writing to a string cannot fail");
 }
 
 /// The canonical form of a value's text, at `now` on its own clock.
-pub fn form(text: &str, now: u64, classify: impl Fn(&str) -> Treatment) -> Form {
+pub(crate) fn form(text: &str, now: u64, classify: impl Fn(&str) -> Treatment) -> Form {
     let mut scan = Scan {
         now,
         classify,

@@ -3,8 +3,9 @@
 //!
 //! It never touches a disk, and contains no broker logic.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
-pub mod canon;
+mod canon;
 pub mod explore;
 mod memo;
 pub mod partition;

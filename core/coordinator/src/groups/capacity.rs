@@ -140,10 +140,12 @@ impl Coordinator {
         }
     }
 
+    /// Applies changed memory limits.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
+    /// Applies a changed `offsets.retention.minutes`.
     pub fn set_offsets_retention(&mut self, retention: std::time::Duration) {
         self.config.retention = retention;
     }

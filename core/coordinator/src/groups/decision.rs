@@ -13,18 +13,22 @@ pub enum Decision {
     Reply {
         /// Identifies the request.
         token: Token,
+        /// The response.
         body: Response,
     },
     /// Append a batch to this partition of `__consumer_offsets`, then call `on_appended` with its end
     /// offset, or `unload` on failure.
     Append {
+        /// The shard's partition.
         partition: PartitionIndex,
         /// Passed back to `on_appended`.
         mark: Mark,
+        /// The records.
         batch: Batch,
     },
     /// Read some batches, then call `on_read`.
     Load {
+        /// The shard's partition.
         partition: PartitionIndex,
         /// Passed back to `on_read`.
         run: u64,

@@ -271,6 +271,8 @@ impl Coordinator {
         }
     }
 
+    /// Sets by how many milliseconds the wall clock may be ahead. Expiration waits that much
+    /// longer.
     pub fn set_uncertainty(&mut self, ms: i64) {
         self.uncertainty_ms = ms;
     }

@@ -65,11 +65,13 @@ pub struct Offsets {
 }
 
 impl Offsets {
+    /// Whether the group has no offsets.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
 
+    /// The number of partitions with an offset.
     #[must_use]
     pub fn len(&self) -> usize {
         self.count
@@ -112,7 +114,7 @@ impl Offsets {
 
     /// The partitions of one topic.
     #[must_use]
-    pub fn partitions(&self, topic: &str) -> Vec<PartitionIndex> {
+    pub(crate) fn partitions(&self, topic: &str) -> Vec<PartitionIndex> {
         self.topics
             .get(topic)
             .map(|partitions| partitions.keys().copied().collect())
@@ -121,7 +123,7 @@ impl Offsets {
 
     /// The partitions whose offset has this topic id, or no topic id.
     #[must_use]
-    pub fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
+    pub(crate) fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
         let is_of = |committed: &Committed| committed.topic == id || committed.topic == Uuid::ZERO;
         let partitions = self.topics.get(topic).into_iter().flatten();
         partitions
@@ -131,7 +133,7 @@ impl Offsets {
     }
 
     /// Applies a commit, or a deletion (`None`).
-    pub fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
+    pub(crate) fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
         if let Some(new) = &committed {
             self.count += 1;
             self.bytes += offset_bytes(topic, &new.metadata);

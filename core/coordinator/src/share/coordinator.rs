@@ -61,6 +61,7 @@ struct Held {
     waits: SortedMap<PartitionIndex, (Mark, Vec<usize>)>,
 }
 
+/// The coordinator of the partitions of `__share_group_state` that this broker leads.
 #[derive(Clone, Debug)]
 pub struct ShareCoordinator {
     prune_interval: Duration,
@@ -76,6 +77,7 @@ pub struct ShareCoordinator {
 }
 
 impl ShareCoordinator {
+    /// Creates a coordinator without shards from a broker's properties.
     pub fn new(fixed: &Properties) -> Self {
         Self {
             prune_interval: Duration::from_millis(
@@ -92,6 +94,7 @@ impl ShareCoordinator {
         }
     }
 
+    /// Applies changed memory limits.
     pub fn set_limits(&mut self, limits: Limits) {
         self.bytes_max = limits.get(Limit::GroupCoordinatorBytes);
     }
@@ -212,6 +215,7 @@ impl ShareCoordinator {
         }
     }
 
+    /// Returns the next decision. Drain it after every call.
     pub fn poll_decision(&mut self) -> Option<Decision> {
         self.decisions.pop_front()
     }
@@ -221,10 +225,12 @@ impl ShareCoordinator {
         self.prunable.pop_front()
     }
 
+    /// When to call `tick`.
     pub fn deadline(&self) -> Option<Instant> {
         self.held.first_key_value().map(|((at, _), _)| *at).into_iter().chain(self.next_prune).min()
     }
 
+    /// Fails the responses that have timed out, and appends snapshots if they are due.
     pub fn tick(&mut self, now: Now, exists: &dyn Fn(PartitionId) -> bool) {
         while self.held.first_key_value().is_some_and(|((at, _), _)| *at <= now.at) {
             let ((_, token), mut held) = self.held.pop_first().expect("it was found");
@@ -302,6 +308,7 @@ impl ShareCoordinator {
         slot.appends.loaded_up_to(slot.end);
     }
 
+    /// Handles the result of a `Decision::Load`. `batches` is empty if no records remain.
     pub fn on_read(&mut self, at: PartitionIndex, run: u64, batches: &[Batch]) {
         let Some(slot) = self.slots.get_mut(&at).filter(|slot| slot.loading == Some(run)) else {
             return;
@@ -336,6 +343,7 @@ impl ShareCoordinator {
             && self.slots.remove(&at).is_some()
     }
 
+    /// Notes that the append `mark` is in the log and ends at `end`.
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(slot) = self.slots.get_mut(&at) {
             slot.appends.set_end_offset(mark, end);
@@ -343,6 +351,7 @@ impl ShareCoordinator {
         }
     }
 
+    /// Handles an advance of the high watermark.
     pub fn on_committed(&mut self, at: PartitionIndex, high: Offset) {
         if let Some(slot) = self.slots.get_mut(&at) {
             slot.appends.set_high_watermark(high);
@@ -350,6 +359,7 @@ impl ShareCoordinator {
         }
     }
 
+    /// Drops a shard, and fails the results that wait for it.
     pub fn unload(&mut self, at: PartitionIndex) {
         self.decisions.retain(
             |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
@@ -359,10 +369,12 @@ impl ShareCoordinator {
         self.release(at);
     }
 
+    /// Whether the shard is loaded or being loaded.
     pub fn has_shard(&self, at: PartitionIndex) -> bool {
         self.slots.contains_key(&at)
     }
 
+    /// Whether the shard is being loaded.
     pub fn is_loading(&self, at: PartitionIndex) -> bool {
         self.slots.get(&at).is_some_and(|slot| slot.loading.is_some())
     }

@@ -13,6 +13,7 @@ use klamm_protocol::wire::api::{
 use klamm_protocol::{ApiKey, Request, Response};
 
 impl StateOp {
+    /// The API that performs this operation.
     pub fn api(&self) -> ApiKey {
         match self {
             Self::Initialize { .. } => ApiKey::InitializeShareGroupState,

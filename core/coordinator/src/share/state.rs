@@ -16,7 +16,9 @@ pub(super) const ARCHIVED: i8 = 4;
 /// Identifies a share partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareKey {
+    /// The topic partition.
     pub id: PartitionId,
+    /// The group id.
     pub group: Arc<str>,
 }
 
@@ -27,10 +29,12 @@ impl fmt::Display for ShareKey {
     }
 }
 
+/// The stored state of a share partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     /// The group epoch at which the state was initialized or reset.
     pub epoch: i32,
+    /// The epoch of the latest leader that has read or written it.
     pub leader_epoch: LeaderEpoch,
     /// Delivery of all records below it is complete. Negative until the partition's leader has
     /// chosen it.
@@ -45,12 +49,18 @@ pub struct State {
 /// A request about one share partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateOp {
+    /// Creates or resets the state.
     Initialize {
+        /// The new state epoch.
         epoch: i32,
+        /// The start offset, or a negative one if the leader chooses it.
         start: Offset,
     },
+    /// Reads the state, and fences leaders of earlier epochs.
     Read(LeaderEpoch),
+    /// Merges these changes into the state.
     Write(State),
+    /// Deletes the state.
     Delete,
     /// Reads the state without its batches.
     Summary,
@@ -58,6 +68,7 @@ pub enum StateOp {
     EndOffset,
 }
 
+/// The result of a [`StateOp`].
 pub type StateResult = Result<State, ErrorCode>;
 
 /// Combines batches that may overlap, and drops what is below `start`. The higher delivery count

@@ -76,8 +76,11 @@ impl Record {
 /// Batches that are sent whole or not at all.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
+    /// The first offset.
     pub first: Offset,
+    /// The offset after the last.
     pub next: Offset,
+    /// The size of the batches.
     pub bytes: u64,
     /// `false` for aborted records and empty batches.
     pub is_deliverable: bool,
@@ -86,8 +89,11 @@ pub struct Span {
 /// What a fetch may still acquire.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
+    /// The session that gets the locks.
     pub holder: Holder,
+    /// The remaining number of records.
     pub records: usize,
+    /// The remaining number of bytes.
     pub bytes: u64,
     /// Whether `records` also applies inside a batch (KIP-1206).
     pub is_strict: bool,
@@ -95,6 +101,7 @@ pub struct Demand {
     pub is_first: bool,
 }
 
+/// The in-flight records of a share partition, with their locks and delivery counts.
 #[derive(Clone, Debug)]
 pub struct Window {
     start: Offset,
@@ -108,6 +115,7 @@ pub struct Window {
 }
 
 impl Window {
+    /// Restores a window from its stored start offset and batches.
     pub fn new(start: Offset, stored: &[StateBatch]) -> Self {
         let mut stored = state::merge(stored.iter(), start);
         mutant!(ShareLoadForgetsAcks, stored.retain(|it| it.delivery_state == AVAILABLE));
@@ -127,6 +135,7 @@ impl Window {
         Self { changes: 1, ..Self::new(start, &[]) }
     }
 
+    /// The share partition's start offset. Delivery of all records below it is complete.
     pub fn start(&self) -> Offset {
         self.start
     }
@@ -144,6 +153,7 @@ impl Window {
         offset.clamp(self.start, self.end()).since(self.start) as usize
     }
 
+    /// The number of offsets in the window.
     pub fn record_count(&self) -> usize {
         self.records.len()
     }

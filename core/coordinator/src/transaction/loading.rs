@@ -20,10 +20,12 @@ pub(super) struct Loading {
 }
 
 impl TransactionCoordinator {
+    /// Whether the shard is being loaded.
     pub fn is_loading(&self, at: PartitionIndex) -> bool {
         self.loading.contains_key(&at)
     }
 
+    /// Whether the shard is loaded or being loaded.
     pub fn has_shard(&self, at: PartitionIndex) -> bool {
         self.is_loading(at) || self.shards.contains_key(&at)
     }
@@ -38,6 +40,7 @@ impl TransactionCoordinator {
         self.continue_load(now, at, loading, log.start);
     }
 
+    /// Handles the result of a `Decision::Load`. `batches` is empty if no records remain.
     pub fn on_read(&mut self, now: Now, at: PartitionIndex, run: u64, batches: &[Batch]) {
         let Some(mut loading) = self.take_load(at, run) else { return };
         for batch in batches {
@@ -89,6 +92,7 @@ impl TransactionCoordinator {
         self.release(at);
     }
 
+    /// Notes that the append `mark` is in the log and ends at `end`.
     pub fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(shard) = self.shards.get_mut(&at) {
             shard.appends.set_end_offset(mark, end);
@@ -96,6 +100,7 @@ impl TransactionCoordinator {
         }
     }
 
+    /// Handles an advance of the high watermark.
     pub fn on_committed(&mut self, at: PartitionIndex, high: Offset) {
         if let Some(loading) = self.loading.get_mut(&at) {
             loading.shard.appends.set_high_watermark(high);

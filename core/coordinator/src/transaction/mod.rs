@@ -48,6 +48,7 @@ const TOMBSTONES_MAX: usize = 1000;
 /// A check for expired ids reads all of them.
 const EXPIRATION_CHECK_MIN: Duration = Duration::from_millis(100);
 
+/// The timeouts and limits of the transaction coordinator.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     timeout_max_ms: i64,
@@ -57,6 +58,7 @@ pub struct Config {
 }
 
 impl Config {
+    /// Reads the settings from a broker's properties.
     pub fn of(fixed: &Properties) -> Self {
         let check_ms = number(fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
         Self {
@@ -72,23 +74,33 @@ impl Config {
 /// One operation of a request, which may have several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
+    /// Identifies the request.
     pub token: Token,
+    /// The position of the operation in the request.
     pub at: usize,
 }
 
 /// A transaction whose outcome is decided.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
+    /// Its partition of `__transaction_state`.
     pub shard: PartitionIndex,
+    /// The transactional id.
     pub id: Arc<str>,
+    /// The producer id and epoch of the markers.
     pub producer: Producer,
+    /// Whether it commits rather than aborts.
     pub is_commit: bool,
+    /// Whether it follows transaction version 2 (KIP-890).
     pub is_v2: bool,
+    /// The partitions that need a marker.
     pub partitions: Partitions,
 }
 
+/// A result or a task for the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
+    /// An operation has completed.
     Completed(Part, Result<Reply, ErrorCode>),
     /// Write its markers, then call `on_markers_written`.
     WriteMarkers(Decided),
@@ -103,6 +115,7 @@ enum Timer {
     Expiration(PartitionIndex),
 }
 
+/// The coordinator of the partitions of `__transaction_state` that this broker leads.
 #[derive(Clone, Debug)]
 pub struct TransactionCoordinator {
     config: Config,
@@ -125,6 +138,7 @@ pub struct TransactionCoordinator {
 }
 
 impl TransactionCoordinator {
+    /// Creates a coordinator without shards.
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -145,10 +159,12 @@ impl TransactionCoordinator {
         }
     }
 
+    /// Returns the next decision. Drain it after every call.
     pub fn poll_decision(&mut self) -> Option<Decision> {
         self.decisions.pop_front()
     }
 
+    /// Returns the next event. Drain it after every call.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -204,14 +220,17 @@ impl TransactionCoordinator {
         self.shards.values().flat_map(Shard::open).map(|(_, txn)| txn)
     }
 
+    /// Applies changed memory limits.
     pub fn set_limits(&mut self, limits: Limits) {
         self.config.bytes_max = limits.get(Limit::TransactionCoordinatorBytes);
     }
 
+    /// Applies a changed `transactional.id.expiration.ms`.
     pub fn set_id_expiration(&mut self, ms: i64) {
         self.config.expiration_ms = ms;
     }
 
+    /// Whether any shard is being loaded.
     pub fn is_loading_any(&self) -> bool {
         !self.loading.is_empty()
     }
@@ -229,10 +248,12 @@ impl TransactionCoordinator {
         self.unblock(now, id);
     }
 
+    /// When to call `tick`.
     pub fn deadline(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 
+    /// Fires the expired timers of transactions, requests and transactional ids.
     pub fn tick(&mut self, now: Now) {
         while self.deadline().is_some_and(|at| at <= now.at) {
             match self.timers.pop_first().expect("there is a deadline").1 {
@@ -347,6 +368,8 @@ impl TransactionCoordinator {
         }
     }
 
+    /// Sets by how many milliseconds the wall clock may be ahead. Expiration waits that much
+    /// longer.
     pub fn set_uncertainty(&mut self, ms: i64) {
         self.uncertainty_ms = ms;
     }

@@ -12,25 +12,37 @@ use klamm_protocol::{guard, mutant, probe};
 pub enum Operation {
     /// Starts a new incarnation. A producer that has one names it as `current`.
     Init {
+        /// The producer's `transaction.timeout.ms`.
         timeout_ms: i32,
+        /// The producer id and epoch to bump (KIP-360).
         current: Option<Producer>,
     },
     /// Adds partitions to the transaction, which begins with the first.
     Add {
+        /// The producer that sent the request.
         producer: Producer,
+        /// The partitions to add.
         partitions: Partitions,
+        /// Whether the request follows transaction version 2 (KIP-890).
         is_v2: bool,
     },
     /// Asks for the partitions of the producer's open transaction.
     Verify {
+        /// The producer that sent the request.
         producer: Producer,
+        /// The partitions to check.
         partitions: Partitions,
     },
+    /// Commits or aborts the transaction.
     End {
+        /// The producer that sent the request.
         producer: Producer,
+        /// Whether it commits rather than aborts.
         is_commit: bool,
+        /// Whether the request follows transaction version 2 (KIP-890).
         is_v2: bool,
     },
+    /// Returns the current state.
     Describe,
 }
 
@@ -41,6 +53,7 @@ pub enum Reply {
     Producer(Producer),
     /// Those of the partitions that are not in the transaction.
     Missing(Partitions),
+    /// The state of the transactional id.
     Description(Box<Transaction>),
 }
 

@@ -18,7 +18,9 @@ pub type Partitions = SortedMap<String, BTreeSet<PartitionIndex>>;
 /// One incarnation of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Producer {
+    /// The producer id.
     pub id: ProducerId,
+    /// The producer epoch.
     pub epoch: ProducerEpoch,
 }
 
@@ -31,16 +33,28 @@ impl Producer {
     }
 }
 
+/// The state of a transaction.
+///
 /// ```text
 ///   Empty, Complete ──► Ongoing ──► Prepare ──► Complete
 ///                                   (markers are being written)
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
+    /// The producer has not begun a transaction.
     Empty,
+    /// The transaction has partitions and no outcome yet.
     Ongoing,
-    Prepare { is_commit: bool },
-    Complete { is_commit: bool },
+    /// The outcome is decided, and the markers are being written.
+    Prepare {
+        /// Whether it commits rather than aborts.
+        is_commit: bool,
+    },
+    /// All markers are written.
+    Complete {
+        /// Whether it commits rather than aborts.
+        is_commit: bool,
+    },
 }
 
 impl Status {
@@ -69,6 +83,7 @@ impl Status {
         Self::ALL.iter().position(|status| *status == self).expect("every status is listed")
     }
 
+    /// The name that Kafka's tools print.
     pub fn name(self) -> &'static str {
         Self::NAMES[self.number()]
     }
@@ -77,6 +92,7 @@ impl Status {
 /// A transactional id's producer, and its current or last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
+    /// The current producer id and epoch.
     pub producer: Producer,
     /// The id that it had before its epochs ran out.
     pub(super) previous_id: ProducerId,
@@ -85,10 +101,14 @@ pub struct Transaction {
     /// The incarnation that may ask again for the current one (KIP-360). As in Kafka, this is not
     /// in the record.
     pub(super) retrying: Option<Producer>,
+    /// The producer's `transaction.timeout.ms`.
     pub timeout_ms: i32,
+    /// The state of the transaction.
     pub status: Status,
+    /// The partitions in the transaction.
     pub partitions: Partitions,
     pub(super) updated: Timestamp,
+    /// When the transaction began.
     pub started: Timestamp,
     /// Whether it follows transaction version 2, in which every transaction ends with an epoch bump
     /// (KIP-890).

@@ -9,7 +9,7 @@ const DEPTH_MAX: usize = 128;
 
 /// One form. Tags and discarded forms leave no trace.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Edn {
+pub(crate) enum Edn {
     /// `nil`
     Nil,
     /// `true`, `false`
@@ -38,7 +38,7 @@ pub enum Edn {
 
 /// Reads form after form from a text.
 #[derive(Clone, Debug)]
-pub struct Forms<'a> {
+pub(crate) struct Forms<'a> {
     text: &'a str,
     at: usize,
 }
@@ -46,7 +46,7 @@ pub struct Forms<'a> {
 impl<'a> Forms<'a> {
     /// Reads `text` from its beginning.
     #[must_use]
-    pub fn new(text: &'a str) -> Self {
+    pub(crate) fn new(text: &'a str) -> Self {
         Self { text, at: 0 }
     }
 
@@ -54,7 +54,7 @@ impl<'a> Forms<'a> {
     ///
     /// # Errors
     /// If the next form is malformed or incomplete.
-    pub fn form(&mut self) -> Result<Option<Edn>, Malformed> {
+    pub(crate) fn form(&mut self) -> Result<Option<Edn>, Malformed> {
         self.skip_blank(0)?;
         if self.peek().is_none() { Ok(None) } else { self.read(0).map(Some) }
     }

@@ -4,6 +4,5 @@ mod form;
 mod read;
 mod write;
 
-pub use form::{Edn, Forms};
 pub use read::EdnOps;
 pub use write::write_edn_line;

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 pub use acknowledgement::{Acknowledged, Disposition};
 pub use json::{JsonLines, Malformed, write_json_line};
 pub use record::{Completion, Recorder};
-pub use rules::{Broken, Rules};
+pub use rules::Broken;
+use rules::Rules;
 
 /// A partition under test, numbered by the test. See [`Key::topic_partition`].
 #[derive(
@@ -182,7 +183,7 @@ pub struct Holding {
     pub keys: Vec<Key>,
 }
 
-/// A list of operations that satisfies [`Rules`].
+/// A list of operations that violates none of the rules in [`Broken`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     ops: Vec<Op>,

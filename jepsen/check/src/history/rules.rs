@@ -10,7 +10,7 @@ use super::{Action, Op, Process, Stage};
 /// at most one open operation, an end names what began, and a process whose operation ended as
 /// `Info` never returns.
 #[derive(Clone, Debug, Default)]
-pub struct Rules {
+pub(crate) struct Rules {
     next: u64,
     time: u64,
     processes: BTreeMap<Process, State>,
@@ -78,7 +78,7 @@ impl Rules {
     ///
     /// # Errors
     /// The rule that it violates. The entry is then not added.
-    pub fn admit(&mut self, op: &Op) -> Result<(), Broken> {
+    pub(crate) fn admit(&mut self, op: &Op) -> Result<(), Broken> {
         let index = op.index;
         if index != self.next {
             return Err(Broken::Index { want: self.next, got: index });
@@ -96,13 +96,13 @@ impl Rules {
 
     /// The index that the next entry must have.
     #[must_use]
-    pub fn next_index(&self) -> u64 {
+    pub(crate) fn next_index(&self) -> u64 {
         self.next
     }
 
     /// Whether this process ended an operation as `Info`, so that it may not be used again.
     #[must_use]
-    pub fn is_retired(&self, process: Process) -> bool {
+    pub(crate) fn is_retired(&self, process: Process) -> bool {
         matches!(self.processes.get(&process), Some(State::Retired))
     }
 

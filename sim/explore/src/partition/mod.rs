@@ -140,6 +140,7 @@ pub enum Choice {
 /// The partition within bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionModel {
+    /// The limits of the exploration.
     pub bounds: Bounds,
 }
 

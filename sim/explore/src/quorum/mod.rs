@@ -124,6 +124,7 @@ pub enum Choice {
 /// The quorum within bounds.
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumModel {
+    /// The limits of the exploration.
     pub bounds: Bounds,
 }
 

@@ -22,11 +22,11 @@ pub enum Assignor {
 
 impl Assignor {
     /// All assignors, in Kafka's order.
-    pub const ALL: [Self; 2] = [Self::Uniform, Self::Range];
+    pub(crate) const ALL: [Self; 2] = [Self::Uniform, Self::Range];
 
     /// Its name on the wire and in `group.consumer.assignors`.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
             Self::Range => "range",
@@ -35,14 +35,14 @@ impl Assignor {
 
     /// Looks up an assignor by name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
     /// Assigns all partitions of the existing subscribed topics. Each member is passed with its
     /// previous target.
     #[must_use]
-    pub fn assign<'a>(
+    pub(crate) fn assign<'a>(
         self,
         members: impl IntoIterator<Item = (&'a MemberId, &'a Subscription, Option<&'a PartitionSet>)>,
         topics: &dyn Topics,

@@ -38,7 +38,7 @@ pub struct Epoch {
 impl Change {
     /// Whether it is a tombstone. Those are ignored for a group that does not exist.
     #[must_use]
-    pub fn is_tombstone(&self) -> bool {
+    pub(crate) fn is_tombstone(&self) -> bool {
         match self {
             Self::Epoch(value) => value.is_none(),
             Self::Topics(value) => value.is_none(),
@@ -52,7 +52,7 @@ impl Change {
 
 impl Group {
     /// Applies a record. In a compacted log, a member's records may come in any order.
-    pub fn replay(&mut self, change: &Change) {
+    pub(crate) fn replay(&mut self, change: &Change) {
         let (Change::Member(id, _) | Change::Target(id, _) | Change::Current(id, _)) = change
         else {
             return self.apply(change);

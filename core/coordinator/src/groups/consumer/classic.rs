@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The fields that identify the member in a classic protocol request.
 #[derive(Clone, Copy, Debug)]
-pub struct MemberIdentity<'a> {
+pub(crate) struct MemberIdentity<'a> {
     /// Its member id.
     pub member: &'a str,
     /// Its instance id, if it is static.
@@ -26,7 +26,7 @@ pub struct MemberIdentity<'a> {
 }
 
 /// The protocol type and name of a `SyncGroup` request, if it has them.
-pub type SyncProtocol<'a> = (Option<&'a str>, Option<&'a str>);
+pub(crate) type SyncProtocol<'a> = (Option<&'a str>, Option<&'a str>);
 
 impl Group {
     /// Whether the group has members and all of them use the classic protocol.
@@ -200,7 +200,7 @@ impl Group {
     ///
     /// # Errors
     /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
-    pub fn id_of(&self, member: &str, instance: Option<&str>) -> Result<MemberId, ErrorCode> {
+    pub(crate) fn id_of(&self, member: &str, instance: Option<&str>) -> Result<MemberId, ErrorCode> {
         let id = match instance.map(|instance| self.static_members.get(instance)) {
             Some(None) => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
             Some(Some(owner)) if !member.is_empty() && *owner.0 != *member => {

@@ -103,7 +103,7 @@ fn assigned(member: &ClassicMember, topics: &dyn Topics) -> Option<PartitionSet>
 
 /// Converts topic names to their current ids. Deleted topics are omitted.
 #[must_use]
-pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> PartitionSet {
+pub(crate) fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> PartitionSet {
     let mut parts = PartitionSet::new();
     for topic in named.iter().filter(|topic| !topic.partitions.is_empty()) {
         if let Some((id, _)) = topics.by_name(&topic.topic) {
@@ -115,7 +115,7 @@ pub fn by_id(named: &[TopicPartition], topics: &dyn Topics) -> PartitionSet {
 
 /// Encodes a classic member's assignment in the version of its own subscription.
 #[must_use]
-pub fn assignment(parts: &PartitionSet, classic: &Classic, topics: &dyn Topics) -> Bytes {
+pub(crate) fn assignment(parts: &PartitionSet, classic: &Classic, topics: &dyn Topics) -> Bytes {
     let version = classic
         .protocols
         .first()
@@ -176,7 +176,7 @@ impl Group {
 
     /// The tombstones that delete the group and all its members.
     #[must_use]
-    pub fn end(&self) -> Vec<Change> {
+    pub(crate) fn end(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = self.members.keys().flat_map(removal).collect();
         changes.extend(
             self.tombstones().into_iter().filter(|change| !matches!(change, Change::Target(..))),

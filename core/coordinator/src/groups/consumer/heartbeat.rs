@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 /// A heartbeat. A field that is `None` has not changed since the previous one.
 #[derive(Clone, Debug)]
-pub struct Heartbeat {
+pub(crate) struct Heartbeat {
     pub member: MemberId,
     /// The member's epoch, or 0 to join.
     pub epoch: i32,
@@ -45,7 +45,7 @@ pub struct Heartbeat {
 
 /// The result of a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeartbeatResult {
+pub(crate) struct HeartbeatResult {
     pub member: MemberId,
     /// The member's new epoch.
     pub epoch: i32,
@@ -437,7 +437,7 @@ impl Group {
     ///
     /// An unacknowledged assignment is resent until the member reports owning exactly those
     /// partitions: the heartbeat may have been delayed, and its response never received.
-    pub fn on_heartbeat(
+    pub(crate) fn on_heartbeat(
         &mut self,
         HeartbeatResult { member: id, is_unacknowledged, .. }: &HeartbeatResult,
         has_new_assignment: bool,

@@ -12,7 +12,7 @@ use klamm_protocol::probe;
 
 /// A request to leave the group.
 #[derive(Clone, Debug)]
-pub struct Leave {
+pub(crate) struct Leave {
     pub member: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,

@@ -34,6 +34,7 @@ pub struct Subscription {
     pub instance: Option<String>,
     /// Its rack id.
     pub rack: Option<String>,
+    /// Its client id and host.
     pub client: Client,
     /// The subscribed topic names, whether or not the topics exist.
     pub topics: BTreeSet<String>,
@@ -69,6 +70,7 @@ pub struct Current {
     /// The previous epoch. A member that sends it may have missed the response with the current
     /// one.
     pub previous: i32,
+    /// Its reconciliation state.
     pub state: MemberState,
     /// The partitions that it may consume.
     pub assigned: OwnedPartitions,
@@ -124,14 +126,14 @@ impl Current {
 
 /// A member of a consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Member {
+pub(crate) struct Member {
     pub subscription: Subscription,
     pub current: Current,
 }
 
 /// The partitions of a holding, without their epochs.
 #[must_use]
-pub fn parts(holding: &OwnedPartitions) -> PartitionSet {
+pub(crate) fn parts(holding: &OwnedPartitions) -> PartitionSet {
     holding
         .iter()
         .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))

@@ -18,12 +18,12 @@ mod assign;
 mod batching;
 mod change;
 mod classic;
-pub mod convert;
+pub(crate) mod convert;
 mod heartbeat;
 mod leave;
 mod member;
 mod reconcile;
-pub mod records;
+pub(crate) mod records;
 pub(super) mod share;
 mod size;
 mod subscriptions;
@@ -31,16 +31,15 @@ mod subscriptions;
 mod tests;
 mod timers;
 
-pub use assign::Assignor;
+pub use assign::{Assignor};
 pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
-pub use classic::{MemberIdentity, SyncProtocol};
+pub(crate) use classic::{MemberIdentity, SyncProtocol};
 pub(super) use heartbeat::removal;
-pub use heartbeat::{Heartbeat, HeartbeatResult};
-pub use leave::Leave;
-pub use member::{
-    Classic, Current, Member, MemberState, OwnedPartitions, PartitionSet, Subscription, parts,
-};
+pub(crate) use heartbeat::{Heartbeat, HeartbeatResult};
+pub(crate) use leave::{Leave};
+pub use member::{Classic, Current, MemberState, OwnedPartitions, PartitionSet, Subscription};
+pub(crate) use member::{Member, parts};
 
 use super::group::{MemberId, Sessions};
 use super::{GroupConfig, Topics};
@@ -57,7 +56,7 @@ use std::time::Duration;
 
 /// The context of a call on a group.
 #[derive(Clone, Copy)]
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub now: Now,
     pub config: &'a GroupConfig,
     /// The group's session timeout.
@@ -69,21 +68,21 @@ pub struct Context<'a> {
 
 /// A rejected request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiError {
+pub(crate) struct ApiError {
     pub error: ErrorCode,
     /// The error message for the response.
     pub message: String,
 }
 
 impl ApiError {
-    pub fn new(error: ErrorCode, message: impl Into<String>) -> Self {
+    pub(crate) fn new(error: ErrorCode, message: impl Into<String>) -> Self {
         Self { error, message: message.into() }
     }
 }
 
 /// The state of a consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum State {
+pub(crate) enum State {
     /// No members. May hold offsets.
     Empty,
     /// The next heartbeat computes the targets. In a large group, the first one after the
@@ -98,7 +97,7 @@ pub enum State {
 impl State {
     /// The name that Kafka's tools print.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
             Self::Assigning => "Assigning",
@@ -110,7 +109,7 @@ impl State {
 
 /// One consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Group {
+pub(crate) struct Group {
     epoch: Epoch,
     assignment_epoch: i32,
     members: BTreeMap<MemberId, Member>,
@@ -147,13 +146,13 @@ impl Group {
     /// An empty group that replaces one with this epoch or generation. The epoch continues from
     /// there, so a former member cannot be mistaken for a new one.
     #[must_use]
-    pub fn after(epoch: i32) -> Self {
+    pub(crate) fn after(epoch: i32) -> Self {
         Self { epoch: Epoch { epoch, ..Epoch::default() }, ..Self::default() }
     }
 
     /// The group epoch.
     #[must_use]
-    pub fn epoch(&self) -> i32 {
+    pub(crate) fn epoch(&self) -> i32 {
         self.epoch.epoch
     }
 
@@ -173,24 +172,24 @@ impl Group {
 
     /// The group epoch for which the targets were computed.
     #[must_use]
-    pub fn assignment_epoch(&self) -> i32 {
+    pub(crate) fn assignment_epoch(&self) -> i32 {
         self.assignment_epoch
     }
 
     /// Its members, by id.
     #[must_use]
-    pub fn members(&self) -> &BTreeMap<MemberId, Member> {
+    pub(crate) fn members(&self) -> &BTreeMap<MemberId, Member> {
         &self.members
     }
 
     /// A member's target assignment.
     #[must_use]
-    pub fn target(&self, member: &str) -> Option<&PartitionSet> {
+    pub(crate) fn target(&self, member: &str) -> Option<&PartitionSet> {
         self.targets.get(member)
     }
 
     #[must_use]
-    pub fn state(&self) -> State {
+    pub(crate) fn state(&self) -> State {
         if self.members.is_empty() {
             State::Empty
         } else if self.epoch.epoch > self.assignment_epoch {
@@ -209,13 +208,13 @@ impl Group {
     /// The assignor that most members prefer, or the first configured one if no member has a
     /// preference.
     #[must_use]
-    pub fn assignor(&self, config: &GroupConfig) -> Assignor {
+    pub(crate) fn assignor(&self, config: &GroupConfig) -> Assignor {
         preferred(self.members.values().map(|member| &member.subscription), config)
     }
 
     /// Whether any member subscribes to `topic`.
     #[must_use]
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         !self.filter_subscribed(&SortedSet::from([topic])).is_empty()
     }
 
@@ -296,7 +295,7 @@ impl Group {
 
     /// The tombstones that delete a group without members.
     #[must_use]
-    pub fn tombstones(&self) -> Vec<Change> {
+    pub(crate) fn tombstones(&self) -> Vec<Change> {
         let mut changes: Vec<Change> =
             self.targets.keys().map(|id| Change::Target(id.clone(), None)).collect();
         changes.push(Change::AssignmentEpoch(None));
@@ -312,7 +311,7 @@ impl Group {
     ///
     /// # Panics
     /// If an invariant is violated.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         self.check_with(|_| true);
     }
 

@@ -18,7 +18,7 @@ const UNKNOWN: i8 = 127;
 
 /// The record for a change.
 #[must_use]
-pub fn encode(group_id: String, change: Change) -> Record {
+pub(crate) fn encode(group_id: String, change: Change) -> Record {
     match change {
         Change::Epoch(epoch) => Record::ConsumerGroupMetadata(
             wire::ConsumerGroupMetadataKey { group_id },
@@ -66,7 +66,7 @@ pub fn encode(group_id: String, change: Change) -> Record {
 /// The group id and change of a record. `None` if it is not a consumer group record, or is not used
 /// here.
 #[must_use]
-pub fn decode(record: Record) -> Option<(String, Change)> {
+pub(crate) fn decode(record: Record) -> Option<(String, Change)> {
     Some(match record {
         Record::ConsumerGroupMetadata(key, value) => {
             (key.group_id, Change::Epoch(value.map(read_epoch)))

@@ -11,13 +11,13 @@ use std::time::Duration;
 impl Group {
     /// When to call `take_expired` next.
     #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         [self.sessions.first(), self.revocations.first()].into_iter().flatten().min()
     }
 
     /// Starts the sessions and revocation timeouts of a loaded group. The first sessions use the
     /// broker's default timeout.
-    pub fn resume(&mut self, now: Instant, config: &GroupConfig) {
+    pub(crate) fn resume(&mut self, now: Instant, config: &GroupConfig) {
         self.check();
         self.start_timers(now, config);
     }
@@ -63,7 +63,7 @@ impl Group {
     }
 
     /// Removes and returns the members whose session or revocation timeout has expired.
-    pub fn take_expired(&mut self, now: Instant) -> Vec<MemberId> {
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<MemberId> {
         let mut expired = Vec::new();
         while let Some(id) = self.sessions.pop(now) {
             probe!("a consumer's session expired");

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// A request to join.
 #[derive(Clone, Debug)]
-pub struct Join {
+pub(crate) struct Join {
     /// Identifies the request, which is answered immediately or when the join completes.
     pub token: Token,
     /// The request version, which determines the features that the client supports.
@@ -66,7 +66,7 @@ impl Join {
 
 impl Group {
     /// Handles a join request.
-    pub fn join(&mut self, join: Join, ctx: &mut Context<'_>) {
+    pub(crate) fn join(&mut self, join: Join, ctx: &mut Context<'_>) {
         if !self.has_capacity_for(&join.member, ctx) {
             probe!("a join was rejected because the group is full");
             self.remove_member(&join.member, ctx);
@@ -246,7 +246,7 @@ impl Group {
 
     /// Member ids that were issued but not used to join yet.
     #[must_use]
-    pub fn pending(&self) -> &BTreeSet<MemberId> {
+    pub(crate) fn pending(&self) -> &BTreeSet<MemberId> {
         &self.pending
     }
 }

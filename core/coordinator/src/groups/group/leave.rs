@@ -7,7 +7,7 @@ use klamm_protocol::error::ErrorCode;
 impl Group {
     /// Removes members, each identified by a member id, an instance id or both. Returns the results
     /// in the same order.
-    pub fn leave(
+    pub(crate) fn leave(
         &mut self,
         leaving: &[(String, Option<String>)],
         ctx: &mut Context<'_>,

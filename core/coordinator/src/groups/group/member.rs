@@ -18,6 +18,7 @@ use std::time::Duration;
 pub struct MemberId(pub Arc<str>);
 
 impl MemberId {
+    /// Copies the text of an id.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self(text.into())
@@ -47,7 +48,7 @@ pub struct Protocol {
 
 /// A member: the fields of its latest `JoinGroup`, and its waiting requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Member {
+pub(crate) struct Member {
     /// Its `group.instance.id`, if it is static.
     pub instance: Option<String>,
     pub client: Client,
@@ -70,7 +71,7 @@ pub struct Member {
 impl Member {
     /// Its metadata for `protocol`. Empty if it does not support the protocol.
     #[must_use]
-    pub fn metadata(&self, protocol: &str) -> Bytes {
+    pub(crate) fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
             .iter()
             .find(|p| p.name == protocol)
@@ -79,7 +80,7 @@ impl Member {
 
     /// Whether it needs no heartbeats now, because one of its requests is waiting.
     #[must_use]
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         // A new member's client may have disconnected without learning its id, so it can expire
         // even while its join waits.
         !self.new && (self.joining.is_some() || self.syncing.is_some())
@@ -92,7 +93,7 @@ impl Member {
 
 /// The members of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Members {
+pub(crate) struct Members {
     all: BTreeMap<MemberId, Member>,
     /// The static members, by instance id.
     static_members: SortedMap<String, MemberId>,
@@ -107,18 +108,18 @@ pub struct Members {
 
 impl Members {
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
     /// The number of members with a waiting join.
     #[must_use]
-    pub fn joining(&self) -> usize {
+    pub(crate) fn joining(&self) -> usize {
         self.joining
     }
 
@@ -132,24 +133,24 @@ impl Members {
     }
 
     #[must_use]
-    pub fn get(&self, id: &str) -> Option<&Member> {
+    pub(crate) fn get(&self, id: &str) -> Option<&Member> {
         self.all.get(id)
     }
 
     /// Iterates over the members in id order.
-    pub fn iter(&self) -> impl Iterator<Item = (&MemberId, &Member)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&MemberId, &Member)> {
         self.all.iter()
     }
 
     /// All ids, in order.
     #[must_use]
-    pub fn ids(&self) -> Vec<MemberId> {
+    pub(crate) fn ids(&self) -> Vec<MemberId> {
         self.all.keys().cloned().collect()
     }
 
     /// The member that owns an instance id.
     #[must_use]
-    pub fn owner(&self, instance: &str) -> Option<&MemberId> {
+    pub(crate) fn owner(&self, instance: &str) -> Option<&MemberId> {
         self.static_members.get(instance)
     }
 
@@ -157,7 +158,7 @@ impl Members {
     ///
     /// # Panics
     /// If its id or instance id is taken.
-    pub fn insert(&mut self, id: MemberId, member: Member) {
+    pub(crate) fn insert(&mut self, id: MemberId, member: Member) {
         if let Some(instance) = &member.instance {
             let before = self.static_members.insert(instance.clone(), id.clone());
             assert!(before.is_none(), "instance {instance} is held by {before:?}");
@@ -169,7 +170,7 @@ impl Members {
     }
 
     /// Removes a member and returns it, including the tokens of its waiting requests.
-    pub fn remove(&mut self, id: &str) -> Option<Member> {
+    pub(crate) fn remove(&mut self, id: &str) -> Option<Member> {
         let (id, member) = self.all.remove_entry(id)?;
         if let Some(instance) = &member.instance {
             self.static_members.remove(instance);
@@ -181,7 +182,7 @@ impl Members {
     }
 
     /// Changes a member in place, keeping the counts right. `None` if there is no such member.
-    pub fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
+    pub(crate) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
         let mut member = self.all.remove_entry(id)?;
         self.discount(&member.0, &member.1);
         let instance = member.1.instance.clone();
@@ -200,7 +201,7 @@ impl Members {
 
     /// Whether all members support `protocol`.
     #[must_use]
-    pub fn all_support(&self, protocol: &str) -> bool {
+    pub(crate) fn all_support(&self, protocol: &str) -> bool {
         self.support.get(protocol).copied().unwrap_or(0) == self.len()
     }
 

@@ -26,9 +26,10 @@ mod sync;
 mod tests;
 mod timers;
 
-pub use join::Join;
-pub use member::{Member, MemberId, Members, Protocol};
-pub use sync::Sync;
+pub(crate) use join::{Join};
+pub use member::{MemberId, Protocol};
+pub(crate) use member::{Member, Members};
+pub(crate) use sync::{Sync};
 
 use crate::groups::GroupConfig;
 use bytes::Bytes;
@@ -43,10 +44,10 @@ pub(super) use timers::Sessions;
 
 /// The protocol type of Kafka's consumers. Other types are arbitrary strings, and their metadata is
 /// opaque.
-pub const CONSUMER: &str = "consumer";
+pub(crate) const CONSUMER: &str = "consumer";
 
 /// The context of a call on a group.
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub now: Now,
     pub config: &'a GroupConfig,
     /// Generates member ids.
@@ -57,7 +58,7 @@ pub struct Context<'a> {
 
 /// The effects of a call.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The responses to send. Successful ones are held until the group's latest record is
     /// committed.
     pub responses: Vec<(Token, GroupResponse)>,
@@ -67,14 +68,14 @@ pub struct Outcome {
 
 /// The response to a request that may have waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GroupResponse {
+pub(crate) enum GroupResponse {
     Join(Result<JoinResult, JoinError>),
     Sync(Result<SyncResult, ErrorCode>),
 }
 
 /// The result of a successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinResult {
+pub(crate) struct JoinResult {
     pub member: MemberId,
     pub generation: i32,
     pub protocol_type: Option<String>,
@@ -91,7 +92,7 @@ pub struct JoinResult {
 
 /// A member, as listed in the leader's join response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinedMember {
+pub(crate) struct JoinedMember {
     pub id: MemberId,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
@@ -101,7 +102,7 @@ pub struct JoinedMember {
 
 /// A rejected join.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinError {
+pub(crate) struct JoinError {
     pub error: ErrorCode,
     /// The member id to rejoin with, or empty to rejoin without one.
     pub member: String,
@@ -109,7 +110,7 @@ pub struct JoinError {
 
 /// A member's assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyncResult {
+pub(crate) struct SyncResult {
     pub protocol_type: Option<String>,
     /// The selected protocol.
     pub protocol: Option<String>,
@@ -119,7 +120,7 @@ pub struct SyncResult {
 
 /// The state of a classic group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum State {
+pub(crate) enum State {
     /// No members. May hold offsets.
     Empty,
     /// Waiting for members to join.
@@ -133,7 +134,7 @@ pub enum State {
 impl State {
     /// The name that Kafka's tools print.
     #[must_use]
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Empty => "Empty",
             Self::Preparing(_) => "PreparingRebalance",
@@ -145,7 +146,7 @@ impl State {
 
 /// The join phase of a rebalance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Preparing {
+pub(crate) struct Preparing {
     /// When the join completes without the missing members.
     until: Instant,
     /// Set in the first rebalance of an empty group, which waits for more members.
@@ -164,7 +165,7 @@ struct InitialDelay {
 
 /// The members that have joined this generation but not sent `SyncGroup` yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Unsynced {
+pub(crate) struct Unsynced {
     members: BTreeSet<MemberId>,
     /// When they are removed.
     until: Instant,
@@ -175,6 +176,7 @@ pub struct Unsynced {
 pub struct Snapshot {
     /// Empty for a group that only stores offsets.
     pub protocol_type: String,
+    /// The generation id.
     pub generation: i32,
     /// The selected protocol, if there are members.
     pub protocol: Option<String>,
@@ -189,9 +191,11 @@ pub struct Snapshot {
 /// A member as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMember {
+    /// Its member id.
     pub id: String,
     /// Its instance id, if it is static.
     pub instance: Option<String>,
+    /// Its client id and host.
     pub client: crate::groups::Client,
     /// Its rebalance timeout.
     pub rebalance_ms: i32,
@@ -205,7 +209,7 @@ pub struct SnapshotMember {
 
 /// One classic group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Group {
+pub(crate) struct Group {
     state: State,
     /// The time of the last state change.
     since: Timestamp,
@@ -227,7 +231,7 @@ pub struct Group {
 impl Group {
     /// An empty group, as created by a first join or an offset commit without a member.
     #[must_use]
-    pub fn new(now: Timestamp) -> Self {
+    pub(crate) fn new(now: Timestamp) -> Self {
         Self {
             state: State::Empty,
             since: now,
@@ -245,7 +249,7 @@ impl Group {
 
     /// Restores a group from its record. `resume` starts the sessions.
     #[must_use]
-    pub fn restore(snapshot: &Snapshot) -> Self {
+    pub(crate) fn restore(snapshot: &Snapshot) -> Self {
         let mut group = Self::new(snapshot.since);
         group.protocol_type =
             (!snapshot.protocol_type.is_empty()).then(|| snapshot.protocol_type.clone());
@@ -274,7 +278,7 @@ impl Group {
 
     /// The group's record. Meaningful only in `Empty` and `Stable`.
     #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         let protocol = self.protocol.as_deref().unwrap_or_default();
         Snapshot {
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
@@ -291,43 +295,43 @@ impl Group {
     }
 
     #[must_use]
-    pub fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
     /// The generation, which each completed rebalance increments.
     #[must_use]
-    pub fn generation(&self) -> i32 {
+    pub(crate) fn generation(&self) -> i32 {
         self.generation
     }
 
     /// The protocol type. Empty if the group only stores offsets.
     #[must_use]
-    pub fn protocol_type(&self) -> &str {
+    pub(crate) fn protocol_type(&self) -> &str {
         self.protocol_type.as_deref().unwrap_or_default()
     }
 
     /// The protocol selected in the last rebalance.
     #[must_use]
-    pub fn protocol(&self) -> &str {
+    pub(crate) fn protocol(&self) -> &str {
         self.protocol.as_deref().unwrap_or_default()
     }
 
     #[must_use]
-    pub fn members(&self) -> &Members {
+    pub(crate) fn members(&self) -> &Members {
         &self.members
     }
 
     /// Whether it has neither members nor pending member ids.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.state == State::Empty && self.pending.is_empty()
     }
 
     /// Whether it subscribes to `topic`. A group of consumers whose subscriptions cannot be parsed
     /// counts as subscribed to every topic.
     #[must_use]
-    pub fn is_subscribed_to(&self, topic: &str) -> bool {
+    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         self.subscribed
             .as_ref()
             .map_or_else(|| self.has_consumer_protocol(), |topics| topics.contains(topic))
@@ -354,13 +358,13 @@ impl Group {
 
     /// Whether its members are consumers, whose metadata can be parsed.
     #[must_use]
-    pub fn has_consumer_protocol(&self) -> bool {
+    pub(crate) fn has_consumer_protocol(&self) -> bool {
         self.protocol_type.as_deref() == Some(CONSUMER)
     }
 
     /// `NOT_COORDINATOR` responses for all waiting requests, for when the group is unloaded.
     #[must_use]
-    pub fn waiting(&self) -> Vec<(Token, GroupResponse)> {
+    pub(crate) fn waiting(&self) -> Vec<(Token, GroupResponse)> {
         let refuse = |member: &MemberId| JoinError {
             error: ErrorCode::NOT_COORDINATOR,
             member: member.to_string(),
@@ -383,7 +387,7 @@ impl Group {
     ///
     /// # Panics
     /// If an invariant is violated.
-    pub fn check(&self) {
+    pub(crate) fn check(&self) {
         let members = self.members.len();
         assert_eq!(self.leader.is_some(), members > 0, "a group with members has a leader");
         assert!(
@@ -509,7 +513,7 @@ impl Group {
 
 /// The point from which an offset's retention is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpirationBase {
+pub(crate) enum ExpirationBase {
     /// Each offset's own commit.
     CommitTime,
     /// The time at which the group became empty.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// A request for an assignment. The leader's request contains the assignments of all members.
 #[derive(Clone, Debug)]
-pub struct Sync {
+pub(crate) struct Sync {
     /// Identifies the request, which is answered immediately or when the leader has synced.
     pub token: Token,
     pub member: String,
@@ -27,7 +27,7 @@ pub struct Sync {
 
 impl Group {
     /// Handles a sync request.
-    pub fn sync(&mut self, mut sync: Sync, ctx: &mut Context<'_>) {
+    pub(crate) fn sync(&mut self, mut sync: Sync, ctx: &mut Context<'_>) {
         if let Err(error) = self.validate_sync(&sync) {
             return ctx.out.responses.push((sync.token, GroupResponse::Sync(Err(error))));
         }
@@ -105,7 +105,7 @@ impl Group {
     /// # Errors
     /// `RebalanceInProgress` asks the member to rejoin. Any other error means that it is not a
     /// member of this generation.
-    pub fn heartbeat(
+    pub(crate) fn heartbeat(
         &mut self,
         member: &str,
         instance: Option<&str>,
@@ -126,7 +126,7 @@ impl Group {
 
     /// Extends the session for an offset commit, unless the commit indicates that the member missed
     /// a rebalance.
-    pub fn committed(&mut self, member: &str, ctx: &Context<'_>) {
+    pub(crate) fn committed(&mut self, member: &str, ctx: &Context<'_>) {
         if matches!(self.state, State::Stable(_) | State::Preparing(_)) {
             self.extend_session(&MemberId::new(member), ctx);
         }

@@ -63,7 +63,7 @@ impl Sessions {
 impl Group {
     /// When to call `tick` next.
     #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let state = match &self.state {
             State::Empty => None,
             State::Preparing(preparing) => Some(preparing.until),
@@ -75,7 +75,7 @@ impl Group {
     }
 
     /// Handles the expired timeouts.
-    pub fn tick(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn tick(&mut self, ctx: &mut Context<'_>) {
         while let Some(member) = self.sessions.pop(ctx.now.at) {
             self.on_session_timeout(&member, ctx);
         }
@@ -94,7 +94,7 @@ impl Group {
 
     /// Starts the sessions of a restored group. A group that exceeds its size limit rebalances, so
     /// that members can commit before they are removed.
-    pub fn resume(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn resume(&mut self, ctx: &mut Context<'_>) {
         for id in self.members.ids() {
             self.extend_session(&id, ctx);
         }
@@ -106,7 +106,7 @@ impl Group {
 
     /// Starts a rebalance after a downgrade from a consumer group. Until they have rejoined, the
     /// members commit with their old member epochs.
-    pub fn resume_after_downgrade(&mut self, epochs: BTreeMap<String, i32>, ctx: &mut Context<'_>) {
+    pub(crate) fn resume_after_downgrade(&mut self, epochs: BTreeMap<String, i32>, ctx: &mut Context<'_>) {
         self.previous_epochs = epochs;
         for id in self.members.ids() {
             self.extend_session(&id, ctx);

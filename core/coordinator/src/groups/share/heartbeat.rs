@@ -26,6 +26,7 @@ const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 
 impl Coordinator {
+    /// `ShareGroupHeartbeat`
     pub fn share_heartbeat(
         &mut self,
         now: Now,
@@ -209,6 +210,7 @@ impl Coordinator {
         self.schedule(at, group);
     }
 
+    /// `ShareGroupDescribe`
     pub fn describe_share_groups(
         &mut self,
         now: Now,

@@ -29,8 +29,11 @@ use std::sync::Arc;
 /// `Coordinator::on_share_results`.
 #[derive(Clone, Debug)]
 pub enum ShareTask {
+    /// Initializes or resets the state of partitions.
     Initialize {
+        /// The new state epoch.
         epoch: i32,
+        /// Each partition with its start offset.
         starts: Vec<(PartitionId, Offset)>,
     },
     /// All partitions of these topics.
@@ -186,10 +189,12 @@ impl Coordinator {
         }
     }
 
+    /// Returns the next task, with the id of its group.
     pub fn poll_share_task(&mut self) -> Option<(Arc<str>, ShareTask)> {
         self.share_operations.tasks.pop_front()
     }
 
+    /// Completes the group's operation with the results of its [`ShareTask`].
     pub fn on_share_results(
         &mut self,
         now: Now,

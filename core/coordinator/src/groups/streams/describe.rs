@@ -18,6 +18,7 @@ use klamm_protocol::wire::api::streams_group_describe::{
 use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo};
 
 impl Coordinator {
+    /// `StreamsGroupDescribe`
     pub fn describe_streams_groups(
         &mut self,
         now: Now,
