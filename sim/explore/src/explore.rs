@@ -28,7 +28,7 @@ pub trait Model: Sync {
     fn key(&self, state: &Self::State) -> u128;
 
     /// Describes a choice.
-    fn describe(&self, state: &Self::State, choice: &Self::Choice) -> String;
+    fn tell(&self, state: &Self::State, choice: &Self::Choice) -> String;
 
     /// Describes a state.
     fn show(&self, state: &Self::State) -> String;
@@ -310,7 +310,7 @@ fn steps<M: Model>(model: &M, path: &[usize]) -> Vec<String> {
     let mut steps = Vec::new();
     for at in path {
         let choice = &model.choices(&state)[*at];
-        let description = model.describe(&state, choice);
+        let description = model.tell(&state, choice);
         let Transition::To(next) = model.apply(&state, choice) else {
             return [steps, vec![description]].concat();
         };
@@ -359,7 +359,7 @@ mod tests {
             u128::from(a * 16 + b)
         }
 
-        fn describe(&self, _: &(u32, u32), choice: &bool) -> String {
+        fn tell(&self, _: &(u32, u32), choice: &bool) -> String {
             if *choice { "a".to_owned() } else { "b".to_owned() }
         }
 
@@ -411,7 +411,7 @@ mod tests {
             crate::canon::digest(state)
         }
 
-        fn describe(&self, _: &u32, choice: &u32) -> String {
+        fn tell(&self, _: &u32, choice: &u32) -> String {
             choice.to_string()
         }
 

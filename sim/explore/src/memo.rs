@@ -28,7 +28,7 @@ pub(super) trait Machine: Clone + Debug {
     fn effect(&mut self) -> Option<Self::Effect>;
 
     /// How the words of its `Debug` output are canonicalized.
-    fn treatment(word: &str) -> Treatment;
+    fn take(word: &str) -> Treatment;
 }
 
 /// Every step uses the same random numbers, so that equal states have equal futures. They decide
@@ -101,7 +101,7 @@ impl<M: Machine> Cache<M> {
                 self.steps.age();
             }
             let snapshot =
-                Rc::new(Snapshot { machine, identity, form: canon::form(&self.text, now.0, M::treatment) });
+                Rc::new(Snapshot { machine, identity, form: canon::form(&self.text, now.0, M::take) });
             self.snapshot.new.insert(identity, Rc::clone(&snapshot));
             snapshot
         })
@@ -198,7 +198,7 @@ mod tests {
             self.pending.take()
         }
 
-        fn treatment(_: &str) -> Treatment {
+        fn take(_: &str) -> Treatment {
             Treatment::Plain
         }
     }

@@ -12,7 +12,7 @@ mod net;
 mod node;
 mod script;
 mod step;
-mod history;
+mod truth;
 
 use super::canon::Digest;
 use super::explore::{Model, Transition};
@@ -26,7 +26,7 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use history::History;
+use truth::Truth;
 
 const BROKERS: usize = 3;
 /// The controller's node index.
@@ -80,7 +80,7 @@ impl Bounds {
 
 /// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Budget {
+struct Left {
     timers: u8,
     crashes: u8,
     losses: u8,
@@ -96,8 +96,8 @@ pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
     script: Rc<Script>,
-    history: Rc<History>,
-    budget: Budget,
+    truth: Rc<Truth>,
+    budget: Left,
     /// A bit set of the brokers that the current step has touched.
     touched: u32,
     /// The number and offset of each acknowledged record.
@@ -203,13 +203,13 @@ impl State {
         }
     }
 
-    fn begin(budget: Budget) -> Result<Self, String> {
+    fn begin(budget: Left) -> Result<Self, String> {
         let mut state = Self {
             nodes: (0..BROKERS).map(|i| Rc::new(Node::new(i))).collect(),
             net: Vec::new(),
             script: Rc::new(Script::new()),
-            history: Rc::new(History::new()),
-            budget: Budget { retries: u8::MAX, ..budget },
+            truth: Rc::new(Truth::new()),
+            budget: Left { retries: u8::MAX, ..budget },
             touched: 0,
             acknowledged: Vec::new(),
         };
@@ -231,7 +231,7 @@ impl Model for PartitionModel {
     fn start(&self) -> State {
         let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } =
             self.bounds;
-        State::begin(Budget { timers, crashes, losses, writes, elections, shrinks, retries })
+        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries })
             .expect("the initial state is valid")
     }
 
@@ -300,11 +300,11 @@ impl Model for PartitionModel {
         for batch in &state.script.log {
             digest.word(batch.header().crc.into());
         }
-        (&*state.history, state.budget).hash(&mut digest);
+        (&*state.truth, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn describe(&self, state: &State, choice: &Choice) -> String {
+    fn tell(&self, state: &State, choice: &Choice) -> String {
         match *choice {
             Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
             Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),

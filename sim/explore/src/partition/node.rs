@@ -354,7 +354,7 @@ impl Machine for Broker {
         self.poll_effect()
     }
 
-    fn treatment(word: &str) -> Treatment {
+    fn take(word: &str) -> Treatment {
         match word {
             // The images follow from the applied offset, and there are no groups. The rest only
             // counts up or is the same on every node.

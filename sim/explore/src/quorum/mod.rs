@@ -12,7 +12,7 @@
 mod net;
 mod node;
 mod step;
-mod history;
+mod truth;
 
 use super::canon::{Digest, Word};
 use super::explore::{Model, Transition};
@@ -24,7 +24,7 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use history::History;
+use truth::Truth;
 
 /// The bounds of the exploration. States outside them are not explored.
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +78,7 @@ impl Bounds {
 
 /// The remaining budget for each kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Budget {
+struct Left {
     timers: u8,
     crashes: u8,
     losses: u8,
@@ -90,8 +90,8 @@ struct Budget {
 pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
-    history: Rc<History>,
-    budget: Budget,
+    truth: Rc<Truth>,
+    budget: Left,
     voters: usize,
 }
 
@@ -181,8 +181,8 @@ impl Model for QuorumModel {
         let mut state = State {
             nodes: (0..count).map(|i| Rc::new(Node::new(i, voters))).collect(),
             net: Vec::new(),
-            history: Rc::new(History::new()),
-            budget: Budget { timers, crashes, losses, writes },
+            truth: Rc::new(Truth::new()),
+            budget: Left { timers, crashes, losses, writes },
             voters,
         };
         for i in 0..count {
@@ -268,11 +268,11 @@ impl Model for QuorumModel {
             state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
-        (&*state.history, state.budget).hash(&mut digest);
+        (&*state.truth, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn describe(&self, state: &State, choice: &Choice) -> String {
+    fn tell(&self, state: &State, choice: &Choice) -> String {
         match *choice {
             Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
             Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),

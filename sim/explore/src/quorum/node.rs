@@ -251,7 +251,7 @@ impl Machine for Quorum {
         self.poll_action()
     }
 
-    fn treatment(word: &str) -> Treatment {
+    fn take(word: &str) -> Treatment {
         match word {
             // The model writes no voter sets, and never calls DescribeQuorum.
             "config" | "rng" | "next_call" | "caught_up" => Treatment::Skip,
