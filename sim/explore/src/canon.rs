@@ -212,7 +212,11 @@ impl<F: Fn(&str) -> Treatment> Scan<F> {
                 word => (self.classify)(word),
             };
             at += delimiter_len;
-            let treatment = if (treatment, begins) == (Treatment::Instant, due_at) { Treatment::Due } else { treatment };
+            let treatment = if (treatment, begins) == (Treatment::Instant, due_at) {
+                Treatment::Due
+            } else {
+                treatment
+            };
             match treatment {
                 Treatment::Plain => continue,
                 Treatment::Skip => {
@@ -222,7 +226,11 @@ impl<F: Fn(&str) -> Treatment> Scan<F> {
                     continue;
                 }
                 Treatment::Due => due_at = at,
-                Treatment::Instant | Treatment::Name(_) | Treatment::Scope | Treatment::Scoped | Treatment::Open(_) => {}
+                Treatment::Instant
+                | Treatment::Name(_)
+                | Treatment::Scope
+                | Treatment::Scoped
+                | Treatment::Open(_) => {}
             }
             let end = text[at..]
                 .iter()
@@ -383,12 +391,9 @@ mod tests {
 
     #[test]
     fn open_values_are_left_to_the_model() {
-        let form =
-            form(
-                "(Call(7), Call(8))",
-                0,
-                |word| if word == "Call" { Treatment::Open(1) } else { Treatment::Plain },
-            );
+        let form = form("(Call(7), Call(8))", 0, |word| {
+            if word == "Call" { Treatment::Open(1) } else { Treatment::Plain }
+        });
         let open: Vec<&Word> = form.iter().filter(|word| matches!(word, Word::Open(..))).collect();
         assert_eq!(open, [&Word::Open(1, 7), &Word::Open(1, 8)]);
     }

@@ -145,7 +145,11 @@ pub(super) fn workers() -> usize {
 
 /// Explores `model` completely, or up to a limit or the first violation. `on_progress` is called
 /// periodically with the progress.
-pub fn explore<M: Model>(model: &M, limits: Limits, on_progress: impl FnMut(&Count)) -> (Count, End) {
+pub fn explore<M: Model>(
+    model: &M,
+    limits: Limits,
+    on_progress: impl FnMut(&Count),
+) -> (Count, End) {
     let mut seen = Seen::default();
     seen.keys.insert(model.key(&model.start()));
     seen.paths.add(0, 0);
@@ -159,7 +163,8 @@ pub fn explore<M: Model>(model: &M, limits: Limits, on_progress: impl FnMut(&Cou
                 inherit();
                 let mut cursor = Cursor::new(model);
                 for chunk in chunks {
-                    let expansion = cursor.expand(&chunk, &seen.read().expect("the lock is not poisoned"));
+                    let expansion =
+                        cursor.expand(&chunk, &seen.read().expect("the lock is not poisoned"));
                     if results.send(expansion).is_err() {
                         break;
                     }
@@ -404,7 +409,9 @@ mod tests {
         }
 
         fn apply(&self, state: &u32, choice: &u32) -> Transition<u32> {
-            Some(2 * state + choice).filter(|next| *next < 100_000).map_or(Transition::OutOfBounds, Transition::To)
+            Some(2 * state + choice)
+                .filter(|next| *next < 100_000)
+                .map_or(Transition::OutOfBounds, Transition::To)
         }
 
         fn key(&self, state: &u32) -> u128 {

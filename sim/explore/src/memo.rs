@@ -100,8 +100,11 @@ impl<M: Machine> Cache<M> {
                 self.snapshot.age();
                 self.steps.age();
             }
-            let snapshot =
-                Rc::new(Snapshot { machine, identity, form: canon::form(&self.text, now.0, M::take) });
+            let snapshot = Rc::new(Snapshot {
+                machine,
+                identity,
+                form: canon::form(&self.text, now.0, M::take),
+            });
             self.snapshot.new.insert(identity, Rc::clone(&snapshot));
             snapshot
         })
@@ -147,7 +150,8 @@ impl<M: Machine> Memo<M> {
         function: fn(&mut M, Instant, &A) -> T,
     ) -> (T, Rc<Step<M>>) {
         let mut digest = Digest::default();
-        (self.snapshot.identity, now, function as usize, TypeId::of::<T>(), input).hash(&mut digest);
+        (self.snapshot.identity, now, function as usize, TypeId::of::<T>(), input)
+            .hash(&mut digest);
         let key = digest.end();
         let cached = self.cache.borrow_mut().steps.get(key);
         let step = cached.unwrap_or_else(|| {
@@ -239,7 +243,9 @@ mod tests {
         let many = vec![1; 3 * Sum::CACHE_CAPACITY];
         after(&start, &many);
         let cache = start.cache.borrow();
-        assert!(cache.snapshot.new.len() + cache.snapshot.old.len() <= 2 * (Sum::CACHE_CAPACITY + 1));
+        assert!(
+            cache.snapshot.new.len() + cache.snapshot.old.len() <= 2 * (Sum::CACHE_CAPACITY + 1)
+        );
         drop(cache);
         assert_eq!(after(&start, &many).sum, many.len() as u64);
     }

@@ -133,7 +133,12 @@ impl Offsets {
     }
 
     /// Applies a commit, or a deletion (`None`).
-    pub(crate) fn set(&mut self, topic: &str, partition: PartitionIndex, committed: Option<Committed>) {
+    pub(crate) fn set(
+        &mut self,
+        topic: &str,
+        partition: PartitionIndex,
+        committed: Option<Committed>,
+    ) {
         if let Some(new) = &committed {
             self.count += 1;
             self.bytes += offset_bytes(topic, &new.metadata);

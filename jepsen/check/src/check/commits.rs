@@ -138,8 +138,8 @@ impl Member {
         self.begins.retain(|key, _| now.contains(key));
         for key in now.difference(&self.holds) {
             let reported = commits.get(key).map_or(&[][..], Vec::as_slice);
-            let reported = &reported
-                [..reported.partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
+            let reported = &reported[..reported
+                .partition_point(|commit| before.is_some_and(|before| commit.op <= before))];
             self.begins.extend(reported.last().map(|commit| (*key, *commit)));
         }
         self.holds = now;

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Txn, Event, Index};
+use super::index::{Event, Index, Txn};
 use super::orders::Orders;
 use super::report::{Case, Findings};
-use super::scc::{Graph, ABSENT};
+use super::scc::{ABSENT, Graph};
 use super::{Kind, Options};
 use crate::history::Stage;
 
@@ -64,11 +64,7 @@ pub(super) fn check(
 }
 
 /// Adds the edges from the sender of a value to its readers for which `keep` is true.
-fn wr_edges(
-    index: &Index<'_>,
-    keep: impl Fn(&Txn, &Txn) -> bool,
-    edges: &mut Vec<(u32, u32, u8)>,
-) {
+fn wr_edges(index: &Index<'_>, keep: impl Fn(&Txn, &Txn) -> bool, edges: &mut Vec<(u32, u32, u8)>) {
     for (reader, txn) in index.txns.iter().enumerate() {
         let mut last = None;
         for read in index.runs_of(txn).iter().flat_map(|run| index.reads_of(run)) {

@@ -206,8 +206,7 @@ impl Builder {
                     open.insert(op.process, at);
                 }
                 Stage::Ok | Stage::Fail | Stage::Info => {
-                    let invoked =
-                        open.remove(&op.process).expect("a completion has an invocation");
+                    let invoked = open.remove(&op.process).expect("a completion has an invocation");
                     self.end(ops, invoked, at, &mut events);
                 }
             }

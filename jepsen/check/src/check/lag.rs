@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::index::{Txn, Event, Index, KeyId};
+use super::index::{Event, Index, KeyId, Txn};
 use crate::history::{Action, Key, Process, Stage};
 
 /// The longest lag known.
@@ -105,7 +105,8 @@ impl Reader {
         }
         if let Action::Assign { keys, .. } = action {
             let ids = keys.iter().filter_map(|key| index.key_id(*key));
-            self.positions = ids.map(|key| (key, before.get(&key).copied().unwrap_or(-1))).collect();
+            self.positions =
+                ids.map(|key| (key, before.get(&key).copied().unwrap_or(-1))).collect();
         }
         self.last_poll = 0;
     }
@@ -130,7 +131,14 @@ impl Reader {
         }
     }
 
-    fn measure(&self, index: &Index<'_>, known: &[Known], key: KeyId, position: i64, worst: &mut Lag) {
+    fn measure(
+        &self,
+        index: &Index<'_>,
+        known: &[Known],
+        key: KeyId,
+        position: i64,
+        worst: &mut Lag,
+    ) {
         let next = known[key].partition_point(|(offset, _)| *offset <= position);
         let Some((_, expired)) = known[key].get(next) else { return };
         let lag = self.last_poll.saturating_sub(*expired);

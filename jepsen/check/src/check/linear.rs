@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 
-use super::index::{Txn, TxnId, Event, Index, KeyId, Run, Sent, ValueId};
+use super::index::{Event, Index, KeyId, Run, Sent, Txn, TxnId, ValueId};
 use super::orders::Orders;
 use super::report::{Case, Findings};
 use super::{Kind, Options};

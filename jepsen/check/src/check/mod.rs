@@ -3,7 +3,6 @@
 //!
 //! A valid verdict is not a proof of correctness. It means that no client observed an anomaly.
 
-mod quirks;
 mod commits;
 mod consumed;
 mod cycles;
@@ -13,6 +12,7 @@ mod kind;
 mod lag;
 mod linear;
 mod orders;
+mod quirks;
 mod report;
 mod scc;
 mod sessions;

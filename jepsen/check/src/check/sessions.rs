@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Kind;
-use super::index::{Txn, Event, Index, KeyId, ValueId};
+use super::index::{Event, Index, KeyId, Txn, ValueId};
 use super::orders::Orders;
 use super::report::{Case, Findings};
 use crate::history::{Action, Key, Process, Stage};
@@ -85,13 +85,7 @@ fn across(index: &Index<'_>, orders: &Orders, findings: &mut Findings) {
     }
 }
 
-fn polls(
-    index: &Index<'_>,
-    orders: &Orders,
-    txn: &Txn,
-    last: &mut Last,
-    findings: &mut Findings,
-) {
+fn polls(index: &Index<'_>, orders: &Orders, txn: &Txn, last: &mut Last, findings: &mut Findings) {
     for run in index.runs_of(txn) {
         let reads = index.reads_of(run);
         if let Some((op, from)) = last.get(&run.key) {
@@ -112,13 +106,7 @@ fn polls(
     }
 }
 
-fn sends(
-    index: &Index<'_>,
-    orders: &Orders,
-    txn: &Txn,
-    last: &mut Last,
-    findings: &mut Findings,
-) {
+fn sends(index: &Index<'_>, orders: &Orders, txn: &Txn, last: &mut Last, findings: &mut Findings) {
     for (key, run) in index.send_runs(txn) {
         if let Some((op, from)) = last.get(&key) {
             let step = Step {

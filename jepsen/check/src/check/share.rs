@@ -97,7 +97,10 @@ mod tests {
 
     #[test]
     fn a_record_is_redelivered_only_until_it_is_acknowledged() {
-        assert_eq!(verify(&[(1, Released), (1, Unconfirmed), (2, Confirmed), (1, Unconfirmed)]), []);
+        assert_eq!(
+            verify(&[(1, Released), (1, Unconfirmed), (2, Confirmed), (1, Unconfirmed)]),
+            []
+        );
         assert_eq!(verify(&[(1, Released)]), [Kind::GroupSkip]);
         assert_eq!(verify(&[(1, Confirmed), (1, Unconfirmed)]), [Kind::LostCommit]);
         assert_eq!(verify(&[(1, Confirmed), (2, Confirmed)]), [Kind::LostCommit]);

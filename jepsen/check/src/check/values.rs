@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::Kind;
-use super::index::{Txn, Index, KeyId, ValueId};
+use super::index::{Index, KeyId, Txn, ValueId};
 use super::orders::{Orders, Placed};
 use super::report::{Case, Findings};
 use crate::history::{Offset, Stage};

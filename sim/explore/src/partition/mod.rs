@@ -268,7 +268,10 @@ impl Model for PartitionModel {
         }
         for member in script.isr.iter().copied().filter(|member| *member != script.leader) {
             if budget.elections > 0 {
-                all.extend([true, false].map(|keeps_former_leader| Choice::Elect { leader: member, keeps_former_leader }));
+                all.extend([true, false].map(|keeps_former_leader| Choice::Elect {
+                    leader: member,
+                    keeps_former_leader,
+                }));
             }
             if budget.shrinks > 0 {
                 all.push(Choice::Shrink(member));

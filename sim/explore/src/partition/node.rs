@@ -119,7 +119,8 @@ fn config(i: usize) -> BrokerConfig {
         security: 0,
     };
     let dir = LogDir { path: "/data".to_owned(), id: directory(i) };
-    BrokerConfig::new(id(i), "model", vec![endpoint], vec![dir], fixed).expect("the config is valid")
+    BrokerConfig::new(id(i), "model", vec![endpoint], vec![dir], fixed)
+        .expect("the config is valid")
 }
 
 fn start_process(i: usize, incarnation: u64, dirs: Vec<FoundDir>) -> Broker {
@@ -131,7 +132,10 @@ fn start_process(i: usize, incarnation: u64, dirs: Vec<FoundDir>) -> Broker {
 impl Node {
     pub(super) fn new(i: usize) -> Self {
         Self {
-            broker: Memo::new(start_process(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]), Instant(1)),
+            broker: Memo::new(
+                start_process(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]),
+                Instant(1),
+            ),
             clock: Instant(1),
             incarnation: 0,
             logs: SortedMap::new(),
@@ -161,7 +165,11 @@ impl Node {
             state: Ok(log.recovered()),
         });
         self.broker.replace(
-            start_process(i, self.incarnation, vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))]),
+            start_process(
+                i,
+                self.incarnation,
+                vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))],
+            ),
             self.clock,
         );
         self.metadata = None;

@@ -161,7 +161,11 @@ impl Script {
     pub(super) fn alter(&mut self, request: &AlterPartitionRequest) -> AlterPartitionResponse {
         let results = request.topics.iter().map(|topic| TopicResult {
             topic_id: topic.topic_id,
-            partitions: topic.partitions.iter().map(|partition| self.alter_one(request, partition)).collect(),
+            partitions: topic
+                .partitions
+                .iter()
+                .map(|partition| self.alter_one(request, partition))
+                .collect(),
         });
         let topics = results.collect();
         AlterPartitionResponse { topics, ..Default::default() }
@@ -174,7 +178,8 @@ impl Script {
     ) -> PartitionResult {
         let code = self.validate(request, partition);
         if code.is_none() {
-            self.isr = partition.new_isr_with_epochs.iter().map(|member| member.broker_id).collect();
+            self.isr =
+                partition.new_isr_with_epochs.iter().map(|member| member.broker_id).collect();
             self.bump_epochs(None);
             let change = self.change(None);
             self.append(&[change]);

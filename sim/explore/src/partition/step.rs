@@ -180,9 +180,17 @@ impl State {
     }
 
     fn reply(&mut self, i: usize, conn: ConnId, correlation: CorrelationId, body: Response) {
-        let Some((to, incarnation, call)) = self.node(i).unanswered.remove(&(conn, correlation)) else { return };
+        let Some((to, incarnation, call)) = self.node(i).unanswered.remove(&(conn, correlation))
+        else {
+            return;
+        };
         let body = self.nodes[i].in_memory(body);
-        self.net.push(Rc::new(Message::new(i, to, Some((incarnation, call)), Body::Response(body))));
+        self.net.push(Rc::new(Message::new(
+            i,
+            to,
+            Some((incarnation, call)),
+            Body::Response(body),
+        )));
     }
 
     /// Abandons a call by closing its connection. A request in flight may still arrive.
@@ -202,7 +210,8 @@ impl State {
             *message = Rc::new(Message::new(i, message.to, None, message.body.clone()));
         }
         for j in (0..BROKERS).filter(|j| *j != i) {
-            if self.nodes[j].unanswered.values().any(|unanswered| *unanswered == (i, which.0, call)) {
+            if self.nodes[j].unanswered.values().any(|unanswered| *unanswered == (i, which.0, call))
+            {
                 self.node(j).unanswered.retain(|_, unanswered| *unanswered != (i, which.0, call));
                 queue.extend([(j, Input::Closed { conn: peer(i) }), (j, open_input(peer(i)))]);
             }
@@ -347,7 +356,8 @@ impl State {
         }
         // The high watermark is checked at the end of the step, since the response was sent
         // together with its advance.
-        self.acknowledged.push((correlation.0.try_into().expect("the model is small"), response.base_offset));
+        self.acknowledged
+            .push((correlation.0.try_into().expect("the model is small"), response.base_offset));
         Ok(())
     }
 
@@ -362,7 +372,10 @@ impl State {
         for _ in 0..BOOT_STEPS {
             let view = self.nodes[i].broker.view();
             let me = view.image().brokers().get(&id(i)).map(|me| me.incarnation);
-            if me == Some(view.incarnation()) && self.nodes[i].metadata.is_some() && !self.has_metadata_lag(i) {
+            if me == Some(view.incarnation())
+                && self.nodes[i].metadata.is_some()
+                && !self.has_metadata_lag(i)
+            {
                 return Ok(());
             }
             if self.has_metadata_lag(i) {

@@ -169,7 +169,8 @@ impl State {
     fn check_isr_has_committed(&self) -> Verdict {
         let ends = self.script.isr.iter().map(|member| {
             let node = &self.nodes[usize::try_from(member.0 - 1).expect("ids count from 1")];
-            let end = node.log().map_or(0, |log| self.truth.matching_prefix(&log.batches[..log.synced]));
+            let end =
+                node.log().map_or(0, |log| self.truth.matching_prefix(&log.batches[..log.synced]));
             (*member, offset(end))
         });
         invariant::committed_by_all(offset(self.truth.committed.len()), ends)

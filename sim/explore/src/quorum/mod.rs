@@ -229,7 +229,11 @@ impl Model for QuorumModel {
                 };
                 let durable_saves = 0..=disk.saving.len();
                 all.extend(kept.iter().flat_map(|kept| {
-                    durable_saves.clone().map(|durable_saves| Choice::Crash { node: i, kept: *kept, durable_saves })
+                    durable_saves.clone().map(|durable_saves| Choice::Crash {
+                        node: i,
+                        kept: *kept,
+                        durable_saves,
+                    })
                 }));
             }
         }

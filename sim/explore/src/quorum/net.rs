@@ -1,7 +1,7 @@
 //! Messages in flight between nodes. They arrive in any order, so late and held messages are the
 //! same.
 
-use super::node::{FetchParams, Entry, Node};
+use super::node::{Entry, FetchParams, Node};
 use crate::canon::{self, Digest};
 use crate::show;
 use klamm_protocol::address::Address;
@@ -25,8 +25,10 @@ pub(super) struct Caller {
 impl Caller {
     /// The token that identifies the request on the receiving node.
     pub(super) fn token(self) -> Token {
-        let seq =
-            (self.node as u64) << 56 | self.incarnation << 40 | u64::from(self.votes) << 39 | self.call.0;
+        let seq = (self.node as u64) << 56
+            | self.incarnation << 40
+            | u64::from(self.votes) << 39
+            | self.call.0;
         Token { conn: ConnId(self.node as u64), seq }
     }
 
@@ -136,9 +138,11 @@ impl Message {
                 })
             }
             Body::Response(body) => Some(format!("{} response", body.api().name())),
-            Body::Fetch { params: FetchParams { epoch, offset, last_epoch, .. }, .. } => Some(format!(
-                "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
-            )),
+            Body::Fetch { params: FetchParams { epoch, offset, last_epoch, .. }, .. } => {
+                Some(format!(
+                    "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
+                ))
+            }
             Body::Fetched { epoch, outcome, .. } => {
                 Some(format!("Fetch response in epoch {epoch}: {outcome}"))
             }

@@ -223,7 +223,8 @@ impl Node {
                 Word::Open(..) => rest.push(word),
             }
         }
-        (&self.disk, self.waiting, &self.parked, self.high, self.epoch_start_offset).hash(&mut digest);
+        (&self.disk, self.waiting, &self.parked, self.high, self.epoch_start_offset)
+            .hash(&mut digest);
         rest.insert(0, Word::Text(digest.end()));
         rest
     }

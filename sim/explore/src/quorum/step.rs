@@ -2,7 +2,7 @@
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
-use super::node::{StepFn, FetchParams, Entry, Node, Value, Waiting, offset, position, replica};
+use super::node::{Entry, FetchParams, Node, StepFn, Value, Waiting, offset, position, replica};
 use klamm_core::broker::io::Unreachable;
 use klamm_metadata::invariant::Verdict;
 use klamm_metadata::quorum::io::Action;
@@ -117,25 +117,20 @@ impl State {
     }
 
     /// Delivers a message.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "a quorum sends only these requests"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a quorum sends only these requests")]
     pub(super) fn deliver(&mut self, message: &Message) -> Verdict {
         let (i, from) = (message.to, message.from);
         match (&message.body, message.caller) {
-            (Body::Request(body), Some(caller)) => {
-                self.step_quorum(i, (caller.token(), body), |quorum, now, &((token, body), tail)| {
-                    match body.clone() {
-                        Request::Vote(body) => quorum.vote(now, token, body, tail),
-                        Request::BeginQuorumEpoch(body) => {
-                            quorum.begin_epoch(now, token, body, tail)
-                        }
-                        Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
-                        other => panic!("unexpected quorum request {:?}", other.api()),
-                    }
-                })
-            }
+            (Body::Request(body), Some(caller)) => self.step_quorum(
+                i,
+                (caller.token(), body),
+                |quorum, now, &((token, body), tail)| match body.clone() {
+                    Request::Vote(body) => quorum.vote(now, token, body, tail),
+                    Request::BeginQuorumEpoch(body) => quorum.begin_epoch(now, token, body, tail),
+                    Request::EndQuorumEpoch(body) => quorum.end_epoch(now, token, body, tail),
+                    other => panic!("unexpected quorum request {:?}", other.api()),
+                },
+            ),
             (Body::Response(body), Some(caller)) => {
                 self.node(i).open.remove(&caller.call);
                 self.step_quorum(i, (caller.call, body), |quorum, now, &((call, body), tail)| {
@@ -284,8 +279,15 @@ impl State {
         }
         let (held, end) = node.disk.end_of(params.last_epoch);
         if held != params.last_epoch || offset(end) < params.offset {
-            self.step_quorum(i, from, |quorum, now, &(from, _)| quorum.listens(now, replica(from)))?;
-            self.respond_to_fetch(i, from, is_stale, Outcome::Diverging { epoch: held, end: offset(end) });
+            self.step_quorum(i, from, |quorum, now, &(from, _)| {
+                quorum.listens(now, replica(from))
+            })?;
+            self.respond_to_fetch(
+                i,
+                from,
+                is_stale,
+                Outcome::Diverging { epoch: held, end: offset(end) },
+            );
             return Ok(());
         }
         self.step_quorum(i, (from, params.offset), |quorum, at, &((from, offset), _)| {
@@ -311,7 +313,8 @@ impl State {
             let log = &self.nodes[i].disk.log;
             if !is_leader || epoch != params.epoch {
                 self.respond_to_fetch(i, from, false, Outcome::Rejected);
-            } else if log.len() > position(params.offset) || high.is_some_and(|high| high > params.high)
+            } else if log.len() > position(params.offset)
+                || high.is_some_and(|high| high > params.high)
             {
                 let entries = log[position(params.offset)..].to_vec();
                 self.respond_to_fetch(i, from, false, Outcome::Records { entries, high });

@@ -78,7 +78,12 @@ impl Truth {
     }
 
     /// A follower has learned that its records below `high` are committed.
-    pub(super) fn check_follower_high_watermark(&self, who: Replica, disk: &Disk, high: Offset) -> Verdict {
+    pub(super) fn check_follower_high_watermark(
+        &self,
+        who: Replica,
+        disk: &Disk,
+        high: Offset,
+    ) -> Verdict {
         if position(high) > self.committed.len() {
             return Err(format!(
                 "node {} has high watermark {high}, beyond the committed log {}",
@@ -135,7 +140,9 @@ impl State {
         });
         invariant::committed_by_majority(offset(committed.len()), self.voters, ends)
             .map_err(|what| format!("committed records lost: {what}"))?;
-        self.nodes.iter().try_for_each(|node| self.truth.check_follower_high_watermark(node.replica, &node.disk, node.high))
+        self.nodes.iter().try_for_each(|node| {
+            self.truth.check_follower_high_watermark(node.replica, &node.disk, node.high)
+        })
     }
 
     /// Raft 5.3: logs that have a record of the same epoch at the same offset are the same up to

@@ -200,7 +200,11 @@ impl Group {
     ///
     /// # Errors
     /// `UnknownMemberId`, or `FencedInstanceId` if another member owns the instance id.
-    pub(crate) fn id_of(&self, member: &str, instance: Option<&str>) -> Result<MemberId, ErrorCode> {
+    pub(crate) fn id_of(
+        &self,
+        member: &str,
+        instance: Option<&str>,
+    ) -> Result<MemberId, ErrorCode> {
         let id = match instance.map(|instance| self.static_members.get(instance)) {
             Some(None) => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
             Some(Some(owner)) if !member.is_empty() && *owner.0 != *member => {

@@ -31,13 +31,13 @@ mod subscriptions;
 mod tests;
 mod timers;
 
-pub use assign::{Assignor};
+pub use assign::Assignor;
 pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
 pub(crate) use classic::{MemberIdentity, SyncProtocol};
 pub(super) use heartbeat::removal;
 pub(crate) use heartbeat::{Heartbeat, HeartbeatResult};
-pub(crate) use leave::{Leave};
+pub(crate) use leave::Leave;
 pub use member::{Classic, Current, MemberState, OwnedPartitions, PartitionSet, Subscription};
 pub(crate) use member::{Member, parts};
 

@@ -182,7 +182,11 @@ impl Members {
     }
 
     /// Changes a member in place, keeping the counts right. `None` if there is no such member.
-    pub(crate) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Member) -> T) -> Option<T> {
+    pub(crate) fn change<T>(
+        &mut self,
+        id: &str,
+        change: impl FnOnce(&mut Member) -> T,
+    ) -> Option<T> {
         let mut member = self.all.remove_entry(id)?;
         self.discount(&member.0, &member.1);
         let instance = member.1.instance.clone();

@@ -26,10 +26,10 @@ mod sync;
 mod tests;
 mod timers;
 
-pub(crate) use join::{Join};
-pub use member::{MemberId, Protocol};
+pub(crate) use join::Join;
 pub(crate) use member::{Member, Members};
-pub(crate) use sync::{Sync};
+pub use member::{MemberId, Protocol};
+pub(crate) use sync::Sync;
 
 use crate::groups::GroupConfig;
 use bytes::Bytes;

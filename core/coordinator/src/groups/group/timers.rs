@@ -106,7 +106,11 @@ impl Group {
 
     /// Starts a rebalance after a downgrade from a consumer group. Until they have rejoined, the
     /// members commit with their old member epochs.
-    pub(crate) fn resume_after_downgrade(&mut self, epochs: BTreeMap<String, i32>, ctx: &mut Context<'_>) {
+    pub(crate) fn resume_after_downgrade(
+        &mut self,
+        epochs: BTreeMap<String, i32>,
+        ctx: &mut Context<'_>,
+    ) {
         self.previous_epochs = epochs;
         for id in self.members.ids() {
             self.extend_session(&id, ctx);
