@@ -148,16 +148,14 @@ impl Coordinator {
         if is_unknown_member && body.group_instance_id.is_none() && caller.version >= 4 {
             return Err(JoinError { error: ErrorCode::MEMBER_ID_REQUIRED, member: id });
         }
+        let rebalance_ms =
+            if caller.version == 0 { body.session_timeout_ms } else { body.rebalance_timeout_ms };
         let heartbeat = Heartbeat {
             member,
             epoch: if is_unknown_member { 0 } else { -1 },
             instance: body.group_instance_id,
             rack: sent.rack_id,
-            rebalance_ms: Some(if caller.version == 0 {
-                body.session_timeout_ms
-            } else {
-                body.rebalance_timeout_ms
-            }),
+            rebalance_ms: Some(rebalance_ms),
             topics: Some(sent.topics.into_iter().collect()),
             regex: Some(String::new()),
             assignor: None,

@@ -91,14 +91,10 @@ impl StreamsGroup {
             changes.push(Change::AssignmentEpoch(Some(epoch.epoch)));
         }
         let is_free = |key, index| self.is_free((id, &details.process), key, index);
-        let current = self.members.plan_step(
-            &heartbeat,
-            &member.current,
-            assignment_epoch,
-            &target,
-            &is_free,
-        )?;
-        let outcome = self.members.finish_plan(&heartbeat, &member.current, current, &mut changes);
+        let before = &member.current;
+        let current =
+            self.members.plan_step(&heartbeat, before, assignment_epoch, &target, &is_free)?;
+        let outcome = self.members.finish_plan(&heartbeat, before, current, &mut changes);
 
         let more = self.metadata_growth(id, &details, &topology);
         let growth = self.members.growth(&body.group_id, &changes).with_members(more);

@@ -179,12 +179,9 @@ fn heartbeat(
     // The previous epoch is accepted from a member that may have missed the last response.
     let is_retry = request.member_epoch == member.previous_epoch
         && owned.as_ref().is_some_and(|it| it.is_subset(&member.assigned));
-    check(
-        is_join
-            || request.member_epoch == member.epoch
-            || (is_retry && request.member_epoch < member.epoch),
-        ErrorCode::FENCED_MEMBER_EPOCH,
-    )?;
+    let is_current =
+        request.member_epoch == member.epoch || (is_retry && request.member_epoch < member.epoch);
+    check(is_join || is_current, ErrorCode::FENCED_MEMBER_EPOCH)?;
     let is_rejoin = is_join && member.epoch > JOIN;
     let has_resubscribed = subscribe(request, model, member, is_rejoin)?;
     member.last_heartbeat = call.sent.at;
