@@ -182,7 +182,7 @@ impl Coordinator {
     /// Notes that the append `mark` is in the log and ends at `end`.
     pub fn on_appended(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
         if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
-            shard.appends.on_appended(mark, end);
+            shard.appends.set_end_offset(mark, end);
             self.release(partition);
         }
     }

@@ -112,15 +112,6 @@ impl Offsets {
         self.topics.iter().map(|(topic, partitions)| (topic.as_str(), partitions))
     }
 
-    /// The partitions of one topic.
-    #[must_use]
-    pub(crate) fn partitions(&self, topic: &str) -> Vec<PartitionIndex> {
-        self.topics
-            .get(topic)
-            .map(|partitions| partitions.keys().copied().collect())
-            .unwrap_or_default()
-    }
-
     /// The partitions whose offset has this topic id, or no topic id.
     #[must_use]
     pub(crate) fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {

@@ -16,11 +16,30 @@ use klamm_protocol::wire::records::coordinator::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The state of a classic group. `None` is a tombstone.
-    Group { group: String, value: Option<Snapshot> },
+    Group {
+        /// The group id.
+        group: String,
+        /// The group's state.
+        value: Option<Snapshot>,
+    },
     /// A change to a consumer group.
-    Consumer { group: String, change: Change },
+    Consumer {
+        /// The group id.
+        group: String,
+        /// What changes.
+        change: Change,
+    },
     /// A committed offset. `None` is a tombstone.
-    Offset { group: String, topic: String, partition: PartitionIndex, value: Option<Committed> },
+    Offset {
+        /// The group id.
+        group: String,
+        /// The topic name.
+        topic: String,
+        /// The partition of the topic.
+        partition: PartitionIndex,
+        /// The offset and its metadata.
+        value: Option<Committed>,
+    },
 }
 
 impl Event {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Edn, Forms};
+use super::form::{Edn, Forms};
 use crate::history::{
     Action, Holding, Key, Malformed, Micro, Mop, Offset, Op, Polled, Process, Record, Stage, Value,
     is_ignored,

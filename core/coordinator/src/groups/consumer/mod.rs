@@ -34,7 +34,7 @@ mod timers;
 pub use assign::Assignor;
 pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
-pub(crate) use classic::{MemberIdentity, SyncProtocol};
+pub(crate) use classic::MemberIdentity;
 pub(super) use heartbeat::removal;
 pub(crate) use heartbeat::{Heartbeat, HeartbeatResult};
 pub(crate) use leave::Leave;
@@ -213,8 +213,8 @@ impl Group {
     }
 
     /// Whether any member subscribes to `topic`.
-    #[must_use]
-    pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
+    #[cfg(test)]
+    fn is_subscribed_to(&self, topic: &str) -> bool {
         !self.filter_subscribed(&SortedSet::from([topic])).is_empty()
     }
 

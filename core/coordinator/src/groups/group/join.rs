@@ -13,7 +13,6 @@ use klamm_protocol::rng::Rng;
 use klamm_protocol::wire::primitive::STRING_MAX;
 use klamm_protocol::{mutant, probe};
 use rand::RngExt as _;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A request to join.
@@ -242,12 +241,6 @@ impl Group {
         }
         self.sessions.cancel(&old.0);
         self.extend_session(new, ctx);
-    }
-
-    /// Member ids that were issued but not used to join yet.
-    #[must_use]
-    pub(crate) fn pending(&self) -> &BTreeSet<MemberId> {
-        &self.pending
     }
 }
 

@@ -182,7 +182,7 @@ impl World {
             reader.start_loading(self.bench.now, at, Offset::ZERO, log.end(), log.high);
             while let Some(decision) = reader.poll_decision() {
                 if let Decision::Load { partition, run, .. } = decision {
-                    reader.loaded(self.bench.now, partition, run, &log.batches);
+                    reader.on_read(self.bench.now, partition, run, &log.batches);
                 }
             }
             for cleaned in [log.batches.len(), log.batches.len() / 2] {
