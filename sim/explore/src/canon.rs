@@ -287,8 +287,8 @@ impl<F: Fn(&str) -> Treatment> Scan<F> {
     }
 
     fn flush(&mut self) {
-        if std::mem::classify(&mut self.dirty) {
-            self.out.push(Word::Text(std::mem::classify(&mut self.digest).end()));
+        if std::mem::take(&mut self.dirty) {
+            self.out.push(Word::Text(std::mem::take(&mut self.digest).end()));
         }
     }
 }
