@@ -15,6 +15,7 @@ use klamm_log::remote::layout::{self, PartitionDir, SegmentName};
 use klamm_log::remote::{
     Catalog, Generation, GroupOffset, LoadStep, Manifest, ManifestLoader, RemoteSegment,
 };
+use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -31,6 +32,9 @@ const GENERATIONS_MAX: usize = 3;
 /// After this many refused manifests, a leader may delete segments before it has committed that.
 const REFUSALS: u32 = 4;
 
+/// The name of each tiered topic.
+type LiveTopics<'a> = SortedMap<RemoteTopicId, &'a str>;
+
 /// What is known of the bucket.
 #[derive(Debug)]
 pub(super) struct Tiers {
@@ -43,16 +47,64 @@ pub(super) struct Tiers {
     partitions: SortedMap<PartitionId, History>,
     /// The highest offset of any DeleteRecords request.
     deletions: SortedMap<(String, PartitionIndex), Offset>,
-    /// When to copy the bucket for a restore, and the copy.
-    copy: (Option<u64>, Option<Objects>),
+    /// When to copy the bucket for a restore.
+    copy_at: Option<u64>,
+    copy: Option<Objects>,
     /// When to damage a segment.
     damaged_at: Option<u64>,
+}
+
+impl Tiers {
+    /// Damages the newest segment if it was added at or after `from`, and the plan's time has come.
+    fn inject_damage(
+        &mut self,
+        objects: &mut Objects,
+        dir: PartitionDir,
+        folder: &mut Folder,
+        from: Offset,
+    ) {
+        // The copy for the restore must be intact.
+        if self.copy_at.is_none()
+            && let Some(segment) = folder.manifest.segments().back()
+            && segment.base >= from
+            && let Some(at) = self.damaged_at.take_if(|at| *at <= self.now)
+        {
+            objects.damage(&dir.segment(segment.name), at);
+            folder.damaged = Some(*segment);
+        }
+    }
+
+    /// Describes an object that nothing needs.
+    fn leaked_object(&self, objects: &Objects, live: &LiveTopics<'_>) -> Option<String> {
+        let mut versions = SortedMap::new();
+        let mut generations = 0;
+        let is_leaked = |key: &&String| match parse_key(key) {
+            Some((folder, kind, name)) => {
+                !live.contains_key(&folder.0)
+                    || !is_needed(&self.folders[&folder].manifest, kind, name)
+            }
+            None if key
+                .split_once('/')
+                .is_some_and(|(_, name)| Generation::parse(name).is_some()) =>
+            {
+                generations += 1;
+                generations > GENERATIONS_MAX
+            }
+            None if key.contains("/uploads/") => false,
+            None => key.rsplit_once('/').is_some_and(|(dir, name)| {
+                *versions.entry(dir.to_owned()).or_insert_with(|| layout::version(name).to_owned())
+                    != layout::version(name)
+            }),
+        };
+        let key = objects.keys().find(is_leaked)?;
+        Some(format!("the bucket has an object that nothing needs [{key}]"))
+    }
 }
 
 #[cfg(madsim)]
 impl Tiers {
     pub(super) fn take_copy(&mut self) -> Option<Objects> {
-        self.copy.1.take()
+        self.copy.take()
     }
 
     pub(super) fn partition(&self, folder: (RemoteTopicId, PartitionIndex)) -> Option<PartitionId> {
@@ -148,7 +200,8 @@ impl Oracle {
             folders: SortedMap::new(),
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
-            copy: (knobs.lost_at, None),
+            copy_at: knobs.lost_at,
+            copy: None,
             damaged_at: knobs.damaged_at.filter(|_| knobs.damages_segment()),
         };
         self.tiers = plan.tiering.map(tiers).map(Box::new);
@@ -160,7 +213,7 @@ impl Oracle {
 
     /// The highest offset up to which the bucket has ever had the partition.
     pub(super) fn uploaded(&self, id: PartitionId) -> Offset {
-        let tiers = self.tiers.as_ref().zip(self.newest.1.topic_by_id(id.topic));
+        let tiers = self.tiers.as_ref().zip(self.image.topic_by_id(id.topic));
         tiers.map_or(Offset::ZERO, |(tiers, topic)| tiers.uploaded.end(&topic.name, id.index))
     }
 
@@ -190,7 +243,7 @@ impl Oracle {
 
     /// The log start offset that the metadata has for the partition's current folder.
     fn recorded_start(&self, id: PartitionId) -> Offset {
-        self.newest.1.tiered_start(id).map_or(Offset::ZERO, |start| start.offset)
+        self.image.tiered_start(id).map_or(Offset::ZERO, |start| start.offset)
     }
 
     /// The log start offset in the metadata only rises, and only as far as retention or
@@ -203,7 +256,7 @@ impl Oracle {
         after: &KlammTieredStart,
     ) -> Verdict {
         let Some(tiers) =
-            self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.newest.1, id))
+            self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.image, id))
         else {
             return Ok(());
         };
@@ -235,7 +288,7 @@ impl Oracle {
         start: Offset,
     ) -> Verdict {
         let is_current =
-            self.tiers.is_some() && self.newest.1.topic_by_id(partition.id.topic).is_some();
+            self.tiers.is_some() && self.image.topic_by_id(partition.id.topic).is_some();
         let is_tiered = || {
             view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN)
                 == Some(&Origin::Created.to_string())
@@ -249,7 +302,7 @@ impl Oracle {
             // If the topic is tiered later, a fetch of these records waits for the first manifest,
             // like one of uploaded records.
             tiers.uploaded.raise(&partition.topic, partition.id.index, start);
-        } else if tiers.is_some() && is_tiered() && !self.may_lose(&self.newest.1, partition.id) {
+        } else if tiers.is_some() && is_tiered() && !self.may_lose(&self.image, partition.id) {
             return Err(format!(
                 "the local log starts at {start}, but the bucket has only the records below {end}"
             ));
@@ -288,7 +341,7 @@ impl Oracle {
                 let exists = |segment: &RemoteSegment| {
                     objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some()
                 };
-                let is_live = self.newest.1.tiered_topics().any(|(_, id)| id == *remote);
+                let is_live = self.image.tiered_topics().any(|(_, id)| id == *remote);
                 let retention = tiers
                     .partitions
                     .get(&folder.id)
@@ -296,11 +349,11 @@ impl Oracle {
                 is_live
                     && retention.is_some_and(|ms| ms < 60_000)
                     && folder.manifest.segments().iter().any(exists)
-                    && !self.may_lose(&self.newest.1, folder.id)
+                    && !self.may_lose(&self.image, folder.id)
             };
             objects.is_full = objects.is_full && tiers.folders.iter().any(will_expire);
-            if tiers.copy.0.take_if(|at| *at <= now).is_some() {
-                tiers.copy.1 = Some(objects.without_faults());
+            if tiers.copy_at.take_if(|at| *at <= now).is_some() {
+                tiers.copy = Some(objects.without_faults());
             }
         });
         self.tiers = Some(tiers);
@@ -314,7 +367,7 @@ impl Oracle {
         change: Change,
     ) -> Verdict {
         let Some((folder, kind, name)) = parse_key(key) else { return Ok(()) };
-        let Some((topic, _)) = self.newest.1.tiered_topics().find(|(_, id)| *id == folder.0) else {
+        let Some((topic, _)) = self.image.tiered_topics().find(|(_, id)| *id == folder.0) else {
             return Ok(());
         };
         let (topic, is_needed) = (
@@ -355,8 +408,7 @@ impl Oracle {
             .find(|segment| Some(segment.name) == SegmentName::parse(name));
         let is_deleted = |segment: &RemoteSegment| segment.end <= self.recorded_start(*id);
         objects.refusals(&PartitionDir::new(key.0, key.1).manifests()) >= REFUSALS
-            && segment
-                .is_some_and(|segment| self.may_lose(&self.newest.1, *id) || is_deleted(segment))
+            && segment.is_some_and(|segment| self.may_lose(&self.image, *id) || is_deleted(segment))
     }
 
     fn see_manifest(
@@ -366,10 +418,8 @@ impl Oracle {
         topic: &str,
         key: (RemoteTopicId, PartitionIndex),
     ) -> Verdict {
-        let id = PartitionId {
-            topic: self.newest.1.topic(topic).expect("it is tiered").id,
-            index: key.1,
-        };
+        let id =
+            PartitionId { topic: self.image.topic(topic).expect("it is tiered").id, index: key.1 };
         let manifest = load_manifest(objects, PartitionDir::new(key.0, key.1))?
             .ok_or("all manifests were deleted")?;
         // What a topic has deleted before its first manifest is checked as a local start.
@@ -394,8 +444,9 @@ impl Oracle {
         key: (RemoteTopicId, PartitionIndex),
         (folder, manifest): (&mut Folder, Manifest),
     ) -> Verdict {
-        let (id, dir, may_lose) =
-            (folder.id, PartitionDir::new(key.0, key.1), self.may_lose(&self.newest.1, folder.id));
+        let id = folder.id;
+        let dir = PartitionDir::new(key.0, key.1);
+        let may_lose = self.may_lose(&self.image, id);
         let before = std::mem::replace(&mut folder.manifest, manifest.clone());
         // An older manifest may be all that remains.
         let was_damaged = folder.damaged.take_if(|segment| !manifest.lists(segment.name)).is_some()
@@ -414,41 +465,15 @@ impl Oracle {
                 && folder.verified.insert(segment.name)
             {
                 folder.damaged.get_or_insert(*segment);
-                tiers.copy.0 = None;
+                tiers.copy_at = None;
             }
-            for batch in if folder.verified.insert(segment.name) {
-                batches_of(objects, dir, segment)?
-            } else {
-                Vec::new()
-            } {
-                let (base, held) = (batch.header().base_offset, Held::of(&batch));
-                folder.batches.insert(base, held.crc);
-                if !may_lose
-                    && !self
-                        .truths
-                        .get(&id)
-                        .and_then(|truth| truth.content.get(&base))
-                        .is_some_and(|it| it.is(&held))
-                {
-                    return Err(format!(
-                        "offset {base} was uploaded as [{held}], which is not committed"
-                    ));
-                }
+            if folder.verified.insert(segment.name) {
+                self.check_uploaded_batches(folder, &batches_of(objects, dir, segment)?)?;
             }
         }
-        // The copy for the restore must be intact.
-        let added = manifest
-            .segments()
-            .back()
-            .filter(|last| last.base >= before.end() && tiers.copy.0.is_none());
-        if let Some((segment, at)) =
-            added.and_then(|last| Some((last, tiers.damaged_at.take_if(|at| *at <= tiers.now)?)))
-        {
-            objects.damage(&dir.segment(segment.name), at);
-            folder.damaged = Some(*segment);
-        }
+        tiers.inject_damage(objects, dir, folder, before.end());
         tiers.uploaded.raise(topic, key.1, manifest.end());
-        self.features.on_upload(&self.newest.1, id, manifest.segments().len());
+        self.features.on_upload(&self.image, id, manifest.segments().len());
         if may_lose {
             return self.see_continuation(folder);
         }
@@ -467,11 +492,29 @@ impl Oracle {
         let requested =
             tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
         if manifest.start() > before.start().max(requested) {
-            self.features.on_retention(&self.newest.1, id);
+            self.features.on_retention(&self.image, id);
             if !self.is_expired(tiers, id, before.start().max(requested)..manifest.start()) {
                 return Err(format!(
                     "the start moved to {}, which neither retention nor DeleteRecords allows",
                     manifest.start()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the batches of a new segment, which must all be committed.
+    fn check_uploaded_batches(&self, folder: &mut Folder, batches: &[Batch]) -> Verdict {
+        let may_lose = self.may_lose(&self.image, folder.id);
+        let truth = self.truths.get(&folder.id);
+        for batch in batches {
+            let base = batch.header().base_offset;
+            let held = Held::of(batch);
+            folder.batches.insert(base, held.crc);
+            let committed = truth.and_then(|truth| truth.content.get(&base));
+            if !may_lose && !committed.is_some_and(|it| it.is(&held)) {
+                return Err(format!(
+                    "offset {base} was uploaded as [{held}], which is not committed"
                 ));
             }
         }
@@ -483,8 +526,7 @@ impl Oracle {
     fn see_continuation(&self, folder: &Folder) -> Verdict {
         let (id, manifest) = (folder.id, &folder.manifest);
         let leader = self
-            .newest
-            .1
+            .image
             .partition(id)
             .filter(|it| it.leader_epoch == manifest.leader_epoch())
             .and_then(|it| it.leader);
@@ -523,9 +565,8 @@ impl Oracle {
 
     /// The objects that the bucket lacks or should not have, once all writes have stopped.
     pub(crate) fn unsettled_bucket(&self) -> Option<String> {
-        let (tiers, image) = (self.tiers.as_ref()?, &self.newest.1);
-        let live: SortedMap<RemoteTopicId, &str> =
-            image.tiered_topics().map(|(name, id)| (id, name)).collect();
+        let (tiers, image) = (self.tiers.as_ref()?, &self.image);
+        let live: LiveTopics<'_> = image.tiered_topics().map(|(name, id)| (id, name)).collect();
         for (remote, topic) in
             live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?)))
         {
@@ -548,61 +589,46 @@ impl Oracle {
             }
         }
         tiers.bucket.at(tiers.now, |objects| {
-            let (mut versions, mut generations) = (SortedMap::new(), 0);
-            let mut is_leaked = |key: &&String| match parse_key(key) {
-                Some((folder, kind, name)) => {
-                    !live.contains_key(&folder.0)
-                        || !is_needed(&tiers.folders[&folder].manifest, kind, name)
-                }
-                None if key
-                    .split_once('/')
-                    .is_some_and(|(_, name)| Generation::parse(name).is_some()) =>
-                {
-                    generations += 1;
-                    generations > GENERATIONS_MAX
-                }
-                None if key.contains("/uploads/") => false,
-                None => key.rsplit_once('/').is_some_and(|(dir, name)| {
-                    *versions
-                        .entry(dir.to_owned())
-                        .or_insert_with(|| layout::version(name).to_owned())
-                        != layout::version(name)
-                }),
-            };
-            if let Some(key) = objects.keys().find(&mut is_leaked) {
-                return Some(format!("the bucket has an object that nothing needs [{key}]"));
-            }
-            let rows = published_offsets(objects).unwrap_or_default();
-            let published = rows.iter().filter_map(|it| {
-                Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset))
-            });
-            let committed = self
-                .reference
-                .committed_offsets()
-                .filter(|(_, topic, ..)| image.remote_id(topic).is_some());
-            let (published, committed): (SortedSet<_>, SortedSet<_>) =
-                (published.collect(), committed.collect());
-            if let Some(row) =
-                published.difference(&committed).chain(committed.difference(&published)).next()
-            {
-                return Some(format!(
-                    "the bucket does not have exactly the committed offsets [{row:?}]"
-                ));
-            }
-            let dir = layout::catalog_dir(live.keys().next()?.owner());
-            let catalog = objects
-                .keys()
-                .find(|key| key.starts_with(&dir))
-                .and_then(|key| Catalog::decode(objects.get(key)?).ok());
-            let listed = catalog
-                .iter()
-                .flat_map(|it| &it.topics)
-                .filter_map(|it| Some((it.remote?, it.partitions as usize)));
-            let expected = live
-                .iter()
-                .filter_map(|(remote, name)| Some((*remote, image.topic(name)?.partitions.len())));
-            (listed.collect::<SortedSet<_>>() != expected.collect())
-                .then(|| "the catalog does not list the tiered topics".to_owned())
+            tiers
+                .leaked_object(objects, &live)
+                .or_else(|| self.unpublished_offset(objects, &live))
+                .or_else(|| outdated_catalog(objects, image, &live))
         })
     }
+
+    /// Describes a difference between the committed offsets and those in the bucket.
+    fn unpublished_offset(&self, objects: &Objects, live: &LiveTopics<'_>) -> Option<String> {
+        let rows = published_offsets(objects).unwrap_or_default();
+        let published: SortedSet<_> = rows
+            .iter()
+            .filter_map(|it| {
+                Some((it.group.as_str(), *live.get(&it.topic)?, it.partition, it.offset))
+            })
+            .collect();
+        let committed: SortedSet<_> = self
+            .reference
+            .committed_offsets()
+            .filter(|(_, topic, ..)| self.image.remote_id(topic).is_some())
+            .collect();
+        let row =
+            published.difference(&committed).chain(committed.difference(&published)).next()?;
+        Some(format!("the bucket does not have exactly the committed offsets [{row:?}]"))
+    }
+}
+
+fn outdated_catalog(objects: &Objects, image: &Image, live: &LiveTopics<'_>) -> Option<String> {
+    let dir = layout::catalog_dir(live.keys().next()?.owner());
+    let catalog = objects
+        .keys()
+        .find(|key| key.starts_with(&dir))
+        .and_then(|key| Catalog::decode(objects.get(key)?).ok());
+    let listed = catalog
+        .iter()
+        .flat_map(|it| &it.topics)
+        .filter_map(|it| Some((it.remote?, it.partitions as usize)));
+    let expected = live
+        .iter()
+        .filter_map(|(remote, name)| Some((*remote, image.topic(name)?.partitions.len())));
+    (listed.collect::<SortedSet<_>>() != expected.collect())
+        .then(|| "the catalog does not list the tiered topics".to_owned())
 }

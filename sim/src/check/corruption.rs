@@ -83,7 +83,7 @@ impl Oracle {
 
     /// The partitions whose election may be waiting for such a log, with their topics.
     pub(crate) fn awaiting_destroyed(&self) -> BTreeMap<PartitionId, String> {
-        let image = &self.newest.1;
+        let image = &self.image;
         let waits = |id: &&PartitionId| {
             image.partition(**id).is_some_and(|it| it.isr.is_empty() && it.elr.is_empty())
         };
@@ -111,8 +111,7 @@ impl Oracle {
         if let StoreOp::Restart { log, .. } = op
             && let Some(id) = view.by_log(*log).map(|partition| partition.id)
             && self
-                .newest
-                .1
+                .image
                 .partition(id)
                 .is_some_and(|decided| decided.directory(view.id()) == Some(directory::LOST))
         {

@@ -30,7 +30,7 @@ impl Oracle {
         self.access.advance(now);
         self.advance_time(now);
         self.advance_bucket(now);
-        self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.newest.1));
+        self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.image));
     }
 
     /// A node's process has ended.
@@ -90,6 +90,6 @@ impl Oracle {
 
     /// Whether a rule still waits for the cluster to recover from the outage.
     pub(crate) fn is_recovering(&self) -> bool {
-        self.rules.as_ref().is_some_and(|rules| rules.is_pending(&self.newest.1))
+        self.rules.as_ref().is_some_and(|rules| rules.is_pending(&self.image))
     }
 }

@@ -55,7 +55,7 @@ use klamm_log::partition::leader::Leader;
 use klamm_log::partition::{Owner, Partition};
 use klamm_log::store::op::StoreOp;
 use klamm_metadata::controller::image::Partition as Decided;
-use klamm_metadata::controller::image::{Resource, ResourceKind};
+use klamm_metadata::controller::image::{Resource, ResourceKind, Topic};
 use klamm_metadata::controller::{Image, directory};
 use klamm_metadata::invariant::{self, Given, Rising, Verdict};
 use klamm_metadata::quorum::{Election, Replica as Voter};
@@ -66,6 +66,7 @@ use klamm_protocol::id::{
 };
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, Response};
 pub(crate) use old_disks::CopiedReplicas;
 use replica::{Kind, Replica, Voters};
@@ -83,8 +84,17 @@ const MIN_ISR: &str = "min.insync.replicas";
 const IMAGES_COMPARED_UP_TO: usize = 100_000;
 
 /// The last observed state of a replica. While it is unchanged, there is nothing to check.
-type Fingerprint =
-    (Offset, Offset, Offset, Offset, Option<(LeaderEpoch, i32, u64)>, Option<Offset>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Fingerprint {
+    local_start: Offset,
+    end: Offset,
+    durable: Offset,
+    high: Offset,
+    /// For a leader: its epoch, the partition epoch, and a bit mask of the counted and proposed ISR.
+    leadership: Option<(LeaderEpoch, i32, u64)>,
+    /// `None` while the start of a tiered log is unknown.
+    log_start: Option<Offset>,
+}
 
 /// A partition that a node leads.
 #[derive(Debug)]
@@ -159,6 +169,38 @@ struct Seen {
     synced: SortedMap<PartitionId, Offset>,
 }
 
+impl Seen {
+    fn on_create(&mut self, view: View<'_>, ticket: Ticket, log: LogId) {
+        let Some(partition) = view.by_log(log) else { return };
+        self.stopped.remove(&partition.id);
+        self.replacing.remove(&partition.id);
+        self.logs.insert(log, partition.id);
+        self.creations.on_issued(ticket, view, partition);
+        self.replicas.insert(partition.id, Replica::default());
+        self.fingerprints.remove(&partition.id);
+    }
+
+    fn on_restart(&mut self, view: View<'_>, ticket: Ticket, log: LogId, at: Offset) {
+        let Some(partition) = view.by_log(log) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition.id) else { return };
+        replica.restart(at);
+        self.stopped.remove(&partition.id);
+        self.restarting.insert(ticket, partition.id);
+    }
+
+    fn on_delete(&mut self, view: View<'_>, ticket: Ticket, log: LogId) {
+        let Some(id) = self.logs.remove(&log) else { return };
+        // When a replica has moved to another directory, its old log is deleted.
+        if view.partitions().any(|partition| partition.id == id && partition.log != log) {
+            return;
+        }
+        self.fingerprints.remove(&id);
+        if let Some(replica) = self.replicas.remove(&id) {
+            self.deleting.insert(ticket, (id, replica));
+        }
+    }
+}
+
 /// Observes all nodes and checks the invariants.
 #[derive(Debug)]
 pub struct Oracle {
@@ -197,7 +239,9 @@ pub struct Oracle {
     registrations: Rising<i32, i64>,
     /// The hash of the metadata image at each offset.
     images: Given<Offset, u64>,
-    newest: (Offset, Image),
+    /// The newest metadata that any node has applied, and the offset up to which it was applied.
+    image: Image,
+    applied: Offset,
     /// The names of topics that were deleted.
     deleted: BTreeSet<String>,
     reference: Reference,
@@ -237,7 +281,8 @@ impl Oracle {
             batches: SortedMap::new(),
             registrations: Rising::new("broker epoch"),
             images: Given::new("metadata of offset"),
-            newest: (Offset(-1), Image::default()),
+            image: Image::default(),
+            applied: Offset(-1),
             deleted: BTreeSet::new(),
             reference: Reference::default(),
             rules: None,
@@ -250,7 +295,7 @@ impl Oracle {
 
     /// A node's disk is formatted as `directory`. All of its previous content is gone.
     pub fn formatted(&mut self, node: u32, directory: Uuid) {
-        let has_lost = self.newest.1.brokers().contains_key(&BrokerId(node as i32));
+        let has_lost = self.image.brokers().contains_key(&BrokerId(node as i32));
         self.access.on_formatted(node);
         let before = self.nodes.insert(node, Seen { directory, has_lost, ..Seen::default() });
         let metadata = before
@@ -288,7 +333,7 @@ impl Oracle {
         if self.durability == Durability::Fsync {
             return;
         }
-        let has_lost = self.newest.1.brokers().contains_key(&BrokerId(node as i32));
+        let has_lost = self.image.brokers().contains_key(&BrokerId(node as i32));
         let seen = self.seen(node);
         seen.has_lost = has_lost;
         seen.incarnations.clear();
@@ -297,13 +342,13 @@ impl Oracle {
     /// The newest metadata that any node has applied.
     #[must_use]
     pub fn image(&self) -> &Image {
-        &self.newest.1
+        &self.image
     }
 
     /// The offset up to which that metadata was applied.
     #[must_use]
     pub fn applied(&self) -> Offset {
-        self.newest.0
+        self.applied
     }
 
     /// The violations found since the last call.
@@ -329,7 +374,7 @@ impl Oracle {
     pub(crate) fn input(&mut self, node: u32, input: &Input) {
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
-            self.features.on_request((node, &self.newest.1), header.version, body);
+            self.features.on_request((node, &self.image), header.version, body);
             self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
         }
         self.rules.iter_mut().for_each(|rules| rules.on_input(node, input));
@@ -358,7 +403,7 @@ impl Oracle {
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), life, view, body);
             self.rules.iter_mut().for_each(|rules| {
-                rules.on_response((node, *conn, *correlation), view, &self.newest.1, body)
+                rules.on_response((node, *conn, *correlation), view, &self.image, body)
             });
         }
         self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
@@ -424,31 +469,10 @@ impl Oracle {
         self.judge(node, verdict);
         let seen = self.seen(node);
         match op {
-            StoreOp::Create { log, .. } => {
-                if let Some(partition) = view.by_log(*log) {
-                    seen.stopped.remove(&partition.id);
-                    seen.replacing.remove(&partition.id);
-                    seen.logs.insert(*log, partition.id);
-                    seen.creations.on_issued(ticket, view, partition);
-                    seen.replicas.insert(partition.id, Replica::default());
-                    seen.fingerprints.remove(&partition.id);
-                }
-            }
+            StoreOp::Create { log, .. } => seen.on_create(view, ticket, *log),
             StoreOp::Append { log, batches, .. } => {
                 if let Some(partition) = view.by_log(*log) {
-                    self.see_decisions(node, partition, batches);
-                    self.on_tiered_append(partition, batches);
-                    self.note_append_times(partition, batches);
-                    let kind = Kind::of(partition);
-                    if kind == Kind::Compacted {
-                        let verdict = self.see_catch_up(node, view, partition, batches);
-                        self.judge(node, verdict);
-                    }
-                    self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
-                    if let Some(first) = batches.first().filter(|_| kind == Kind::Metadata) {
-                        let verdict = self.see_changes(node, partition, first.header().base_offset);
-                        self.judge(node, verdict);
-                    }
+                    self.on_append(node, view, partition, batches);
                 }
             }
             StoreOp::Clean { log, until, terms, peers_cleaned, .. } => {
@@ -463,28 +487,8 @@ impl Oracle {
                     replica.cut(*to);
                 }
             }
-            StoreOp::Restart { log, at } => {
-                if let Some(replica) =
-                    view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id))
-                {
-                    replica.restart(*at);
-                    let partition = view.by_log(*log).expect("found above");
-                    seen.stopped.remove(&partition.id);
-                    seen.restarting.insert(ticket, partition.id);
-                }
-            }
-            StoreOp::Delete { log, .. } => {
-                // When a replica has moved to another directory, its old log is deleted.
-                let has_moved = |id: &PartitionId| {
-                    view.partitions().any(|partition| partition.id == *id && partition.log != *log)
-                };
-                if let Some(id) = seen.logs.remove(log).filter(|id| !has_moved(id)) {
-                    seen.fingerprints.remove(&id);
-                    if let Some(replica) = seen.replicas.remove(&id) {
-                        seen.deleting.insert(ticket, (id, replica));
-                    }
-                }
-            }
+            StoreOp::Restart { log, at } => seen.on_restart(view, ticket, *log, *at),
+            StoreOp::Delete { log, .. } => seen.on_delete(view, ticket, *log),
             StoreOp::Save { name, bytes, .. } if name == ELECTION_FILE => {
                 if let Ok(election) = Election::decode(&String::from_utf8_lossy(bytes)) {
                     seen.saving.insert(ticket, election);
@@ -499,6 +503,22 @@ impl Oracle {
             _ => {}
         }
         self.seen(node).switches.retain(|_, switch| !switch.is_abandoned(view));
+    }
+
+    fn on_append(&mut self, node: u32, view: View<'_>, partition: &Partition, batches: &[Batch]) {
+        self.see_decisions(node, partition, batches);
+        self.on_tiered_append(partition, batches);
+        self.note_append_times(partition, batches);
+        let kind = Kind::of(partition);
+        if kind == Kind::Compacted {
+            let verdict = self.see_catch_up(node, view, partition, batches);
+            self.judge(node, verdict);
+        }
+        self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
+        if let Some(first) = batches.first().filter(|_| kind == Kind::Metadata) {
+            let verdict = self.see_changes(node, partition, first.header().base_offset);
+            self.judge(node, verdict);
+        }
     }
 
     /// A node's store has completed an operation.
@@ -615,7 +635,7 @@ impl Oracle {
         self.on_wall(self.expiry_time(view));
         self.judge(node, self.see_time(view));
         if !self.seen(node).has_exited {
-            self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.newest.1));
+            self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.image));
         }
         // Its leaderships may come from metadata that it has just applied.
         let applied = view.applied();
@@ -627,43 +647,7 @@ impl Oracle {
             self.judge(node, verdict);
         }
         for partition in view.touched() {
-            self.see_open_log(node, partition);
-            let seen = self.seen(node);
-            if partition.leader().is_none() {
-                seen.led.remove(&partition.id);
-            }
-            let Some(fingerprint) = fingerprint(view, partition) else { continue };
-            self.see_synced(node, partition);
-            let seen = self.seen(node);
-            let before = seen.fingerprints.insert(partition.id, fingerprint);
-            if before != Some(fingerprint) {
-                seen.logs.insert(partition.log, partition.id);
-                if let Some(start) =
-                    fingerprint.5.filter(|_| before.is_none_or(|before| before.5 != fingerprint.5))
-                {
-                    self.reference.on_log_start(node, partition.id, start);
-                } else if before.is_none() {
-                    self.reference.on_local_start(node, partition.id, fingerprint.0);
-                }
-                // It may have led, advanced the high watermark and stepped down within one event,
-                // and may even have been elected in that event.
-                let led = partition.leader().is_some()
-                    || before.is_some_and(|(.., leads, _)| leads.is_some())
-                    || view.was_elected(partition.id);
-                let kept_leading = before
-                    .and_then(|it| it.4)
-                    .zip(fingerprint.4)
-                    .is_some_and(|(before, now)| before.0 == now.0);
-                let verdict = if kept_leading {
-                    self.see_log_start(node, view, partition, fingerprint.0)
-                } else {
-                    Ok(())
-                };
-                let verdict = verdict
-                    .and(self.see_local_start(view, partition, fingerprint.0))
-                    .and(self.see(node, view, partition, led));
-                self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
-            }
+            self.check_touched(node, view, partition);
         }
         self.found.extend(
             self.access
@@ -671,18 +655,61 @@ impl Oracle {
         );
         self.check_coordinators(node, |it, oracle| it.on_settled(oracle, node, view));
         if let Some(epoch) = view.quorum_led() {
-            let is_new = self.quorum_leaders.get(&epoch).is_none();
-            let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
-                format!(
-                    "two leaders of the metadata quorum in epoch {epoch}: {} and {node}",
-                    show::or_none(self.quorum_leaders.get(&epoch))
-                )
-            });
+            self.check_quorum_leader(node, epoch);
+        }
+    }
+
+    /// Checks a replica that an event has touched, if its state has changed.
+    fn check_touched<'a>(&mut self, node: u32, view: View<'a>, partition: &'a Partition) {
+        self.see_open_log(node, partition);
+        if partition.leader().is_none() {
+            self.seen(node).led.remove(&partition.id);
+        }
+        let Some(now) = fingerprint(view, partition) else { return };
+        self.see_synced(node, partition);
+        let seen = self.seen(node);
+        let before = seen.fingerprints.insert(partition.id, now);
+        if before == Some(now) {
+            return;
+        }
+        seen.logs.insert(partition.log, partition.id);
+        if let Some(start) = now.log_start
+            && before.is_none_or(|before| before.log_start != now.log_start)
+        {
+            self.reference.on_log_start(node, partition.id, start);
+        } else if before.is_none() {
+            self.reference.on_local_start(node, partition.id, now.local_start);
+        }
+        // It may have led, advanced the high watermark and stepped down within one event, and may
+        // even have been elected in that event.
+        let led_before = before.and_then(|before| before.leadership);
+        let led =
+            partition.leader().is_some() || led_before.is_some() || view.was_elected(partition.id);
+        let kept_leading =
+            led_before.zip(now.leadership).is_some_and(|((before, ..), (now, ..))| before == now);
+        let verdict = if kept_leading {
+            self.see_log_start(node, view, partition, now.local_start)
+        } else {
+            Ok(())
+        };
+        let verdict = verdict
+            .and(self.see_local_start(view, partition, now.local_start))
+            .and(self.see(node, view, partition, led));
+        self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
+    }
+
+    fn check_quorum_leader(&mut self, node: u32, epoch: LeaderEpoch) {
+        let is_new = self.quorum_leaders.get(&epoch).is_none();
+        let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
+            format!(
+                "two leaders of the metadata quorum in epoch {epoch}: {} and {node}",
+                show::or_none(self.quorum_leaders.get(&epoch))
+            )
+        });
+        self.judge(node, verdict);
+        if is_new {
+            let verdict = self.see_elected(node, epoch);
             self.judge(node, verdict);
-            if is_new {
-                let verdict = self.see_elected(node, epoch);
-                self.judge(node, verdict);
-            }
         }
     }
 
@@ -729,29 +756,7 @@ impl Oracle {
         let replica = seen.replicas.entry(id).or_default();
         let (before, known, high_before) = (replica.durable, replica.end, replica.high);
         replica.see(log, has_lost)?;
-        // An append that failed is rolled back, and its offsets are reassigned.
-        let replica = &self.nodes[&node].replicas[&id];
-        for (base, held) in
-            replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable)
-        {
-            let given = self.batches.entry((id, held.epoch)).or_default();
-            match given.get(base) {
-                None => given.insert(*base, held.crc),
-                // A batch fetched from a compacted log may be a remainder that a cleaner has left.
-                Some(crc)
-                    if *crc == held.crc
-                        || self
-                            .truths
-                            .get(&id)
-                            .is_some_and(|truth| truth.has_whole(*base, held)) => {}
-                Some(crc) => {
-                    return Err(format!(
-                        "offset {base} was durable as a batch with checksum {crc}, but now holds \
-                         [{held}]"
-                    ));
-                }
-            }
-        }
+        self.check_durable_batches(node, id, before)?;
         let is_metadata = id == View::METADATA;
         if !is_metadata && self.may_lose(view.image(), id) {
             self.coordinators.iter_mut().for_each(|it| it.on_unclean(partition));
@@ -775,6 +780,34 @@ impl Oracle {
             self.see_voters(node, view)?;
         }
         if high > committed && !is_metadata { self.see_candidates(id) } else { Ok(()) }
+    }
+
+    /// A batch that has become durable from `before` on must equal that of every other replica in its
+    /// epoch. An append that failed is rolled back, and its offsets are reassigned.
+    fn check_durable_batches(&mut self, node: u32, id: PartitionId, before: Offset) -> Verdict {
+        let replica = &self.nodes[&node].replicas[&id];
+        for (base, held) in
+            replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable)
+        {
+            let given = self.batches.entry((id, held.epoch)).or_default();
+            match given.get(base) {
+                None => given.insert(*base, held.crc),
+                // A batch fetched from a compacted log may be a remainder that a cleaner has left.
+                Some(crc)
+                    if *crc == held.crc
+                        || self
+                            .truths
+                            .get(&id)
+                            .is_some_and(|truth| truth.has_whole(*base, held)) => {}
+                Some(crc) => {
+                    return Err(format!(
+                        "offset {base} was durable as a batch with checksum {crc}, but now holds \
+                         [{held}]"
+                    ));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// A replica considers everything below `high` committed. Passes the newly committed batches to
@@ -835,7 +868,7 @@ impl Oracle {
         }
         self.see_counted(id)?;
         // A replica that the controller has removed meanwhile no longer counts.
-        let decided = self.newest.1.partition(id);
+        let decided = self.image.partition(id);
         let members = isr
             .confirmed()
             .iter()
@@ -851,7 +884,7 @@ impl Oracle {
             .filter(|_| decided.is_some_and(|decided| decided.leader_epoch == leader.epoch));
         // A leader also cannot know immediately that a proposed replica has restarted with a
         // shorter log. The controller rejects a proposal with a stale broker epoch (KIP-903).
-        let is_void = |member: &BrokerId| names_former_life(&self.newest.1, isr, *member);
+        let is_void = |member: &BrokerId| names_former_life(&self.image, isr, *member);
         let is_out = |member: &BrokerId| {
             isr.confirmed().contains(member) || gives_up(&member) || is_void(member)
         };
@@ -865,7 +898,7 @@ impl Oracle {
 
     /// The leader must count every member of the ISR in the newest known metadata.
     fn see_counted(&self, id: PartitionId) -> Verdict {
-        let Some(decided) = self.newest.1.partition(id) else { return Ok(()) };
+        let Some(decided) = self.image.partition(id) else { return Ok(()) };
         let leader =
             decided.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
         match leader.and_then(|seen| seen.led.get(&id)) {
@@ -879,7 +912,7 @@ impl Oracle {
     /// The durable end offset of a replica that is expected to have its data.
     fn end_of(&self, member: BrokerId, id: PartitionId) -> Option<Offset> {
         let is_replica =
-            self.newest.1.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
+            self.image.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
         let seen = self.nodes.get(&u32::try_from(member.0).ok()?)?;
         let replica =
             seen.replicas.get(&id).filter(|_| is_replica && !self.has_lost(member, seen, id))?;
@@ -897,8 +930,7 @@ impl Oracle {
     /// mistook it for the lost one (adr/0006).
     fn names_lost_disk(&self, member: BrokerId, seen: &Seen) -> bool {
         let registered = self
-            .newest
-            .1
+            .image
             .brokers()
             .get(&member)
             .filter(|broker| seen.mistaken.contains(&broker.incarnation));
@@ -908,7 +940,7 @@ impl Oracle {
     }
 
     fn is_yet_to_tell(&self, member: BrokerId, seen: &Seen) -> bool {
-        let registered = self.newest.1.brokers().get(&member);
+        let registered = self.image.brokers().get(&member);
         registered.is_none_or(|broker| !seen.incarnations.contains(&broker.incarnation))
     }
 
@@ -922,7 +954,7 @@ impl Oracle {
                 format!("the metadata image at offset {applied} differs between nodes")
             })?;
         }
-        if applied <= self.newest.0 {
+        if applied <= self.applied {
             return Ok(());
         }
         for (id, broker) in image.brokers() {
@@ -936,7 +968,8 @@ impl Oracle {
                 of.name
             ));
         }
-        let before = std::mem::replace(&mut self.newest, (applied, image.clone())).1;
+        self.applied = applied;
+        let before = std::mem::replace(&mut self.image, image.clone());
         self.rules.iter_mut().for_each(|rules| rules.on_metadata(&before, image));
         self.features.on_metadata(&before, image);
         let mut changed: Vec<_> = image.changed_topics(&before).collect();
@@ -959,60 +992,53 @@ impl Oracle {
             changed = image.topics().collect();
         }
         for topic in changed {
-            let min = min_isr(image, &topic.name);
-            let is_min_unchanged = min == min_isr(&before, &topic.name);
-            for (index, decided) in &topic.partitions {
-                let id = PartitionId { topic: topic.id, index: *index };
-                let former = before.partition(id);
-                if former == Some(decided) && is_min_unchanged {
-                    continue;
-                }
-                let words = |what| format!("{}-{index}: {what}", topic.name);
-                let both = [&before, image]
-                    .into_iter()
-                    .filter_map(|of| of.topic_by_id(topic.id))
-                    .flat_map(|of| &of.partitions);
-                let fewest = both
-                    .filter(|(other, _)| *other != index)
-                    .map(|(_, other)| other.replicas.len())
-                    .min();
-                if former.is_none() && fewest.is_some_and(|fewest| decided.replicas.len() < fewest)
-                {
-                    return Err(words(
-                        "the partition was created with fewer replicas than the topic's other \
-                         partitions"
-                            .to_owned(),
-                    ));
-                }
-                former
-                    .map_or(Ok(()), |former| invariant::succession(former, decided))
-                    .map_err(words)?;
-                former
-                    .map_or(Ok(()), |it| {
-                        self.see_recorded_start(
-                            &topic.name,
-                            id,
-                            &it.tiered_start,
-                            &decided.tiered_start,
-                        )
-                    })
-                    .map_err(words)?;
-                if is_min_unchanged {
-                    self.check_written_off((&before, image), &topic.name, id).map_err(words)?;
-                }
-                let min =
-                    min.filter(|_| former.is_some_and(|former| must_be_confirmed(former, decided)));
-                invariant::partition(decided, min, |id| image.is_active(id)).map_err(words)?;
-                self.see_candidates(id).map_err(words)?;
-                self.see_counted(id).map_err(words)?;
+            self.check_topic_change(&before, image, topic)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the partitions of a topic whose state or `min.insync.replicas` may have changed.
+    fn check_topic_change(&self, before: &Image, image: &Image, topic: &Topic) -> Verdict {
+        let is_min_unchanged = min_isr(image, &topic.name) == min_isr(before, &topic.name);
+        for (index, decided) in &topic.partitions {
+            let id = PartitionId { topic: topic.id, index: *index };
+            if before.partition(id) != Some(decided) || !is_min_unchanged {
+                self.check_partition_change((before, image), topic, *index, is_min_unchanged)
+                    .map_err(|what| format!("{}-{index}: {what}", topic.name))?;
             }
         }
         Ok(())
     }
 
+    fn check_partition_change(
+        &self,
+        (before, image): (&Image, &Image),
+        topic: &Topic,
+        index: PartitionIndex,
+        is_min_unchanged: bool,
+    ) -> Verdict {
+        let id = PartitionId { topic: topic.id, index };
+        let decided = &topic.partitions[&index];
+        let former = before.partition(id);
+        if let Some(former) = former {
+            invariant::succession(former, decided)?;
+            self.see_recorded_start(&topic.name, id, &former.tiered_start, &decided.tiered_start)?;
+        } else {
+            check_new_partition([before, image], id, decided)?;
+        }
+        if is_min_unchanged {
+            self.check_written_off((before, image), &topic.name, id)?;
+        }
+        let is_confirmed = former.is_some_and(|former| must_be_confirmed(former, decided));
+        let min = if is_confirmed { min_isr(image, &topic.name) } else { None };
+        invariant::partition(decided, min, |id| image.is_active(id))?;
+        self.see_candidates(id)?;
+        self.see_counted(id)
+    }
+
     /// Every electable replica has all committed records.
     fn see_candidates(&self, id: PartitionId) -> Verdict {
-        let image = &self.newest.1;
+        let image = &self.image;
         let Some(decided) = image.partition(id).filter(|_| !self.may_lose(image, id)) else {
             return Ok(());
         };
@@ -1050,6 +1076,22 @@ impl Oracle {
     }
 }
 
+/// A new partition has at least as many replicas as the smallest other one of its topic.
+fn check_new_partition(images: [&Image; 2], id: PartitionId, decided: &Decided) -> Verdict {
+    let partitions = images
+        .into_iter()
+        .filter_map(|image| image.topic_by_id(id.topic))
+        .flat_map(|topic| &topic.partitions);
+    let others = partitions.filter(|(index, _)| **index != id.index);
+    let fewest = others.map(|(_, other)| other.replicas.len()).min();
+    if fewest.is_some_and(|fewest| decided.replicas.len() < fewest) {
+        let what =
+            "the partition was created with fewer replicas than the topic's other partitions";
+        return Err(what.to_owned());
+    }
+    Ok(())
+}
+
 /// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or
 /// only `min.insync.replicas` changed. After a change by the controller the ELR stays until the
 /// leader confirms the ISR, and `see_candidates` checks that nothing is committed without it.
@@ -1079,7 +1121,7 @@ fn min_isr(image: &Image, topic: &str) -> Option<usize> {
 
 fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerprint> {
     let log = view.log(partition)?;
-    let leads = partition.leader().map(|leader| {
+    let leadership = partition.leader().map(|leader| {
         let with = |all: u64, member: &BrokerId| all | 1 << (member.0 % 32);
         let asks = |isr: &Isr| {
             isr.counting().fold(0, with) << 32 | isr.proposed().into_iter().flatten().fold(0, with)
@@ -1087,12 +1129,12 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
         let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), asks(isr)));
         (leader.epoch, isr.0, isr.1)
     });
-    Some((
-        log.start(),
-        log.end(),
-        log.durable(),
-        partition.high(),
-        leads,
-        view.log_start(partition),
-    ))
+    Some(Fingerprint {
+        local_start: log.start(),
+        end: log.end(),
+        durable: log.durable(),
+        high: partition.high(),
+        leadership,
+        log_start: view.log_start(partition),
+    })
 }

@@ -36,7 +36,7 @@ impl Oracle {
     /// Whether no data depends on these nodes alone: another node is eligible for each of their
     /// partitions, and the other voters know all that they have promised in the quorum.
     pub(crate) fn can_roll_back(&self, nodes: &[u32]) -> bool {
-        let image = &self.newest.1;
+        let image = &self.image;
         let is_victim = |id: &BrokerId| nodes.contains(&(id.0 as u32));
         let mut partitions = image.topics().flat_map(|topic| {
             topic.partitions.iter().map(|(index, state)| (topic.id, *index, state))

@@ -62,7 +62,7 @@ impl Oracle {
                     groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();
                 let id = self.tiers.as_ref().and_then(|tiers| tiers.partition((remote, index)));
                 let truth = id
-                    .filter(|id| !self.may_lose(&self.newest.1, *id))
+                    .filter(|id| !self.may_lose(&self.image, *id))
                     .and_then(|id| self.truths.get(&id));
                 let visible = truth.map(|truth| {
                     let from = |offset| {

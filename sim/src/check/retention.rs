@@ -104,7 +104,7 @@ impl Oracle {
         let is_outdated = view
             .image()
             .remote_id(&partition.topic)
-            .is_some_and(|it| Some(it) != self.newest.1.remote_id(&partition.topic));
+            .is_some_and(|it| Some(it) != self.image.remote_id(&partition.topic));
         if start <= requested || start <= self.uploaded(id) || is_outdated {
             return Ok(());
         }

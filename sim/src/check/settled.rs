@@ -61,7 +61,7 @@ impl Oracle {
     /// replica.
     #[must_use]
     pub fn can_spare(&self, node: u32) -> bool {
-        let image = &self.newest.1;
+        let image = &self.image;
         // A replica that is removed at the end of a reassignment keeps nothing.
         let keeps = |p: &Decided, member: BrokerId| {
             member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member)
@@ -87,7 +87,7 @@ impl Oracle {
     /// The node's replicas whose committed records another member of the ISR or ELR has too, by
     /// folder.
     pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
-        let (image, me) = (&self.newest.1, BrokerId(node as i32));
+        let (image, me) = (&self.image, BrokerId(node as i32));
         let is_held = |p: &Decided| {
             p.isr
                 .iter()
@@ -140,7 +140,7 @@ impl Oracle {
                 .map(|(id, _)| (id, topic.name.to_string()))
                 .collect()
         };
-        self.newest.1.topics().flat_map(of).collect()
+        self.image.topics().flat_map(of).collect()
     }
 
     /// Whether a partition has never committed anything, so that no election can lose data. That
@@ -157,7 +157,7 @@ impl Oracle {
         let named = folder
             .rsplit_once('-')
             .and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
-        let topic = |name: &str| self.newest.1.topic(name);
+        let topic = |name: &str| self.image.topic(name);
         let id =
             named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
         let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
@@ -179,7 +179,7 @@ impl Oracle {
             let meant = topic.partitions.iter().filter(|(_, decided)| is_meant(decided));
             meant.map(|(index, _)| PartitionId { topic: topic.id, index: *index }).collect()
         };
-        self.newest.1.topics().flat_map(of).collect()
+        self.image.topics().flat_map(of).collect()
     }
 
     /// Where the log of each replica ends.
@@ -200,7 +200,7 @@ impl Oracle {
         if !found.is_empty() {
             return found;
         }
-        for topic in self.newest.1.topics() {
+        for topic in self.image.topics() {
             for (index, decided) in
                 topic.partitions.iter().filter(|(_, decided)| is_complete(decided))
             {
@@ -218,7 +218,7 @@ impl Oracle {
     #[must_use]
     pub(crate) fn unbalanced(&self) -> Vec<String> {
         let mut found = Vec::new();
-        for topic in self.newest.1.topics() {
+        for topic in self.image.topics() {
             let others = topic
                 .partitions
                 .iter()
@@ -237,7 +237,7 @@ impl Oracle {
     /// Describes the brokers that are not active and the replicas that are not in sync.
     #[must_use]
     pub fn incomplete(&self, brokers: &[u32]) -> Vec<String> {
-        let image = &self.newest.1;
+        let image = &self.image;
         let mut found = Vec::new();
         for id in
             brokers.iter().map(|node| BrokerId(*node as i32)).filter(|id| !image.is_active(*id))
@@ -274,7 +274,7 @@ impl Oracle {
         let first = of(&replicas[0]);
         let known = self.truths.get(&id);
         let is_compacted = known.is_some_and(|truth| truth.keys.is_some());
-        let truth = known.filter(|_| !self.may_lose(&self.newest.1, id));
+        let truth = known.filter(|_| !self.may_lose(&self.image, id));
         // Each replica of a compacted log cleans independently. Committed records must be present
         // or legitimately removed.
         if let Some(truth) = truth.filter(|_| is_compacted) {
@@ -349,17 +349,17 @@ impl Oracle {
                 controller.take_in(batch)?;
             }
             controller.commit(header.next_offset())?;
-            if header.next_offset() == self.newest.0 {
+            if header.next_offset() == self.applied {
                 let hash = |image: &klamm_metadata::controller::Image| {
                     let mut hasher = crate::world::trace::Trace::default();
                     image.hash(&mut hasher);
                     hasher.finish()
                 };
-                if hash(controller.image()) != hash(&self.newest.1) {
+                if hash(controller.image()) != hash(&self.image) {
                     return Err(format!(
                         "replaying the metadata log up to offset {} gives a different image than \
                          the nodes have",
-                        self.newest.0
+                        self.applied
                     ));
                 }
             }

@@ -333,7 +333,7 @@ fn only_a_process_that_began_since_then_tells_of_a_loss() {
             broker_epoch: epoch,
             ..Default::default()
         };
-        oracle.newest.1.replay(&Record::RegisterBroker(record)).unwrap();
+        oracle.image.replay(&Record::RegisterBroker(record)).unwrap();
     };
     let has_lost =
         |oracle: &Oracle| oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA);
@@ -366,7 +366,7 @@ fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
             log_dirs,
             ..Default::default()
         };
-        oracle.newest.1.replay(&Record::RegisterBroker(record)).unwrap();
+        oracle.image.replay(&Record::RegisterBroker(record)).unwrap();
         assert_eq!(oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA), is_untold);
     }
 }
@@ -781,8 +781,9 @@ fn a_replay_of_the_metadata_log_gives_what_nodes_have() {
     let mut oracle = oracle();
     let batch = record::batch(&[topic()], Timestamp(0)).stamp(Offset::ZERO, LeaderEpoch(1));
     oracle.truths.entry(View::METADATA).or_default().content.insert(Offset::ZERO, Held::of(&batch));
-    oracle.newest = (Offset(1), image(&[topic()]));
+    oracle.applied = Offset(1);
+    oracle.image = image(&[topic()]);
     oracle.replayed().unwrap();
-    oracle.newest.1 = Image::default();
+    oracle.image = Image::default();
     says("replaying the metadata log up to offset 1 gives a different image", oracle.replayed());
 }

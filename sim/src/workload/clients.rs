@@ -85,42 +85,7 @@ pub(crate) fn initial(
         let actor = ProducerActor::new(options, book.clone(), plan.seed ^ (number as u64 + 1));
         all.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
     }
-    for number in 0..plan.readers {
-        let mut rng = chance.rng(Matter::Reader { number });
-        let max_wait = Duration::from_millis(rng.random_range(0..1_000));
-        let think = Duration::from_millis(rng.random_range(1..300));
-        for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
-            let (retention, from_followers) = (plan.trim.is_some(), number % 2 == 1);
-            let options = ReaderOptions {
-                from: at.clone(),
-                keys,
-                think,
-                max_wait,
-                until_end: false,
-                retention,
-                from_followers,
-                racks: None,
-            };
-            all.push((
-                ClientId(300 + number + 10 * part as u32),
-                Box::new(ReaderActor::new(options, book.clone())),
-            ));
-        }
-    }
-    for (part, keys) in side_reading(plan).into_iter().enumerate() {
-        let (think, max_wait) = (Duration::from_millis(50), Duration::from_millis(300));
-        let options = ReaderOptions {
-            from: at.clone(),
-            keys,
-            think,
-            max_wait,
-            until_end: false,
-            retention: plan.trim.is_some(),
-            from_followers: false,
-            racks: None,
-        };
-        all.push((ClientId(380 + part as u32), Box::new(ReaderActor::new(options, side.clone()))));
-    }
+    all.extend(readers(plan, &at, book, side, chance));
     all.extend(near_readers(
         plan,
         &at,
@@ -151,12 +116,67 @@ pub(crate) fn initial(
     if plan.nodes > 1 {
         all.extend(end_offset_checkers(plan, &at, book));
     }
+    all.extend(group_members(plan, &at, book));
+    all.retain(|(id, _)| !plan.absent.contains(&id.0));
+    all
+}
+
+/// The readers without a rack. Those of the non-idempotent producers' keys record in `side`.
+fn readers(
+    plan: &Plan,
+    at: &[Address],
+    book: &Book,
+    side: &Book,
+    chance: &Chance,
+) -> Vec<(ClientId, BoxedActor)> {
+    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
+    for number in 0..plan.readers {
+        let mut rng = chance.rng(Matter::Reader { number });
+        let max_wait = Duration::from_millis(rng.random_range(0..1_000));
+        let think = Duration::from_millis(rng.random_range(1..300));
+        for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
+            let (retention, from_followers) = (plan.trim.is_some(), number % 2 == 1);
+            let options = ReaderOptions {
+                from: at.to_vec(),
+                keys,
+                think,
+                max_wait,
+                until_end: false,
+                retention,
+                from_followers,
+                racks: None,
+            };
+            all.push((
+                ClientId(300 + number + 10 * part as u32),
+                Box::new(ReaderActor::new(options, book.clone())),
+            ));
+        }
+    }
+    for (part, keys) in side_reading(plan).into_iter().enumerate() {
+        let (think, max_wait) = (Duration::from_millis(50), Duration::from_millis(300));
+        let options = ReaderOptions {
+            from: at.to_vec(),
+            keys,
+            think,
+            max_wait,
+            until_end: false,
+            retention: plan.trim.is_some(),
+            from_followers: false,
+            racks: None,
+        };
+        all.push((ClientId(380 + part as u32), Box::new(ReaderActor::new(options, side.clone()))));
+    }
+    all
+}
+
+/// The members of all groups. Also sets up each group's ledger.
+fn group_members(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in groups_with_members(plan) {
         let (knobs, first) = (&plan.groups[number], members(plan, number).start);
-        let members =
-            (0..knobs.members + u32::from(knobs.rival)).map(|member| (first + member, member));
-        for (id, member) in members {
-            let options = member_options(plan, knobs, number, member, at.clone());
+        for member in 0..knobs.members + u32::from(knobs.rival) {
+            let id = first + member;
+            let options = member_options(plan, knobs, number, member, at.to_vec());
             all.push((
                 ClientId(id),
                 Box::new(MemberActor::new(options, book.clone(), plan.seed ^ u64::from(id))),
@@ -172,7 +192,6 @@ pub(crate) fn initial(
             .map(|session| session.as_nanos() as u64 / 10 * 9);
         ledger.holdings = session.map(Holdings::of);
     }
-    all.retain(|(id, _)| !plan.absent.contains(&id.0));
     all
 }
 
@@ -245,14 +264,14 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
     }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
     all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
-    for topic in
-        all.iter_mut().filter(|_| plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none()))
-    {
-        if may_be_tiered(topic) {
-            topic.configs.extend(plan.tiering_configs());
-        } else if topic.name == canary::TOPIC {
-            // Its records stay local, so its operations must succeed whatever the bucket does.
-            topic.configs.push(("remote.storage.enable", "true".to_owned()));
+    if plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none()) {
+        for topic in &mut all {
+            if may_be_tiered(topic) {
+                topic.configs.extend(plan.tiering_configs());
+            } else if topic.name == canary::TOPIC {
+                // Its records stay local, so its operations must succeed whatever the bucket does.
+                topic.configs.push(("remote.storage.enable", "true".to_owned()));
+            }
         }
     }
     all

@@ -160,31 +160,29 @@ impl ReaderActor {
         self.calls += 1;
         let call = CallId(self.calls);
         self.state = State::InFlight { call, since: now.at };
-        self.is_polling = false;
-        if std::mem::take(&mut self.needs_epoch)
-            || self.nearby.as_ref().is_some_and(Nearby::is_lost)
-        {
-            let request = Box::new(Request::Metadata(leader_request(self.options.keys[0])));
-            return self.out.push_back(FromClient::Send {
-                conn: self.conn,
-                call,
-                version: 9,
-                request,
-                answered: true,
-            });
-        }
-        self.is_polling = self.lost.is_empty();
-        if !self.lost.is_empty() {
-            let request = Box::new(Request::ListOffsets(starts_wanted(&self.lost)));
-            return self.out.push_back(FromClient::Send {
-                conn: self.conn,
-                call,
-                version: 7,
-                request,
-                answered: true,
-            });
-        }
-        self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
+        let needs_metadata = std::mem::take(&mut self.needs_epoch)
+            || self.nearby.as_ref().is_some_and(Nearby::is_lost);
+        self.is_polling = !needs_metadata && self.lost.is_empty();
+        let (version, request) = if needs_metadata {
+            (9, Request::Metadata(leader_request(self.options.keys[0])))
+        } else if !self.lost.is_empty() {
+            (7, Request::ListOffsets(starts_wanted(&self.lost)))
+        } else {
+            self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
+            let may_use_followers = self.options.from_followers || self.nearby.is_some();
+            let version = if may_use_followers { VERSION } else { LEADER_ONLY_VERSION };
+            (version, Request::Fetch(self.fetch_request()))
+        };
+        self.out.push_back(FromClient::Send {
+            conn: self.conn,
+            call,
+            version,
+            request: Box::new(request),
+            answered: true,
+        });
+    }
+
+    fn fetch_request(&self) -> FetchRequest {
         // One batch is returned however small the limit is (KIP-74).
         let is_minimal =
             self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
@@ -202,7 +200,7 @@ impl ReaderActor {
                 ..Default::default()
             });
         }
-        let request = FetchRequest {
+        FetchRequest {
             replica_id: BrokerId(-1),
             max_wait_ms: i32::try_from(self.options.max_wait.as_millis()).expect("a short wait"),
             min_bytes: 1,
@@ -215,20 +213,7 @@ impl ReaderActor {
                 .map(|nearby| nearby.rack().to_owned())
                 .unwrap_or_default(),
             ..Default::default()
-        };
-        let request = Box::new(Request::Fetch(request));
-        let version = if self.options.from_followers || self.nearby.is_some() {
-            VERSION
-        } else {
-            LEADER_ONLY_VERSION
-        };
-        self.out.push_back(FromClient::Send {
-            conn: self.conn,
-            call,
-            version,
-            request,
-            answered: true,
-        });
+        }
     }
 
     fn give_up(&mut self, now: Now, why: &str) {
@@ -404,7 +389,7 @@ impl ReaderActor {
     fn read(&mut self, key: Key, answer: &PartitionData) -> Vec<Record> {
         let mut position = self.positions[&key];
         let records = match answer.error_code {
-            ErrorCode::NONE => self.decoded(key, &mut position, answer),
+            ErrorCode::NONE => self.decode_records(key, position.next, answer),
             // The follower lags or is re-replicating. The reader falls back to the leader.
             ErrorCode::OFFSET_OUT_OF_RANGE if self.is_at_replica() => Vec::new(),
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.retention => {
@@ -438,98 +423,122 @@ impl ReaderActor {
             book.final_offsets.entry(key).or_default().extend(records.iter().map(offset_of));
         }
         if answer.error_code == ErrorCode::NONE {
-            let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
-            // Only a leader that has loaded its manifest knows where a tiered log starts.
-            let is_unknown = self.book.borrow().uploaded.has_bucket()
-                && answer.log_start_offset == Offset::UNKNOWN;
-            // Until then, it cannot distinguish records that were deleted before the topic was
-            // tiered from uploaded ones.
-            let may_be_deleted = is_unknown && uploaded == 0 && self.options.retention;
-            let (high, start) = (
-                answer.high_watermark.0,
-                if is_unknown { position.start } else { answer.log_start_offset.0 },
-            );
-            // The log start offset may decrease: retention takes effect before it is durable, and a
-            // new leader may have missed a deletion. A follower may have discarded its replica and
-            // be re-replicating it.
-            let is_behind =
-                self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
-            let is_redirected = answer.preferred_read_replica.0 >= 0;
-            if (high < position.high && !is_behind)
-                || (start < position.start && !self.options.retention)
-            {
-                self.violation(format!(
-                    "{}: the log start offset or high watermark went back from {}..{} to \
-                     {start}..{high}",
-                    partition_name(key),
-                    position.start,
-                    position.high
-                ));
-            }
-            // There is no compaction and there are no transaction markers, so offsets have no gaps.
-            if let Some((_, hole)) = (position.next..)
-                .zip(records.iter().map(offset_of))
-                .find(|(next, offset)| next != offset)
-            {
-                self.violation(format!(
-                    "{}: a fetch from offset {} has a gap before offset {hole}",
-                    partition_name(key),
-                    position.next
-                ));
-            }
-            if let Some(last) = records.last() {
-                position.next = offset_of(last) + 1;
-                if position.next > high {
-                    self.violation(format!(
-                        "{}: read offset {} at or above the high watermark {high}",
-                        partition_name(key),
-                        offset_of(last)
-                    ));
-                }
-            } else if (uploaded..high).contains(&position.next)
-                && !may_be_deleted
-                && !is_redirected
-                && answer.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
-            {
-                self.violation(format!(
-                    "{}: empty fetch response at offset {}, below its high watermark {high}",
-                    partition_name(key),
-                    position.next
-                ));
-            }
-            // A follower that reports no start may still have records that its leader has deleted.
-            if let Some(first) = records.first()
-                && offset_of(first) < start
-                && !(is_unknown && is_behind)
-            {
-                self.violation(format!(
-                    "{}: a fetch returned offset {}, below its log start offset {start}",
-                    partition_name(key),
-                    offset_of(first)
-                ));
-            }
-            if start > position.start && !self.book.borrow().may_be_deleted(key, start - 1) {
-                self.violation(format!(
-                    "{}: the log starts at {start}, but neither retention nor DeleteRecords \
-                     allows deleting the previous record",
-                    partition_name(key)
-                ));
-            }
-            // A follower's log start offset may lag behind the leader's.
-            if self.options.until_end && self.nearby.is_none() {
-                self.book.borrow_mut().gone.begins(key, start);
-            }
-            (position.high, position.start) = (high, start);
-            let book = self.book.borrow();
-            let reached = book.reached.get(&key).map_or(0, |offset| offset.0 + 1);
-            position.ended = book.draining && position.next >= high.max(reached);
+            self.check_records(key, &mut position, answer, &records);
         }
         self.positions.insert(key, position);
         records
     }
 
-    fn decoded(&self, key: Key, position: &mut Position, answer: &PartitionData) -> Vec<Record> {
-        let from = position.next;
+    /// Checks a successful response against the previous ones, and advances the position.
+    fn check_records(
+        &self,
+        key: Key,
+        position: &mut Position,
+        answer: &PartitionData,
+        records: &[Record],
+    ) {
+        let is_unknown = self.is_start_unknown(answer);
+        let high = answer.high_watermark.0;
+        let start = if is_unknown { position.start } else { answer.log_start_offset.0 };
+        // The log start offset may decrease: retention takes effect before it is durable, and a
+        // new leader may have missed a deletion. A follower may have discarded its replica and
+        // be re-replicating it.
+        let is_behind =
+            self.is_at_replica() || self.options.from_followers && self.options.from.len() > 1;
+        if (high < position.high && !is_behind)
+            || (start < position.start && !self.options.retention)
+        {
+            self.violation(format!(
+                "{}: the log start offset or high watermark went back from {}..{} to \
+                     {start}..{high}",
+                partition_name(key),
+                position.start,
+                position.high
+            ));
+        }
+        self.check_continuity(key, position, answer, records);
+        // A follower that reports no start may still have records that its leader has deleted.
+        if let Some(first) = records.first()
+            && offset_of(first) < start
+            && !(is_unknown && is_behind)
+        {
+            self.violation(format!(
+                "{}: a fetch returned offset {}, below its log start offset {start}",
+                partition_name(key),
+                offset_of(first)
+            ));
+        }
+        if start > position.start && !self.book.borrow().may_be_deleted(key, start - 1) {
+            self.violation(format!(
+                "{}: the log starts at {start}, but neither retention nor DeleteRecords \
+                     allows deleting the previous record",
+                partition_name(key)
+            ));
+        }
+        // A follower's log start offset may lag behind the leader's.
+        if self.options.until_end && self.nearby.is_none() {
+            self.book.borrow_mut().gone.begins(key, start);
+        }
+        (position.high, position.start) = (high, start);
+        let book = self.book.borrow();
+        let reached = book.reached.get(&key).map_or(0, |offset| offset.0 + 1);
+        position.ended = book.draining && position.next >= high.max(reached);
+    }
+
+    /// Checks that the records continue at the position without a gap, and advances it.
+    fn check_continuity(
+        &self,
+        key: Key,
+        position: &mut Position,
+        answer: &PartitionData,
+        records: &[Record],
+    ) {
+        let high = answer.high_watermark.0;
+        let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
+        // Until a leader has loaded its manifest, it cannot distinguish records that were deleted
+        // before the topic was tiered from uploaded ones.
+        let may_be_deleted =
+            self.is_start_unknown(answer) && uploaded == 0 && self.options.retention;
+        let is_redirected = answer.preferred_read_replica.0 >= 0;
+        // There is no compaction and there are no transaction markers, so offsets have no gaps.
+        if let Some((_, hole)) = (position.next..)
+            .zip(records.iter().map(offset_of))
+            .find(|(next, offset)| next != offset)
+        {
+            self.violation(format!(
+                "{}: a fetch from offset {} has a gap before offset {hole}",
+                partition_name(key),
+                position.next
+            ));
+        }
+        if let Some(last) = records.last() {
+            position.next = offset_of(last) + 1;
+            if position.next > high {
+                self.violation(format!(
+                    "{}: read offset {} at or above the high watermark {high}",
+                    partition_name(key),
+                    offset_of(last)
+                ));
+            }
+        } else if (uploaded..high).contains(&position.next)
+            && !may_be_deleted
+            && !is_redirected
+            && answer.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
+        {
+            self.violation(format!(
+                "{}: empty fetch response at offset {}, below its high watermark {high}",
+                partition_name(key),
+                position.next
+            ));
+        }
+    }
+
+    /// Only a leader that has loaded its manifest knows where a tiered log starts.
+    fn is_start_unknown(&self, answer: &PartitionData) -> bool {
+        self.book.borrow().uploaded.has_bucket() && answer.log_start_offset == Offset::UNKNOWN
+    }
+
+    fn decode_records(&self, key: Key, from: i64, answer: &PartitionData) -> Vec<Record> {
         let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else {
             return Vec::new();
         };

@@ -105,8 +105,7 @@ impl Oracle {
             return;
         };
         for (id, replay) in replays.iter().filter(|(id, _)| !unclean.contains(id)) {
-            self.newest
-                .1
+            self.image
                 .topic_by_id(id.topic)
                 .into_iter()
                 .for_each(|topic| abandoned.add((&topic.name, *id), replay, session_ms));

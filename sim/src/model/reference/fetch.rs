@@ -3,6 +3,7 @@
 
 use super::log::{Log, Logs, is_compacted};
 use super::{Answerer, Moment};
+use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -42,6 +43,13 @@ struct Cached {
     skipped: usize,
 }
 
+impl Cached {
+    fn take_records(&mut self) -> Bytes {
+        let records = self.result.as_mut().and_then(|result| result.records.take());
+        records.as_ref().and_then(Records::bytes).unwrap_or_default()
+    }
+}
+
 impl Sessions {
     pub(super) fn fetched(
         &mut self,
@@ -63,13 +71,7 @@ impl Sessions {
         session.update(request, response, by)?;
         let (mut bytes, mut count) = (0, 0);
         for ((name, index), cached) in &mut session.partitions {
-            let records = cached
-                .result
-                .as_mut()
-                .and_then(|it| it.records.take())
-                .as_ref()
-                .and_then(Records::bytes)
-                .unwrap_or_default();
+            let records = cached.take_records();
             let (batches, rest) = Batch::readable(&records);
             (bytes, count) = (bytes + records.len(), count + batches.len());
             let Some(id) = by.partition(&cached.topic.0, cached.topic.1, *index) else { continue };
@@ -110,9 +112,9 @@ impl Sessions {
                 request.max_bytes
             ));
         }
-        self.0.extend(
-            (response.session_id != 0).then_some(((by.node(), response.session_id), session)),
-        );
+        if response.session_id != 0 {
+            self.0.insert((by.node(), response.session_id), session);
+        }
         Ok(())
     }
 }

@@ -16,6 +16,16 @@ const COMPACTED: &str = "scenario-compacted";
 const GROUP: &str = "scenario-ageing";
 const ID: &str = "scenario-idle-producer";
 
+/// The leaders of the three topics, and the coordinators of the group and the transactional id.
+#[derive(Clone, Copy)]
+struct Nodes {
+    kept: u32,
+    rolled: u32,
+    compacted: u32,
+    of_group: u32,
+    of_id: u32,
+}
+
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     if cluster.plan.nodes == 1 || cluster.plan.has_kafka_without_extensions() {
         // No second clock confirms these jumps.
@@ -54,9 +64,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     require_ok("OffsetCommit", cluster.commit(of_group, GROUP, ("", -1), KEPT, 1).await?)?;
     transaction::init(cluster, of_id, ID, Duration::from_secs(1)).await?;
 
-    let id_limit =
-        cluster.plan.transactions().map_or(7 * DAY, |knobs| knobs.id_expiration_ms.cast_signed());
-    let offset_limit = if cluster.plan.idles { MINUTE } else { 7 * DAY };
+    let nodes = Nodes { kept, rolled, compacted, of_group, of_id };
     for age in
         [1, 2, 3, 7].into_iter().flat_map(|days| [days * DAY - 2 * MINUTE, days * DAY + 2 * MINUTE])
     {
@@ -69,47 +77,49 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
             append(rolled, ROLLED).await?;
             append(compacted, COMPACTED).await?;
         }
-        let is_as_expected = async || {
-            let first = cluster
-                .fetch(compacted, Script::fetch_request((COMPACTED, 0), Offset(0)))
-                .await?
-                .1
-                .first()
-                .map(|it| it.header().base_offset);
-            let is_id_gone = transaction::describe(cluster, of_id, ID).await?.error_code
-                == ErrorCode::TRANSACTIONAL_ID_NOT_FOUND;
-            let rolled_start = cluster.list_offset(rolled, (ROLLED, 0), -2).await?;
-            [
-                (
-                    "producer.id.expiration.ms",
-                    DAY,
-                    transaction::producers(cluster, kept, KEPT).await?.is_empty(),
-                ),
-                ("min.compaction.lag.ms", 2 * DAY, first > Some(Offset(0))),
-                ("a topic's retention.ms", 3 * DAY, rolled_start > Offset(0)),
-                ("segment.ms", 5 * DAY, rolled_start > Offset(1)),
-                (
-                    "log.retention.hours",
-                    7 * DAY,
-                    cluster.list_offset(kept, (KEPT, 0), -2).await? > Offset(0),
-                ),
-                (
-                    "offsets.retention.minutes",
-                    offset_limit,
-                    cluster.committed(of_group, GROUP, KEPT).await? == Ok(-1),
-                ),
-                ("transactional.id.expiration.ms", id_limit, is_id_gone),
-            ]
-            .into_iter()
-            .try_for_each(|(key, limit, has_acted)| {
-                require(
-                    &format!("{key} has acted after {} minutes", age / MINUTE),
-                    has_acted,
-                    age > limit,
-                )
-            })
-        };
-        cluster.eventually(is_as_expected).await?;
+        cluster.eventually(async || check_limits(cluster, nodes, age).await).await?;
     }
     Ok(())
+}
+
+/// Requires that exactly the limits below `age` have taken effect.
+async fn check_limits(cluster: &Cluster, nodes: Nodes, age: i64) -> Outcome {
+    let Nodes { kept, rolled, compacted, of_group, of_id } = nodes;
+    let id_limit =
+        cluster.plan.transactions().map_or(7 * DAY, |knobs| knobs.id_expiration_ms.cast_signed());
+    let offset_limit = if cluster.plan.idles { MINUTE } else { 7 * DAY };
+    let first = cluster
+        .fetch(compacted, Script::fetch_request((COMPACTED, 0), Offset(0)))
+        .await?
+        .1
+        .first()
+        .map(|it| it.header().base_offset);
+    let is_id_gone = transaction::describe(cluster, of_id, ID).await?.error_code
+        == ErrorCode::TRANSACTIONAL_ID_NOT_FOUND;
+    let rolled_start = cluster.list_offset(rolled, (ROLLED, 0), -2).await?;
+    [
+        (
+            "producer.id.expiration.ms",
+            DAY,
+            transaction::producers(cluster, kept, KEPT).await?.is_empty(),
+        ),
+        ("min.compaction.lag.ms", 2 * DAY, first > Some(Offset(0))),
+        ("a topic's retention.ms", 3 * DAY, rolled_start > Offset(0)),
+        ("segment.ms", 5 * DAY, rolled_start > Offset(1)),
+        (
+            "log.retention.hours",
+            7 * DAY,
+            cluster.list_offset(kept, (KEPT, 0), -2).await? > Offset(0),
+        ),
+        (
+            "offsets.retention.minutes",
+            offset_limit,
+            cluster.committed(of_group, GROUP, KEPT).await? == Ok(-1),
+        ),
+        ("transactional.id.expiration.ms", id_limit, is_id_gone),
+    ]
+    .into_iter()
+    .try_for_each(|(key, limit, has_acted)| {
+        require(&format!("{key} has acted after {} minutes", age / MINUTE), has_acted, age > limit)
+    })
 }

@@ -60,17 +60,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         let acks: Vec<_> = deliveries.iter().map(|(offset, _)| (*offset, Ack::Release)).collect();
         require_ok("ShareAcknowledge", b.acknowledge(&acks, false).await?)?;
     }
-    let since = cluster.now();
-    expect(cluster, &mut b, (leader, 8), &[(1, 4)]).await?;
-    require("the start offset and the lag", b.progress(coordinator).await?, (1, 1))?;
-    cluster.sleep(LOCK / 2).await;
-    let mut deliveries = Vec::new();
-    while deliveries.is_empty() && cluster.now().since(since) < 2 * LOCK {
-        deliveries = a.fetch(leader, 8, true).await??;
-    }
-    cluster.took("the expiry of a lock", since, LOCK, 2 * cluster.bounds.slack)?;
-    require("the delivery after the expiry", deliveries, vec![(1, 5)])?;
-
+    expire_lock(cluster, &mut b, &mut a, (coordinator, leader)).await?;
     // The expiry is stored in the background. If the reset fenced that write, the leader would drop
     // the lock before the acknowledgement.
     cluster.sleep(cluster.bounds.slack).await;
@@ -89,6 +79,25 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     require("the start offset and the lag", a.progress(coordinator).await?, (8, 0))?;
     recreate(cluster, &mut a, (coordinator, leader)).await?;
     cluster.delete_topic(TOPIC).await
+}
+
+/// `holder` acquires offset 1 and lets its lock expire, after which `other` gets the record.
+async fn expire_lock(
+    cluster: &Cluster,
+    holder: &mut ShareMember,
+    other: &mut ShareMember,
+    (coordinator, leader): (u32, u32),
+) -> Outcome {
+    let since = cluster.now();
+    expect(cluster, holder, (leader, 8), &[(1, 4)]).await?;
+    require("the start offset and the lag", holder.progress(coordinator).await?, (1, 1))?;
+    cluster.sleep(LOCK / 2).await;
+    let mut deliveries = Vec::new();
+    while deliveries.is_empty() && cluster.now().since(since) < 2 * LOCK {
+        deliveries = other.fetch(leader, 8, true).await??;
+    }
+    cluster.took("the expiry of a lock", since, LOCK, 2 * cluster.bounds.slack)?;
+    require("the delivery after the expiry", deliveries, vec![(1, 5)])
 }
 
 /// A group is deleted and created again, with the same state epoch, while a former member holds a

@@ -6,7 +6,7 @@ use crate::plan::CLUSTER;
 use crate::workload::canary;
 use crate::workload::script::{Outcome, ReplicaFetch, require};
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use klamm_protocol::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, ReplicaState};
@@ -53,8 +53,8 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
     let (index, partition) = topic.partitions.first_key_value().expect("a topic has partitions");
     let (node, broker_id) =
         (cluster.controller, partition.leader.ok_or("the canaries' topic has no leader")?);
-    let epoch_of = |id: BrokerId| cluster.image.brokers()[&id].epoch;
-    let broker_epoch = epoch_of(broker_id) - 1;
+
+    let broker_epoch = epoch_of(cluster, broker_id) - 1;
     let heartbeat = BrokerHeartbeatRequest {
         broker_id,
         broker_epoch,
@@ -73,12 +73,59 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
         E::STALE_BROKER_EPOCH,
     )?;
 
+    let id = PartitionId { topic: topic.id, index: *index };
+    if let Some(follower) = partition.isr.iter().copied().find(|id| *id != broker_id) {
+        stale_fetch(cluster, id, broker_id, follower).await?;
+    }
+    invalid_isr_changes(cluster, id, broker_id).await
+}
+
+fn epoch_of(cluster: &Cluster, broker: BrokerId) -> i64 {
+    cluster.image.brokers()[&broker].epoch
+}
+
+/// Fetches from the leader `broker_id` with the follower's previous broker epoch.
+async fn stale_fetch(
+    cluster: &Cluster,
+    id: PartitionId,
+    broker_id: BrokerId,
+    follower: BrokerId,
+) -> Outcome {
+    let topics = vec![FetchTopic {
+        topic_id: id.topic,
+        partitions: vec![FetchPartition { partition: id.index, ..Default::default() }],
+        ..Default::default()
+    }];
+    let replica_state =
+        ReplicaState { replica_id: follower, replica_epoch: epoch_of(cluster, follower) - 1 };
+    let response = cluster
+        .call(
+            broker_id.0.cast_unsigned(),
+            ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() }),
+        )
+        .await?;
+    let code = response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .next()
+        .map(|it| it.error_code);
+    require(
+        "a Fetch with an old broker epoch",
+        code.unwrap_or(response.error_code),
+        E::NOT_LEADER_OR_FOLLOWER,
+    )
+}
+
+/// Sends `AlterPartition` requests that each differ from a valid one of the leader `broker_id`.
+async fn invalid_isr_changes(cluster: &Cluster, id: PartitionId, broker_id: BrokerId) -> Outcome {
+    let partition = cluster.image.partition(id).expect("the partition exists");
     let member = |broker_id, age| alter_partition::BrokerState {
         broker_id,
-        broker_epoch: epoch_of(broker_id) - age,
+        broker_epoch: epoch_of(cluster, broker_id) - age,
     };
     let shrink = alter_partition::PartitionData {
-        partition_index: *index,
+        partition_index: id.index,
         leader_epoch: partition.leader_epoch,
         partition_epoch: partition.partition_epoch,
         new_isr_with_epochs: vec![member(broker_id, 0)],
@@ -100,30 +147,6 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
         ),
     ];
     if let Some(follower) = partition.isr.iter().copied().find(|id| *id != broker_id) {
-        let topics = vec![FetchTopic {
-            topic_id: topic.id,
-            partitions: vec![FetchPartition { partition: *index, ..Default::default() }],
-            ..Default::default()
-        }];
-        let replica_state =
-            ReplicaState { replica_id: follower, replica_epoch: epoch_of(follower) - 1 };
-        let response = cluster
-            .call(
-                broker_id.0.cast_unsigned(),
-                ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() }),
-            )
-            .await?;
-        let code = response
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .next()
-            .map(|it| it.error_code);
-        require(
-            "a Fetch with an old broker epoch",
-            code.unwrap_or(response.error_code),
-            E::NOT_LEADER_OR_FOLLOWER,
-        )?;
         cases.push((member(follower, 0), shrink.clone(), E::INVALID_REQUEST));
         cases.push((
             member(broker_id, 0),
@@ -138,13 +161,13 @@ async fn stale_broker(cluster: &Cluster) -> Outcome {
     }
     for (sender, data, code) in cases {
         let topics =
-            vec![alter_partition::TopicData { topic_id: topic.id, partitions: vec![data] }];
+            vec![alter_partition::TopicData { topic_id: id.topic, partitions: vec![data] }];
         let request = alter_partition::AlterPartitionRequest {
             broker_id: sender.broker_id,
             broker_epoch: sender.broker_epoch,
             topics,
         };
-        let response = cluster.call_controller(node, request).await?;
+        let response = cluster.call_controller(cluster.controller, request).await?;
         let of_partition = response
             .topics
             .iter()
@@ -200,6 +223,17 @@ async fn stale_voter(cluster: &Cluster, node: u32, epoch: LeaderEpoch) -> Outcom
         vote(CLUSTER, stale, true).await?,
         (E::FENCED_LEADER_EPOCH, false),
     )?;
+    stale_leader(cluster, node, epoch, rival).await
+}
+
+/// Announces the beginning and the end of the epoch before `epoch`.
+async fn stale_leader(
+    cluster: &Cluster,
+    node: u32,
+    epoch: LeaderEpoch,
+    rival: BrokerId,
+) -> Outcome {
+    let stale = LeaderEpoch(epoch.0 - 1);
 
     let partitions = vec![begin_quorum_epoch::PartitionData {
         leader_id: rival,

@@ -49,22 +49,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         members[at].heartbeat(coordinator, at != 0).await?;
     }
     settle(cluster, coordinator, &mut members, 2).await?;
-    for (topic, subtopology) in [(SOURCE, "0"), (REPARTITION, "1")] {
-        let task = Task { subtopology: subtopology.to_owned(), partition: 0, is_active: true };
-        for (at, member) in members.iter().enumerate() {
-            // Only the first member can have had the task since that epoch.
-            let expected = if at == 0 && member.tasks().contains(&task) {
-                ErrorCode::NONE
-            } else {
-                ErrorCode::STALE_MEMBER_EPOCH
-            };
-            require(
-                "a commit with an old epoch",
-                member.commit(coordinator, topic, first_epoch).await?,
-                expected,
-            )?;
-        }
-    }
+    commit_with_old_epoch(coordinator, &members, first_epoch).await?;
     members[2].leave(coordinator).await?;
     settle(cluster, coordinator, &mut members[..2], 2).await?;
 
@@ -95,6 +80,31 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;
     for topic in [SOURCE, REPARTITION, CHANGELOG] {
         cluster.delete_topic(topic).await?;
+    }
+    Ok(())
+}
+
+/// Each member commits with the epoch in which the first member was alone.
+async fn commit_with_old_epoch(
+    coordinator: u32,
+    members: &[StreamsMember],
+    first_epoch: i32,
+) -> Outcome {
+    for (topic, subtopology) in [(SOURCE, "0"), (REPARTITION, "1")] {
+        let task = Task { subtopology: subtopology.to_owned(), partition: 0, is_active: true };
+        for (at, member) in members.iter().enumerate() {
+            // Only the first member can have had the task since that epoch.
+            let expected = if at == 0 && member.tasks().contains(&task) {
+                ErrorCode::NONE
+            } else {
+                ErrorCode::STALE_MEMBER_EPOCH
+            };
+            require(
+                "a commit with an old epoch",
+                member.commit(coordinator, topic, first_epoch).await?,
+                expected,
+            )?;
+        }
     }
     Ok(())
 }

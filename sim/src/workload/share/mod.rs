@@ -53,6 +53,25 @@ async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
     }
 }
 
+/// `None` abandons the record, so that its lock expires.
+fn choose_ack(rng: &mut Rng, is_erratic: bool) -> Option<Ack> {
+    if !is_erratic {
+        return Some(Ack::Accept);
+    }
+    match rng.random_range(0..12u32) {
+        0 => None,
+        1 => Some(Ack::Release),
+        2 => Some(Ack::Reject),
+        _ => Some(Ack::Accept),
+    }
+}
+
+fn report(book: &Book, verdict: Outcome) {
+    if let Err(what) = verdict {
+        book.borrow_mut().violations.push(format!("share group: {what}"));
+    }
+}
+
 pub(crate) struct Consumer {
     script: Script,
     id: u32,
@@ -112,28 +131,22 @@ impl Consumer {
             script.now(),
             fetched.as_deref().unwrap_or_default(),
         );
-        book.borrow_mut()
-            .violations
-            .extend(verdict.err().map(|what| format!("share group: {what}")));
+        report(book, verdict);
 
         let (received, earlier) = (script.now(), locks.len());
-        let choose = |(offset, _)| match if is_erratic { rng.random_range(0..12) } else { u32::MAX }
-        {
-            0 => {
+        let mut acks = Vec::new();
+        for (offset, _) in fetched? {
+            match choose_ack(rng, is_erratic) {
+                Some(ack) => acks.push((offset, ack)),
                 // A node's clock may be fast.
-                locks.push(Lock {
+                None => locks.push(Lock {
                     offset,
                     node,
                     from: received,
                     until: sent.after(LOCK.mul_f64(0.9)),
-                });
-                None
+                }),
             }
-            1 => Some((offset, Ack::Release)),
-            2 => Some((offset, Ack::Reject)),
-            _ => Some((offset, Ack::Accept)),
-        };
-        let acks: Vec<_> = fetched?.into_iter().filter_map(choose).collect();
+        }
         let done: Vec<i64> = acks
             .iter()
             .filter(|(_, ack)| *ack != Ack::Release)
@@ -155,9 +168,7 @@ impl Consumer {
             let verdict = locks[..earlier]
                 .iter()
                 .try_for_each(|lock| book.borrow().share.check_lock(topic, lock, sent));
-            book.borrow_mut()
-                .violations
-                .extend(verdict.err().map(|what| format!("share group: {what}")));
+            report(book, verdict);
             self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
         }
         self.is_assigned &= !rng.random_ratio(1, 20);
@@ -190,8 +201,9 @@ impl Consumer {
                 member.heartbeat(script.coordinator(source, 0, GROUP).await?).await?;
         }
         let (leader, epoch) = script.leader(node, (self.topic, 0)).await?;
-        (leader == node && self.is_assigned)
-            .then_some((node, epoch))
-            .ok_or_else(|| "it has no assignment, or the leader changed".to_owned())
+        if leader != node || !self.is_assigned {
+            return Err("it has no assignment, or the leader changed".to_owned());
+        }
+        Ok((node, epoch))
     }
 }
