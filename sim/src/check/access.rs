@@ -158,7 +158,8 @@ impl Access {
             by_default,
         };
         let transfer = transferred(response).map(|(key, bytes, throttle_ms)| {
-            let (at, throttle) = (self.now as f64 / 1e9, f64::from(throttle_ms) / 1e3);
+            let at = self.now as f64 / 1e9;
+            let throttle = f64::from(throttle_ms) / 1e3;
             Decision::Throttle(Transfer { key, client, process: (node, life), at, bytes, throttle })
         });
         let decisions = operations(response)
@@ -173,20 +174,20 @@ impl Access {
             during: from..=view.applied().max(from),
         }));
         // A request that was waiting when its credential changed must get no response either.
-        if let Some(salt) = self.sessions.get(&(node, conn)).filter(|_| {
-            !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_))
-        }) {
+        if let Some(salt) = self.sessions.get(&(node, conn))
+            && !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_))
+        {
             let before = self.reached.get(&node).copied().unwrap_or_default();
-            let (decision, during) =
-                (Decision::Served { salt: salt.clone() }, before..=view.applied().max(before));
+            let decision = Decision::Served { salt: salt.clone() };
+            let during = before..=view.applied().max(before);
             self.observations.push(Observation { node, user, decision, during });
         }
     }
 
     fn login(&mut self, conn: (u32, ConnId), response: &Response) -> Option<Decision> {
         let Response::SaslAuthenticate(response) = response else { return None };
-        let (challenged, text) =
-            (self.challenges.remove(&conn), std::str::from_utf8(&response.auth_bytes).ok()?);
+        let challenged = self.challenges.remove(&conn);
+        let text = std::str::from_utf8(&response.auth_bytes).ok()?;
         if text.starts_with("v=") {
             let salt = challenged.unwrap_or_default();
             self.sessions.insert(conn, salt.clone());
@@ -220,7 +221,8 @@ impl Access {
 
     /// The wrong decisions among those that were made with metadata up to `committed`.
     pub(super) fn judge(&mut self, committed: Offset) -> Vec<String> {
-        let (history, empty) = (&self.history, State::default());
+        let history = &self.history;
+        let empty = State::default();
         let due =
             self.observations.extract_if(.., |observation| *observation.during.end() <= committed);
         let wrong = due.filter(|Observation { user, decision, during, .. }| {

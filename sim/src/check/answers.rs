@@ -21,7 +21,9 @@ impl Oracle {
             &Node { oracle: self, node, asked: question.asked },
         );
         self.reference = reference;
-        self.found.extend(verdict.err().map(|what| format!("model: node {node}: {what}")));
+        if let Err(what) = verdict {
+            self.found.push(format!("model: node {node}: {what}"));
+        }
     }
 }
 

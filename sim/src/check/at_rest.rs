@@ -63,8 +63,8 @@ impl Resources {
             return Some(format!("keeps a deleted file open [{path}]"));
         }
         // The file cache, the operations in progress, and retired segments.
-        let ((peak, path), limit) =
-            (self.disks.iter().map(Disk::peak_descriptors).max()?, plan.open_files * 3 / 2 + 80);
+        let (peak, path) = self.disks.iter().map(Disk::peak_descriptors).max()?;
+        let limit = plan.open_files * 3 / 2 + 80;
         (peak > limit).then(|| {
             format!("had {peak} files open at once, with a limit of {limit} [the last was {path}]")
         })

@@ -179,21 +179,21 @@ fn batches_of(
 impl Oracle {
     /// Gives the run a bucket, if its plan has one.
     pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
-        plan.tiering.iter().for_each(|_| uploaded.add_bucket());
-        let bucket = |knobs: TieringKnobs| {
-            // Nothing else frees space.
-            let expires =
-                plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
-            let mut objects = Objects::default();
-            objects.damages_manifest_at = knobs.damaged_at.filter(|_| !knobs.damages_segment());
-            Bucket::new(
-                plan.seed,
-                TieringKnobs { full_at: knobs.full_at.filter(|_| expires), ..knobs },
-                objects,
-            )
-        };
-        let tiers = |knobs: TieringKnobs| Tiers {
-            bucket: bucket(knobs),
+        let Some(knobs) = plan.tiering else { return };
+        uploaded.add_bucket();
+        // Nothing else frees space.
+        let expires =
+            plan.trim.is_some_and(|trim| matches!(trim.retention, Some(Retention::Ms(_))));
+        let full_at = if expires { knobs.full_at } else { None };
+        let mut objects = Objects::default();
+        let mut damaged_at = None;
+        if knobs.damages_segment() {
+            damaged_at = knobs.damaged_at;
+        } else {
+            objects.damages_manifest_at = knobs.damaged_at;
+        }
+        self.tiers = Some(Box::new(Tiers {
+            bucket: Bucket::new(plan.seed, TieringKnobs { full_at, ..knobs }, objects),
             uploaded,
             now: 0,
             wall: Timestamp(0),
@@ -202,9 +202,8 @@ impl Oracle {
             deletions: SortedMap::new(),
             copy_at: knobs.lost_at,
             copy: None,
-            damaged_at: knobs.damaged_at.filter(|_| knobs.damages_segment()),
-        };
-        self.tiers = plan.tiering.map(tiers).map(Box::new);
+            damaged_at,
+        }));
     }
 
     pub(crate) fn bucket(&self) -> Option<&Bucket> {
@@ -224,9 +223,10 @@ impl Oracle {
     }
 
     pub(super) fn on_tiered_append(&mut self, partition: &Partition, batches: &[Batch]) {
-        let Some(tiers) = self.tiers.as_mut().filter(|_| !partition.topic.starts_with("__")) else {
+        let Some(tiers) = &mut self.tiers else { return };
+        if partition.topic.starts_with("__") {
             return;
-        };
+        }
         let history = tiers.partitions.entry(partition.id).or_default();
         history.config.get_or_insert_with(|| (*partition.config).clone());
         history.sizes.extend(
@@ -238,7 +238,9 @@ impl Oracle {
     }
 
     pub(super) fn on_wall(&mut self, wall: Timestamp) {
-        self.tiers.iter_mut().for_each(|tiers| tiers.wall = tiers.wall.max(wall));
+        if let Some(tiers) = &mut self.tiers {
+            tiers.wall = tiers.wall.max(wall);
+        }
     }
 
     /// The log start offset that the metadata has for the partition's current folder.
@@ -255,11 +257,10 @@ impl Oracle {
         before: &KlammTieredStart,
         after: &KlammTieredStart,
     ) -> Verdict {
-        let Some(tiers) =
-            self.tiers.as_ref().filter(|_| before != after && !self.may_lose(&self.image, id))
-        else {
+        let Some(tiers) = &self.tiers else { return Ok(()) };
+        if before == after || self.may_lose(&self.image, id) {
             return Ok(());
-        };
+        }
         if before.folder == after.folder
             && (after.offset < before.offset || (before.has_manifest && !after.has_manifest))
         {
@@ -334,7 +335,9 @@ impl Oracle {
         tiers.bucket.clone().at(now, |objects| {
             for (key, change) in objects.take_changes() {
                 let verdict = self.see_change(&mut tiers, objects, &key, change);
-                self.found.extend(verdict.err().map(|what| format!("bucket: {what}")));
+                if let Err(what) = verdict {
+                    self.found.push(format!("bucket: {what}"));
+                }
             }
             // The operator raises the quota if no segment will expire.
             let will_expire = |((remote, index), folder): (&(RemoteTopicId, _), &Folder)| {
@@ -370,10 +373,9 @@ impl Oracle {
         let Some((topic, _)) = self.image.tiered_topics().find(|(_, id)| *id == folder.0) else {
             return Ok(());
         };
-        let (topic, is_needed) = (
-            topic.to_owned(),
-            tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name)),
-        );
+        let topic = topic.to_owned();
+        let is_needed =
+            tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name));
         let verdict = match change {
             Change::Created if kind == "manifests" => {
                 self.see_manifest(tiers, objects, &topic, folder)
@@ -565,7 +567,8 @@ impl Oracle {
 
     /// The objects that the bucket lacks or should not have, once all writes have stopped.
     pub(crate) fn unsettled_bucket(&self) -> Option<String> {
-        let (tiers, image) = (self.tiers.as_ref()?, &self.image);
+        let tiers = self.tiers.as_ref()?;
+        let image = &self.image;
         let live: LiveTopics<'_> = image.tiered_topics().map(|(name, id)| (id, name)).collect();
         for (remote, topic) in
             live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?)))

@@ -28,7 +28,8 @@ impl CatchUp {
     /// The log durably holds the committed records below `offset`.
     pub(super) fn on_replicated(&mut self, offset: Offset) {
         if offset >= self.protected_from {
-            (self.protected_from, self.source) = (offset, None);
+            self.protected_from = offset;
+            self.source = None;
         }
     }
 
@@ -56,10 +57,8 @@ impl Oracle {
         batches: &[Batch],
     ) -> Verdict {
         let id = partition.id;
-        let (may_lose, committed) = (
-            self.may_lose(view.image(), id),
-            self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high),
-        );
+        let may_lose = self.may_lose(view.image(), id);
+        let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
         let deleted_below = self
             .nodes
             .values()
@@ -67,12 +66,13 @@ impl Oracle {
             .max()
             .unwrap_or_default();
         let replica = self.seen(node).replicas.entry(id).or_default();
-        let (end, catch_up) = (
-            replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next),
-            &mut replica.catch_up,
-        );
+        let end = replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next);
+        let catch_up = &mut replica.catch_up;
         let has_begun = std::mem::replace(&mut catch_up.has_begun, true);
-        let Some(follower) = partition.follower().filter(|_| !may_lose) else { return Ok(()) };
+        let Some(follower) = partition.follower() else { return Ok(()) };
+        if may_lose {
+            return Ok(());
+        }
         if !has_begun
             && view.image().partition(id).is_some_and(|state| !state.isr.contains(&view.id()))
         {
@@ -118,7 +118,9 @@ mod tests {
     #[test]
     fn a_lost_tail_is_replaced_only_by_complete_batches() {
         let mut catch_up = CatchUp::default();
-        [5, 3].into_iter().for_each(|offset| catch_up.on_replicated(Offset(offset)));
+        for offset in [5, 3] {
+            catch_up.on_replicated(Offset(offset));
+        }
         assert_eq!(
             [(3, 2), (3, 1), (4, 2)].map(|batch| accepts(&catch_up, 3, 1, batch)),
             [true, false, false]

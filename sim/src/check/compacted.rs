@@ -60,11 +60,12 @@ impl Keys {
         self.producers.replay_batch(batch);
         let header = batch.header();
         let Some(marker) = Marker::of(batch) else {
-            return if header.is_transactional() {
-                self.open.entry(header.producer_id).or_default().push(batch.clone())
+            if header.is_transactional() {
+                self.open.entry(header.producer_id).or_default().push(batch.clone());
             } else {
-                self.note(batch)
-            };
+                self.note(batch);
+            }
+            return;
         };
         let batches = self.open.remove(&marker.producer).unwrap_or_default();
         self.markers.insert(
@@ -190,10 +191,9 @@ impl Keys {
             .producers
             .get(header.producer_id)
             .filter(|producer| producer.epoch == header.producer_epoch);
-        let producer =
-            producer.filter(|_| self.cleaned_at < header.max_timestamp.0 + PRODUCER_EXPIRATION_MS);
         producer.is_some_and(|producer| {
-            producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
+            self.cleaned_at < header.max_timestamp.0 + PRODUCER_EXPIRATION_MS
+                && producer.batches.iter().any(|batch| batch.last_offset == header.last_offset())
         })
     }
 
@@ -411,7 +411,8 @@ impl Oracle {
         node: u32,
         partition: &'a Partition,
     ) -> Option<(&'a Log, &'a Replica, &'a Truth, &'a Keys)> {
-        let (log, truth) = (partition.open_log()?, self.truths.get(&partition.id)?);
+        let log = partition.open_log()?;
+        let truth = self.truths.get(&partition.id)?;
         Some((
             log,
             self.nodes.get(&node)?.replicas.get(&partition.id)?,
@@ -431,8 +432,8 @@ impl Oracle {
         let Some((log, replica, truth, keys)) = self.known_of(node, partition) else {
             return Ok(SortedSet::new());
         };
-        let (Tombstones { expired, gone, .. }, mut gone_now) =
-            (&replica.tombstones, SortedSet::new());
+        let Tombstones { expired, gone, .. } = &replica.tombstones;
+        let mut gone_now = SortedSet::new();
         let all = log.start().max(replica.known_from())..log.written();
         for (base, given) in replica.content.range(all.clone()) {
             let left = found.get(base);
@@ -441,8 +442,8 @@ impl Oracle {
             }
             let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(given));
             if !is_known && (*base >= truth.high || !keys.allow(given, left, expired)) {
-                let (high, missed) =
-                    (truth.high, keys.missed(given, left, expired).unwrap_or_default());
+                let high = truth.high;
+                let missed = keys.missed(given, left, expired).unwrap_or_default();
                 return Err(format!(
                     "offset {base} was written as [{given}] but holds [{}] (high watermark \
                      {high}){missed}",
@@ -473,7 +474,8 @@ impl Oracle {
     /// The compacted `__consumer_offsets` must yield the same groups as the complete log.
     fn compare_groups(&self, node: u32, partition: &Partition, found: &Content) -> Verdict {
         let Some((log, replica, truth, _)) = self.known_of(node, partition) else { return Ok(()) };
-        let (high, end) = (truth.high.min(log.written()), log.written());
+        let high = truth.high.min(log.written());
+        let end = log.written();
         let whole = truth.content.range(..high).chain(replica.content.range(high..end));
         let whole = Rebuilt::of(whole.filter_map(|(_, held)| held.batch.as_ref()));
         let left = Rebuilt::of(found.range(..end).filter_map(|(_, held)| held.batch.as_ref()));
@@ -536,7 +538,8 @@ mod tests {
     #[test]
     fn the_files_of_a_log_hold_what_it_was_given_less_what_its_cleaner_could_take() {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
-        let (mut oracle, partition) = (compacting(&whole), following(3, 3));
+        let mut oracle = compacting(&whole);
+        let partition = following(3, 3);
         assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
         says(
             "the latest record of a key, at offset 1, was removed",
@@ -586,7 +589,8 @@ mod tests {
                 Kind::Compacted,
             );
         }
-        let (oracle, partition) = (compacting(&whole), following(2, 2));
+        let oracle = compacting(&whole);
+        let partition = following(2, 2);
         oracle.compare_groups(1, &partition, &without(&whole, 0)).unwrap();
         says(
             "gives a different group state",

@@ -66,7 +66,8 @@ impl Expected {
             view.partitions().filter(|partition| image.topic_by_id(partition.id.topic).is_some())
         {
             let own = image.properties(&Resource::topic(&partition.topic));
-            let (topic, sources) = (partition.id.topic, hash(own));
+            let topic = partition.id.topic;
+            let sources = hash(own);
             if self.topics.get(&topic).is_none_or(|(known, _)| *known != sources) {
                 let config = TopicConfig::new(own, layers);
                 if correct_file

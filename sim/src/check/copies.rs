@@ -100,14 +100,17 @@ impl Folder {
 
     /// Reads the transaction indexes as Kafka would.
     fn has_indexes(&self, end: Offset) -> Verdict {
-        let (segments, indexes) = (self.files(".log"), self.files(".txnindex"));
+        let segments = self.files(".log");
+        let indexes = self.files(".txnindex");
         let spans = segments.keys().zip(segments.keys().skip(1).chain([&end]));
         let files: Vec<_> = spans
             .filter_map(|(base, end)| Some((*base, *end, indexes.get(base)?.clone())))
             .collect();
         let listed = Aborted::import(&files, end).ok_or("has a malformed transaction index")?;
         let mut replayed = Producers::default();
-        self.batches().for_each(|batch| replayed.replay_batch(&batch));
+        for batch in self.batches() {
+            replayed.replay_batch(&batch);
+        }
         let missing = replayed.transactions().aborted().iter().find(|aborted| {
             listed.iter().all(|entry| entry.last != aborted.last || entry.first > aborted.first)
         });

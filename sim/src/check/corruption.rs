@@ -115,8 +115,8 @@ impl Oracle {
                 .partition(id)
                 .is_some_and(|decided| decided.directory(view.id()) == Some(directory::LOST))
         {
-            let (committed, seen) =
-                (self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high), self.seen(node));
+            let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
+            let seen = self.seen(node);
             let held = seen.replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
             seen.replacing.entry(id).or_insert(held.min(committed));
         } else if let StoreOp::Remove { name, .. } = op
@@ -151,9 +151,9 @@ impl Oracle {
     /// A full disk has no room for both the old and the new log.
     pub(super) fn see_replacement_on_full_disk(&mut self, node: u32, view: View<'_>, text: &str) {
         if let Some((folder, _)) = text.split_once(": deleting its replaced segments early") {
-            view.partitions()
-                .filter(|it| it.folder() == folder)
-                .for_each(|it| _ = self.seen(node).replacing.remove(&it.id));
+            for it in view.partitions().filter(|it| it.folder() == folder) {
+                self.seen(node).replacing.remove(&it.id);
+            }
         }
     }
 

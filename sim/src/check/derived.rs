@@ -91,17 +91,18 @@ pub(crate) fn check_recovered(recovered: &Recovered, batches: &[&Batch]) -> Verd
 /// A transaction may have begun with a batch that is gone, so it may start earlier than a replay
 /// finds.
 fn wrong_transactions(recovered: &Recovered, batches: &[&Batch]) -> Option<String> {
-    let (from, mut replayed) = (recovered.start.max(recovered.cleaned), Producers::default());
+    let from = recovered.start.max(recovered.cleaned);
+    let mut replayed = Producers::default();
     // After a corrupt compaction checkpoint, `from` is below batches that compaction has emptied.
     // Their transactions need not be listed.
     let is_replayed = |header: &BatchHeader| {
         header.is_transactional() && header.base_offset >= from && header.records > 0
     };
-    batches
-        .iter()
-        .filter(|batch| is_replayed(batch.header()))
-        .for_each(|batch| replayed.replay_batch(batch));
-    let (found, expected) = (recovered.producers.transactions(), replayed.transactions());
+    for batch in batches.iter().filter(|batch| is_replayed(batch.header())) {
+        replayed.replay_batch(batch);
+    }
+    let found = recovered.producers.transactions();
+    let expected = replayed.transactions();
     let headers =
         || batches.iter().map(|batch| batch.header()).filter(|header| header.is_transactional());
     let is_wrong = |id: &_| match (found.first_offset(*id), expected.first_offset(*id)) {
@@ -172,7 +173,8 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
     let stem = path.strip_suffix(".log")?;
     let base: i64 = stem.rsplit('/').next()?.parse().ok()?;
     let (mut positions, mut times) = (SortedSet::new(), SortedSet::new());
-    let (mut position, mut youngest) = (0, i64::MIN);
+    let mut position = 0;
+    let mut youngest = i64::MIN;
     for header in batches.iter().map(Batch::header) {
         let last = header.last_offset().0 - base;
         positions.insert((last, position));
@@ -252,7 +254,9 @@ mod tests {
     fn a_snapshot_must_be_of_the_log_beside_it() {
         let mut producers = Producers::default();
         let (first, second) = (header(0, 7, 0), header(1, 7, 1));
-        [first, second].iter().for_each(|header| producers.replay(header));
+        for header in &[first, second] {
+            producers.replay(header);
+        }
         let wrong =
             |log: &[BatchHeader]| wrong_producers(&producers, Offset(3), log).unwrap_or_default();
         assert_eq!(wrong(&[second, header(2, 8, 0), header(3, 7, 2)]), "");

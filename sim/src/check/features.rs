@@ -110,7 +110,9 @@ impl Features {
                 .and_then(|it| it.leader)
                 .is_some_and(|it| it.0.cast_unsigned() == node)
         };
-        id.filter(leads).into_iter().for_each(|id| self.note(image, id, features));
+        if let Some(id) = id.filter(leads) {
+            self.note(image, id, features);
+        }
     }
 
     pub(super) fn on_request(
@@ -212,22 +214,25 @@ impl Features {
     fn on_store(&mut self, view: View<'_>, op: &StoreOp) {
         let (log, feature) = match op {
             StoreOp::Append { log, batches, .. } => {
-                return view.by_log(*log).into_iter().for_each(|it| {
-                    batches.iter().for_each(|batch| self.on_appended(view, it, batch))
-                });
+                let Some(partition) = view.by_log(*log) else { return };
+                for batch in batches {
+                    self.on_appended(view, partition, batch);
+                }
+                return;
             }
             StoreOp::Clean { log, .. } => (log, Feature::Compaction),
             StoreOp::Truncate { log, .. } => (log, Feature::Truncation),
             StoreOp::Restart { log, .. } => (log, Feature::LogRestarts),
             _ => return,
         };
-        view.by_log(*log)
-            .into_iter()
-            .for_each(|partition| self.note(view.image(), partition.id, &[(feature, true)]));
+        if let Some(partition) = view.by_log(*log) {
+            self.note(view.image(), partition.id, &[(feature, true)]);
+        }
     }
 
     fn on_appended(&mut self, view: View<'_>, partition: &Partition, batch: &Batch) {
-        let (header, marker) = (batch.header(), Marker::of(batch));
+        let header = batch.header();
+        let marker = Marker::of(batch);
         let features = [
             (Feature::PlainBatches, !header.is_idempotent()),
             (Feature::Idempotence, header.is_idempotent()),

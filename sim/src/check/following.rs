@@ -30,14 +30,18 @@ impl Oracle {
         self.access.advance(now);
         self.advance_time(now);
         self.advance_bucket(now);
-        self.rules.iter_mut().for_each(|rules| rules.advance(now, &self.image));
+        if let Some(rules) = &mut self.rules {
+            rules.advance(now, &self.image);
+        }
     }
 
     /// A node's process has ended.
     pub(crate) fn on_exit(&mut self, node: u32) {
         self.seen(node).has_exited = true;
         self.access.on_exit(node);
-        self.rules.iter_mut().for_each(|rules| rules.on_exit(node));
+        if let Some(rules) = &mut self.rules {
+            rules.on_exit(node);
+        }
     }
 
     pub(crate) fn is_running(&self, node: u32) -> bool {
@@ -66,7 +70,9 @@ impl Oracle {
     /// The load and its faults have ended.
     pub(crate) fn end_load(&mut self) {
         self.features.close();
-        self.bucket().into_iter().for_each(|bucket| bucket.heal());
+        if let Some(bucket) = self.bucket() {
+            bucket.heal();
+        }
     }
 
     pub(crate) fn take_features(&mut self) -> Features {

@@ -42,7 +42,11 @@ impl LastSaves {
     }
 
     pub(super) fn on_completed(&mut self, ticket: Ticket, is_ok: bool) {
-        self.refused.extend(self.in_flight.remove(&ticket).filter(|_| !is_ok));
+        if let Some(dir) = self.in_flight.remove(&ticket)
+            && !is_ok
+        {
+            self.refused.insert(dir);
+        }
     }
 }
 

@@ -38,10 +38,10 @@ impl Decision {
 impl Oracle {
     /// A node appends batches to any log.
     pub(super) fn see_decisions(&mut self, node: u32, partition: &Partition, batches: &[Batch]) {
-        let Some(leader) = partition.leader().filter(|_| &*partition.topic == TRANSACTIONS_TOPIC)
-        else {
+        if &*partition.topic != TRANSACTIONS_TOPIC {
             return;
-        };
+        }
+        let Some(leader) = partition.leader() else { return };
         for record in batches.iter().flat_map(records_of) {
             if let Ok((_, Some(state))) = transaction::decode(&record.payload)
                 && PREPARE_STATES.contains(&state.transaction_status)
@@ -66,8 +66,8 @@ impl Oracle {
         request: &WriteTxnMarkersRequest,
     ) {
         for marker in &request.markers {
-            let (producer, content) =
-                (marker.producer_id, (marker.producer_epoch, marker.transaction_result));
+            let producer = marker.producer_id;
+            let content = (marker.producer_epoch, marker.transaction_result);
             let decision = self
                 .seen(node)
                 .decisions

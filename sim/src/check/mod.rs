@@ -353,7 +353,9 @@ impl Oracle {
 
     /// The violations found since the last call.
     pub fn found(&mut self) -> Vec<String> {
-        self.rules.iter_mut().for_each(|rules| self.found.append(&mut rules.found));
+        if let Some(rules) = &mut self.rules {
+            self.found.append(&mut rules.found);
+        }
         self.found.extend(self.stores.take_findings());
         std::mem::take(&mut self.found)
     }
@@ -375,9 +377,13 @@ impl Oracle {
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
             self.features.on_request((node, &self.image), header.version, body);
-            self.rules.iter_mut().for_each(|rules| rules.on_request(node, *conn, header, body));
+            if let Some(rules) = &mut self.rules {
+                rules.on_request(node, *conn, header, body);
+            }
         }
-        self.rules.iter_mut().for_each(|rules| rules.on_input(node, input));
+        if let Some(rules) = &mut self.rules {
+            rules.on_input(node, input);
+        }
         self.check_coordinators(node, |it, oracle| {
             it.on_input(oracle, node, input);
             Ok(())
@@ -386,7 +392,9 @@ impl Oracle {
             self.on_delete_records(node, request);
         }
         if let Input::Closed { conn } = input {
-            self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn));
+            if let Some(rules) = &mut self.rules {
+                rules.on_closed(node, *conn);
+            }
         }
         if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
             self.producer_ids.on_request((node, *conn, header.correlation), request);
@@ -402,11 +410,13 @@ impl Oracle {
         self.enter(node, life, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
             self.access.on_response((node, *conn, *correlation), life, view, body);
-            self.rules.iter_mut().for_each(|rules| {
-                rules.on_response((node, *conn, *correlation), view, &self.image, body)
-            });
+            if let Some(rules) = &mut self.rules {
+                rules.on_response((node, *conn, *correlation), view, &self.image, body);
+            }
         }
-        self.rules.iter_mut().for_each(|rules| rules.on_effect(node, view, effect));
+        if let Some(rules) = &mut self.rules {
+            rules.on_effect(node, view, effect);
+        }
         self.features.on_effect(view, effect);
         self.check_coordinators(node, |it, oracle| it.on_effect(oracle, node, view, effect));
         if let Effect::Halt { .. } = effect {
@@ -414,7 +424,9 @@ impl Oracle {
         }
         match effect {
             Effect::Close { conn, .. } => {
-                self.rules.iter_mut().for_each(|rules| rules.on_closed(node, *conn))
+                if let Some(rules) = &mut self.rules {
+                    rules.on_closed(node, *conn);
+                }
             }
             Effect::Note { text, .. } => {
                 self.see_note(node, text);
@@ -425,7 +437,9 @@ impl Oracle {
             }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
-                clients::fetched(view, fetch).for_each(|verdict| self.judge(node, verdict));
+                for verdict in clients::fetched(view, fetch) {
+                    self.judge(node, verdict);
+                }
             }
             Effect::Reply { body: Response::FetchSnapshot(response), .. } => {
                 self.see_producers_sent(view, response)
@@ -496,9 +510,12 @@ impl Oracle {
             }
             StoreOp::Save { dir, name, .. } => {
                 seen.last_saves.on_issued(view, ticket, *dir, name);
-                seen.snapshots
-                    .extend(epochs::Snapshot::of(view, *dir, name).map(|it| (ticket, it)));
-                seen.switches.extend(copies::Switch::of(view, *dir, name).map(|it| (ticket, it)));
+                if let Some(snapshot) = epochs::Snapshot::of(view, *dir, name) {
+                    seen.snapshots.insert(ticket, snapshot);
+                }
+                if let Some(switch) = copies::Switch::of(view, *dir, name) {
+                    seen.switches.insert(ticket, switch);
+                }
             }
             _ => {}
         }
@@ -515,7 +532,9 @@ impl Oracle {
             self.judge(node, verdict);
         }
         self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
-        if let Some(first) = batches.first().filter(|_| kind == Kind::Metadata) {
+        if let Some(first) = batches.first()
+            && kind == Kind::Metadata
+        {
             let verdict = self.see_changes(node, partition, first.header().base_offset);
             self.judge(node, verdict);
         }
@@ -529,15 +548,15 @@ impl Oracle {
         if is_ok {
             seen.deleting.remove(&ticket);
         }
-        if let Some(replica) = seen
-            .restarting
-            .remove(&ticket)
-            .filter(|_| is_ok)
-            .and_then(|id| seen.replicas.get_mut(&id))
+        if let Some(id) = seen.restarting.remove(&ticket)
+            && is_ok
+            && let Some(replica) = seen.replicas.get_mut(&id)
         {
             replica.former = None;
         }
-        if let Some(election) = seen.saving.remove(&ticket).filter(|_| is_ok) {
+        if let Some(election) = seen.saving.remove(&ticket)
+            && is_ok
+        {
             self.see_election(node, election);
         }
     }
@@ -545,12 +564,11 @@ impl Oracle {
     /// A node has recovered from this disk. A vote that is durable there counts, even if the
     /// process that saved it crashed before the save completed.
     pub fn opened(&mut self, node: u32, disk: &Disk) {
-        let corrupt = corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path));
-        self.judge(
-            node,
-            corrupt
-                .map_or(Ok(()), |path| Err(format!("started with a corrupt state file [{path}]"))),
-        );
+        if let Some(path) =
+            corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path))
+        {
+            self.judge(node, Err(format!("started with a corrupt state file [{path}]")));
+        }
         if let Some(Ok(election)) = disk
             .durable_content(ELECTION_FILE)
             .map(|file| Election::decode(&String::from_utf8_lossy(&file)))
@@ -601,16 +619,23 @@ impl Oracle {
             seen.restarting.clear();
             seen.cleaning.clear();
             seen.applied = Offset(-1);
-            (seen.has_failed, seen.has_exited) = (false, false);
+            seen.has_failed = false;
+            seen.has_exited = false;
             seen.last_saves = handover::LastSaves::default();
             // It crashed before they were deleted. It finds and opens them, until it has replayed
             // their deletion.
             for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {
                 seen.replicas.entry(id).or_insert(replica);
             }
-            seen.replicas.values_mut().for_each(|replica| replica.high = Offset::ZERO);
-            self.rules.iter_mut().for_each(|rules| rules.on_start(node));
-            self.coordinators.iter_mut().for_each(|it| it.on_start(node));
+            for replica in seen.replicas.values_mut() {
+                replica.high = Offset::ZERO;
+            }
+            if let Some(rules) = &mut self.rules {
+                rules.on_start(node);
+            }
+            if let Some(it) = &mut self.coordinators {
+                it.on_start(node);
+            }
         }
     }
 
@@ -635,7 +660,9 @@ impl Oracle {
         self.on_wall(self.expiry_time(view));
         self.judge(node, self.see_time(view));
         if !self.seen(node).has_exited {
-            self.rules.iter_mut().for_each(|rules| rules.on_view(node, view, &self.image));
+            if let Some(rules) = &mut self.rules {
+                rules.on_view(node, view, &self.image);
+            }
         }
         // Its leaderships may come from metadata that it has just applied.
         let applied = view.applied();
@@ -754,12 +781,16 @@ impl Oracle {
             ));
         }
         let replica = seen.replicas.entry(id).or_default();
-        let (before, known, high_before) = (replica.durable, replica.end, replica.high);
+        let before = replica.durable;
+        let known = replica.end;
+        let high_before = replica.high;
         replica.see(log, has_lost)?;
         self.check_durable_batches(node, id, before)?;
         let is_metadata = id == View::METADATA;
         if !is_metadata && self.may_lose(view.image(), id) {
-            self.coordinators.iter_mut().for_each(|it| it.on_unclean(partition));
+            if let Some(it) = &mut self.coordinators {
+                it.on_unclean(partition);
+            }
             return Ok(());
         }
         self.seen(node).replicas.get_mut(&id).expect("just seen").reach(high)?;
@@ -830,9 +861,13 @@ impl Oracle {
         let committed =
             || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
         if partition.id == View::METADATA {
-            committed().for_each(|batch| self.access.on_committed(batch));
+            for batch in committed() {
+                self.access.on_committed(batch);
+            }
         }
-        self.coordinators.iter_mut().for_each(|it| it.on_changed(node, partition, committed()));
+        if let Some(it) = &mut self.coordinators {
+            it.on_changed(node, partition, committed());
+        }
         // To the model, the logs of the transaction and share coordinators are like any other.
         let owner = if matches!(&*partition.topic, TRANSACTIONS_TOPIC | SHARE_STATE) {
             Owner::Clients
@@ -857,7 +892,8 @@ impl Oracle {
                 show::or_none(self.leaders.get(&(id, leader.epoch)))
             )
         })?;
-        let (epoch, now) = (leader.epoch, self.reference.now());
+        let epoch = leader.epoch;
+        let now = self.reference.now();
         let anew = || Led { epoch, since: now, counted: BTreeSet::new(), is_below_min: false };
         let led = self.seen(node).led.entry(id).or_insert_with(anew);
         if led.epoch != epoch {
@@ -914,9 +950,10 @@ impl Oracle {
         let is_replica =
             self.image.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
         let seen = self.nodes.get(&u32::try_from(member.0).ok()?)?;
-        let replica =
-            seen.replicas.get(&id).filter(|_| is_replica && !self.has_lost(member, seen, id))?;
-        Some(replica.durable)
+        if !is_replica || self.has_lost(member, seen, id) {
+            return None;
+        }
+        Some(seen.replicas.get(&id)?.durable)
     }
 
     /// Whether it has lost data that its next registration will report.
@@ -970,7 +1007,9 @@ impl Oracle {
         }
         self.applied = applied;
         let before = std::mem::replace(&mut self.image, image.clone());
-        self.rules.iter_mut().for_each(|rules| rules.on_metadata(&before, image));
+        if let Some(rules) = &mut self.rules {
+            rules.on_metadata(&before, image);
+        }
         self.features.on_metadata(&before, image);
         let mut changed: Vec<_> = image.changed_topics(&before).collect();
         if before.counts().0
@@ -1039,9 +1078,10 @@ impl Oracle {
     /// Every electable replica has all committed records.
     fn see_candidates(&self, id: PartitionId) -> Verdict {
         let image = &self.image;
-        let Some(decided) = image.partition(id).filter(|_| !self.may_lose(image, id)) else {
+        let Some(decided) = image.partition(id) else { return Ok(()) };
+        if self.may_lose(image, id) {
             return Ok(());
-        };
+        }
         let Decided { isr, elr, .. } = decided;
         let Some(truth) = self.truths.get(&id) else { return Ok(()) };
         let none = Replica::default();
@@ -1116,7 +1156,10 @@ pub(crate) fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> 
 
 /// A topic's own `min.insync.replicas`, if it is set.
 fn min_isr(image: &Image, topic: &str) -> Option<usize> {
-    image.properties(&Resource::topic(topic)).get(MIN_ISR)?.parse().ok().filter(|_| image.has_elr())
+    if !image.has_elr() {
+        return None;
+    }
+    image.properties(&Resource::topic(topic)).get(MIN_ISR)?.parse().ok()
 }
 
 fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerprint> {

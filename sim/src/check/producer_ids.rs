@@ -33,12 +33,9 @@ impl ProducerIds {
 
     pub(super) fn on_request(&mut self, call: Call, request: &InitProducerIdRequest) {
         self.pending.remove(&call);
-        self.pending.extend(
-            request
-                .transactional_id
-                .clone()
-                .map(|id| (call, (id, request.producer_id == ProducerId::NONE))),
-        );
+        if let Some(id) = &request.transactional_id {
+            self.pending.insert(call, (id.clone(), request.producer_id == ProducerId::NONE));
+        }
     }
 
     pub(super) fn on_response(
@@ -46,7 +43,8 @@ impl ProducerIds {
         call @ (node, ..): Call,
         response: &InitProducerIdResponse,
     ) -> Verdict {
-        let (pending, id) = (self.pending.remove(&call), response.producer_id);
+        let pending = self.pending.remove(&call);
+        let id = response.producer_id;
         if !response.error_code.is_none() {
             return Ok(());
         }

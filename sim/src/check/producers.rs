@@ -40,8 +40,8 @@ impl Oracle {
                 continue;
             };
             // With tiered storage, the replica may start above the leader's local log.
-            let (known, start) =
-                (leader.log.producers(), sent.snapshot_id.end_offset.max(leader.log.start()));
+            let known = leader.log.producers();
+            let start = sent.snapshot_id.end_offset.max(leader.log.start());
             let has_moved_on = |producer: &Producer| {
                 producer.batches.front().is_some_and(|oldest| oldest.last_offset >= start)
             };
@@ -60,13 +60,10 @@ impl Oracle {
         log: &Log,
         wall: Timestamp,
     ) -> Verdict {
-        let Some(truth) = self
-            .truths
-            .get(&partition.id)
-            .filter(|_| self.keeps_producers && partition.owner == Owner::Clients)
-        else {
+        if !self.keeps_producers || partition.owner != Owner::Clients {
             return Ok(());
-        };
+        }
+        let Some(truth) = self.truths.get(&partition.id) else { return Ok(()) };
         // The store's checks cover the batches that the log still has.
         let deleted = truth
             .content
@@ -77,7 +74,9 @@ impl Oracle {
         if !last.is_empty() {
             let kept =
                 truth.content.range(log.start()..).filter_map(|(_, held)| held.batch.as_ref());
-            kept.for_each(|batch| _ = last.remove(&batch.header().producer_id));
+            for batch in kept {
+                last.remove(&batch.header().producer_id);
+            }
         }
         let can_be_retried = |it: &BatchHeader| {
             self.retries_from

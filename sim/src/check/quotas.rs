@@ -87,7 +87,8 @@ impl Usage {
     ) -> bool {
         candidates.sort();
         candidates.dedup();
-        let (is_certain, is_fetch) = (candidates.len() == 1, transfer.key == CONSUMER_BYTE_RATE);
+        let is_certain = candidates.len() == 1;
+        let is_fetch = transfer.key == CONSUMER_BYTE_RATE;
         let mut is_explained = candidates.contains(&None) && transfer.throttle == 0.0;
         for allowance in candidates.into_iter().flatten() {
             let rate = allowance.0 as f64;

@@ -190,7 +190,8 @@ impl Replica {
     /// The log differs from what was appended to it, or has lost durable records.
     pub(super) fn see(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
         let (start, end) = (log.start(), log.end());
-        if let Some(former) = self.former.take().filter(|_| (start, end) != (self.start, self.end))
+        if let Some(former) = self.former.take()
+            && (start, end) != (self.start, self.end)
         {
             *self = *former;
             // The crash came after it was emptied, and before its new start was saved.
@@ -240,7 +241,9 @@ impl Replica {
                 self.durable
             ));
         }
-        (self.start, self.end, self.durable) = (start, end, log.durable());
+        self.start = start;
+        self.end = end;
+        self.durable = log.durable();
         self.compared = self.compared.min(end);
         Ok(())
     }

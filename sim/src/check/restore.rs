@@ -47,8 +47,9 @@ impl Oracle {
         else {
             return Ok(None);
         };
-        let (catalog, groups, mut all) =
-            (Catalog::decode(catalog)?, published_offsets(&objects)?, Vec::new());
+        let catalog = Catalog::decode(catalog)?;
+        let groups = published_offsets(&objects)?;
+        let mut all = Vec::new();
         for (topic, remote) in
             catalog.topics.iter().filter_map(|topic| Some((topic, topic.remote?)))
         {

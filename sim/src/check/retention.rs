@@ -89,7 +89,8 @@ impl Oracle {
         partition: &Partition,
         start: Offset,
     ) -> Verdict {
-        let (seen, id) = (&self.nodes[&node], partition.id);
+        let seen = &self.nodes[&node];
+        let id = partition.id;
         let Some(replica) =
             seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA)
         else {

@@ -87,7 +87,8 @@ impl Oracle {
     /// The node's replicas whose committed records another member of the ISR or ELR has too, by
     /// folder.
     pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
-        let (image, me) = (&self.image, BrokerId(node as i32));
+        let image = &self.image;
+        let me = BrokerId(node as i32);
         let is_held = |p: &Decided| {
             p.isr
                 .iter()
@@ -277,7 +278,9 @@ impl Oracle {
         let truth = known.filter(|_| !self.may_lose(&self.image, id));
         // Each replica of a compacted log cleans independently. Committed records must be present
         // or legitimately removed.
-        if let Some(truth) = truth.filter(|_| is_compacted) {
+        if let Some(truth) = truth
+            && is_compacted
+        {
             return Self::differs_compacted(
                 truth,
                 replicas.iter().map(|other| (*other, of(other))),

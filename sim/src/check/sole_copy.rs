@@ -10,7 +10,9 @@ use klamm_protocol::id::Offset;
 
 impl Oracle {
     pub(super) fn see_synced(&mut self, node: u32, partition: &Partition) {
-        if let Some(log) = partition.open_log().filter(|_| self.loses_page_cache) {
+        if let Some(log) = partition.open_log()
+            && self.loses_page_cache
+        {
             self.seen(node).synced.insert(partition.id, log.synced());
         }
     }

@@ -130,7 +130,9 @@ fn a_log_that_was_to_begin_anew_may_be_the_old_one_after_a_crash() {
     let mut asked_again = begun.clone();
     asked_again.restart(Offset::ZERO);
     asked_again.see(&log(5), false).unwrap();
-    let (mut gone, mut there, mut done) = (begun.clone(), begun.clone(), begun);
+    let mut gone = begun.clone();
+    let mut there = begun.clone();
+    let mut done = begun;
     gone.see(&log(0), false).unwrap();
     there.see(&log(5), false).unwrap();
     there.see(&log(2), false).unwrap_err();
@@ -228,7 +230,8 @@ pub(super) fn keyed(records: &[(&'static str, &'static str)]) -> Replica {
             &[builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch(1))],
             Kind::Compacted,
         );
-        (replica.end, replica.durable) = (Offset(base + 1), Offset(base + 1));
+        replica.end = Offset(base + 1);
+        replica.durable = Offset(base + 1);
     }
     replica
 }
@@ -291,10 +294,8 @@ fn what_a_voter_had_on_a_disk_that_is_lost_counts() {
 
 #[test]
 fn a_follower_may_not_keep_what_its_leader_has_deleted() {
-    let (mut oracle, id) = (
-        Oracle::new(BTreeSet::new(), Durability::Fsync),
-        PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) },
-    );
+    let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
+    let id = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
     for node in [1, 2] {
         oracle.seen(node).replicas.insert(id, replica());
     }
@@ -358,7 +359,8 @@ fn only_a_process_that_could_not_open_the_new_disk_may_name_the_lost_one() {
     for (process, second, is_untold) in
         [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)]
     {
-        let (incarnation_id, log_dirs) = (Uuid([process; 16]), vec![first, second]);
+        let incarnation_id = Uuid([process; 16]);
+        let log_dirs = vec![first, second];
         oracle.seen(2).incarnations.insert(incarnation_id);
         let record = RegisterBrokerRecord {
             broker_id: BrokerId(2),
@@ -427,8 +429,8 @@ fn a_follower_keeps_a_copy_that_the_minimum_needs_until_the_others_are_back() {
     for (in_sync, min, is_right) in
         [(2, 2, false), (3, 2, true), (3, 3, true), (2, 1, true), (2, 3, true)]
     {
-        let (replicas, isr) =
-            ((1..=3).map(BrokerId).collect(), (1..=in_sync).map(BrokerId).collect());
+        let replicas = (1..=3).map(BrokerId).collect();
+        let isr = (1..=in_sync).map(BrokerId).collect();
         let record = PartitionRecord {
             topic_id: id.topic,
             partition_id: id.index,
@@ -489,8 +491,9 @@ fn topic() -> Record {
 
 /// A partition of `t` on `replicas` brokers, of which the first is the leader and in sync.
 fn placed(index: i32, replicas: i32) -> Record {
-    let (partition_id, replicas, leader) =
-        (PartitionIndex(index), (1..=replicas).map(BrokerId).collect(), BrokerId(1));
+    let partition_id = PartitionIndex(index);
+    let replicas = (1..=replicas).map(BrokerId).collect();
+    let leader = BrokerId(1);
     Record::Partition(PartitionRecord {
         topic_id: T.topic,
         partition_id,
@@ -503,7 +506,9 @@ fn placed(index: i32, replicas: i32) -> Record {
 
 fn image(records: &[Record]) -> Image {
     let mut image = Image::default();
-    records.iter().for_each(|record| drop(image.replay(record).unwrap()));
+    for record in records {
+        image.replay(record).unwrap();
+    }
     image
 }
 
@@ -567,7 +572,8 @@ fn a_log_begins_no_earlier_than_when_its_broker_was_stopped() {
 
 #[test]
 fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
-    let (mut oracle, broker) = (oracle(), broker(5, 5));
+    let mut oracle = oracle();
+    let broker = broker(5, 5);
     let mut see = |node, partition: &Partition, crc| {
         let mut replica = replica();
         replica.content.insert(Offset(2), held(5, crc));
@@ -583,7 +589,8 @@ fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
 
 #[test]
 fn only_a_topic_that_is_there_has_settings() {
-    let (resource_type, resource_name) = (ResourceKind::Topic.wire(), "t".to_owned());
+    let resource_type = ResourceKind::Topic.wire();
+    let resource_name = "t".to_owned();
     let setting = Record::Config(ConfigRecord {
         resource_type,
         resource_name,
@@ -600,8 +607,8 @@ fn only_a_topic_that_is_there_has_settings() {
 #[test]
 fn a_new_partition_has_as_many_replicas_as_the_others() {
     let grown = |replicas| {
-        let (mut oracle, mut image) =
-            (oracle(), image(&[registered(1, 0, false), topic(), placed(0, 2)]));
+        let mut oracle = oracle();
+        let mut image = image(&[registered(1, 0, false), topic(), placed(0, 2)]);
         oracle.see_image(1, Offset(3), &image).unwrap();
         image.replay(&placed(1, replicas)).unwrap();
         oracle.see_image(1, Offset(4), &image)
@@ -646,7 +653,8 @@ fn a_voter_votes_once_in_an_epoch_and_never_goes_back() {
 
 #[test]
 fn a_producer_id_is_given_once() {
-    let (mut oracle, broker) = (oracle(), broker(5, 5));
+    let mut oracle = oracle();
+    let broker = broker(5, 5);
     let mut gives = |id| {
         let body =
             InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
@@ -685,7 +693,8 @@ fn voters_change_only_when_the_leaders_epoch_and_the_last_change_are_committed()
 #[test]
 fn a_node_takes_those_for_the_voters_that_its_log_names() {
     let named = |id| {
-        let (mut oracle, voters) = (oracle(), [(Offset(2), [(BrokerId(id), DISK)].into())].into());
+        let mut oracle = oracle();
+        let voters = [(Offset(2), [(BrokerId(id), DISK)].into())].into();
         oracle.seen(1).replicas.insert(View::METADATA, Replica { voters, ..replica() });
         oracle.see_voters(1, broker(5, 5).view())
     };
@@ -738,9 +747,9 @@ fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
 
 /// Checks whether two replicas of `t-0` have converged.
 fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
-    (1..)
-        .zip(replicas)
-        .for_each(|(node, replica)| drop(oracle.seen(node).replicas.insert(T, replica)));
+    for (node, replica) in (1..).zip(replicas) {
+        oracle.seen(node).replicas.insert(T, replica);
+    }
     oracle.differs(T, image(&[topic(), placed(0, 2)]).partition(T).unwrap())
 }
 
@@ -758,8 +767,8 @@ fn in_the_end_all_replicas_hold_the_same() {
 
 /// An oracle for which this whole compacted log of `t-0` is committed and was appended on node 1.
 pub(super) fn compacting(whole: &Replica) -> Oracle {
-    let (mut oracle, mut truth) =
-        (oracle(), Truth { keys: Some(Keys::default()), ..Truth::default() });
+    let mut oracle = oracle();
+    let mut truth = Truth { keys: Some(Keys::default()), ..Truth::default() };
     truth.compare(&mut whole.clone(), whole.end, true).unwrap();
     oracle.truths.insert(T, truth);
     oracle.seen(1).replicas.insert(T, whole.clone());

@@ -60,12 +60,16 @@ impl Oracle {
     }
 
     pub(super) fn advance_time(&mut self, now: u64) {
-        self.time.iter_mut().for_each(|time| time.elapsed_ms = (now / 1_000_000).cast_signed());
+        if let Some(time) = &mut self.time {
+            time.elapsed_ms = (now / 1_000_000).cast_signed();
+        }
     }
 
     /// A scenario lets time pass by moving all clocks.
     pub(crate) fn on_clocks_moved(&mut self, offset_ms: i64) {
-        self.time.iter_mut().for_each(|time| time.offset_ms = offset_ms);
+        if let Some(time) = &mut self.time {
+            time.offset_ms = offset_ms;
+        }
     }
 
     /// The latest time by which anything may expire. Without a plan, that is the node's.
@@ -76,7 +80,10 @@ impl Oracle {
     }
 
     pub(super) fn see_time(&self, view: View<'_>) -> Verdict {
-        let Some(time) = self.time.as_ref().filter(|_| view.is_serving()) else { return Ok(()) };
+        let Some(time) = &self.time else { return Ok(()) };
+        if !view.is_serving() {
+            return Ok(());
+        }
         let (earliest, latest) = view.cluster_time();
         if earliest.0 > time.now() + time.error_ms() {
             return Err(format!(
@@ -95,11 +102,10 @@ impl Oracle {
 
     pub(super) fn note_append_times(&mut self, partition: &Partition, batches: &[Batch]) {
         let config = &partition.config;
-        let Some(time) =
-            self.time.as_mut().filter(|_| config.cleanup.delete && config.retention_ms.is_some())
-        else {
+        let Some(time) = &mut self.time else { return };
+        if !config.cleanup.delete || config.retention_ms.is_none() {
             return;
-        };
+        }
         for header in batches.iter().map(Batch::header) {
             let now = time.now();
             time.appended

@@ -42,12 +42,14 @@ impl Truth {
                     Some(other) if held.is(other) || self.has_whole(*base, held) => {}
                     None if *base >= self.high => {
                         self.content.insert(*base, held.clone());
-                        self.keys
-                            .iter_mut()
-                            .zip(&held.batch)
-                            .for_each(|(keys, batch)| keys.take_in(batch));
-                        self.voters
-                            .extend(replica.voters.get(base).map(|voters| (*base, voters.clone())));
+                        if let Some(keys) = &mut self.keys
+                            && let Some(batch) = &held.batch
+                        {
+                            keys.take_in(batch);
+                        }
+                        if let Some(voters) = replica.voters.get(base) {
+                            self.voters.insert(*base, voters.clone());
+                        }
                     }
                     // Below the start of this leader's log. The leader that committed it has
                     // supplied its content.
@@ -60,9 +62,10 @@ impl Truth {
                 }
             }
             // Only a compacted log may lack a batch between others.
-            let mut all =
-                self.content.range(from..high.min(replica.end)).filter(|_| self.keys.is_some());
-            if let Some((base, held)) = all.find(|(base, held)| !self.is_in(replica, **base, held))
+            let mut all = self.content.range(from..high.min(replica.end));
+            if self.keys.is_some()
+                && let Some((base, held)) =
+                    all.find(|(base, held)| !self.is_in(replica, **base, held))
             {
                 return Err(lacking(replica, *base, held));
             }

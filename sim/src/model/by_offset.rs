@@ -8,13 +8,16 @@ use std::ops::{Bound, RangeBounds};
 /// The number of leading items, out of `len` sorted ones, that satisfy `is_before`. The time is
 /// logarithmic in the number that do not.
 pub(crate) fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high, mut stride) = (0, len, 1);
+    let mut low = 0;
+    let mut high = len;
+    let mut stride = 1;
     while low < high {
         let at = high.saturating_sub(stride).max(low.midpoint(high));
         if is_before(at) {
             low = at + 1;
         } else {
-            (high, stride) = (at, stride.saturating_mul(2));
+            high = at;
+            stride = stride.saturating_mul(2);
         }
     }
     low
@@ -32,7 +35,9 @@ impl<V> Default for ByOffset<V> {
 
 impl<V> Extend<(Offset, V)> for ByOffset<V> {
     fn extend<I: IntoIterator<Item = (Offset, V)>>(&mut self, all: I) {
-        all.into_iter().for_each(|(offset, value)| self.insert(offset, value));
+        for (offset, value) in all {
+            self.insert(offset, value);
+        }
     }
 }
 
@@ -123,18 +128,20 @@ mod tests {
     #[test]
     fn it_counts_as_a_binary_search_does() {
         for len in 0..70 {
-            (0..=len).for_each(|count| {
-                assert_eq!(count_before(len, |at| at < count), count, "of {len}")
-            });
+            for count in 0..=len {
+                assert_eq!(count_before(len, |at| at < count), count, "of {len}");
+            }
         }
     }
 
     #[test]
     fn it_holds_what_a_tree_holds() {
         let mut rng = klamm_protocol::rng::stream(0, "by offset");
-        let (mut map, mut tree) = (ByOffset::default(), SortedMap::new());
+        let mut map = ByOffset::default();
+        let mut tree = SortedMap::new();
         for value in 0..3_000 {
-            let (at, more) = (Offset(rng.random_range(0..60)), rng.random_range(0..20));
+            let at = Offset(rng.random_range(0..60));
+            let more = rng.random_range(0..20);
             match rng.random_range(0..30) {
                 0 => {
                     map.truncate(at);

@@ -100,8 +100,8 @@ impl Canary {
     async fn run(mut self, number: usize, pause: Duration, first: u32) {
         let (name, needs, partitions, requests) = KINDS[number];
         let book = self.script.book().clone();
-        let (operations, is_over) =
-            (book.borrow().operations.clone(), || first == DURING_LOAD && book.borrow().draining);
+        let operations = book.borrow().operations.clone();
+        let is_over = || first == DURING_LOAD && book.borrow().draining;
         let update = |change: &dyn Fn(&mut Operation)| {
             operations.lock().get_mut(name).and_then(|all| all.last_mut()).map(change)
         };
@@ -131,7 +131,8 @@ impl Canary {
                 // session lasts.
                 let keeps_source =
                     std::mem::take(&mut self.state.has_coordinator) && first == AT_THE_END;
-                (is_retry, self.source) = (true, self.source + usize::from(!keeps_source));
+                is_retry = true;
+                self.source = self.source + usize::from(!keeps_source);
                 self.script.sleep(BACKOFF).await;
             }
             self.script.sleep(if is_over() { Duration::ZERO } else { pause }).await;
@@ -141,14 +142,17 @@ impl Canary {
 
     /// Returns the node that has served the operation.
     async fn attempt(&mut self, number: usize, refreshes: bool) -> Outcome<u32> {
-        let (source, partitions) =
-            (self.brokers[self.source % self.brokers.len()], KINDS[number].2);
-        for partition in partitions.iter().filter(|_| refreshes) {
-            self.refresh(source, *partition).await?;
+        let source = self.brokers[self.source % self.brokers.len()];
+        let partitions = KINDS[number].2;
+        if refreshes {
+            for partition in partitions {
+                self.refresh(source, *partition).await?;
+            }
         }
         let node = partitions.first().map_or(source, |partition| self.leaders[partition].0);
         self.state.count += 1;
-        let (script, record) = (&self.script, batch(self.script.wall(), 8).finish(Identity::NONE));
+        let script = &self.script;
+        let record = batch(self.script.wall(), 8).finish(Identity::NONE);
         match number {
             0 => drop(script.produce(node, partitions[0], -1, &record).await?),
             1 => drop(script.produce(node, partitions[0], 1, &record).await?),
@@ -192,8 +196,11 @@ impl Canary {
                 .coordinator(source, i8::from(partition.0 == TRANSACTIONS_TOPIC), TRANSACTIONAL_ID)
                 .await?;
         }
-        let (found, known) = (found?, self.leaders.get(&partition).map(|(_, epoch)| *epoch));
-        self.leaders.extend((known <= Some(found.1)).then_some((partition, found)));
+        let found = found?;
+        let known = self.leaders.get(&partition).map(|(_, epoch)| *epoch);
+        if known <= Some(found.1) {
+            self.leaders.insert(partition, found);
+        }
         Ok(())
     }
 
@@ -221,7 +228,9 @@ impl Canary {
                 )
                 .await?;
         }
-        self.state.classic.take_if(|_| !code.is_none() && !code.is_retriable());
+        if !code.is_none() && !code.is_retriable() {
+            self.state.classic = None;
+        }
         require_ok("a heartbeat or commit", code)
     }
 
@@ -235,7 +244,9 @@ impl Canary {
         let after = (member.request.member_epoch, member.assigned.len());
         self.state.has_coordinator =
             !code.is_retriable() && (!code.is_none() || after != (before.0, PARTITIONS as usize));
-        self.state.consumer.take_if(|_| !code.is_none() && !code.is_retriable());
+        if !code.is_none() && !code.is_retriable() {
+            self.state.consumer = None;
+        }
         require_ok("ConsumerGroupHeartbeat", code)?;
         require("the member's epoch and partition count", after, (before.0, PARTITIONS as usize))
     }

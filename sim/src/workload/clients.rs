@@ -69,7 +69,8 @@ pub(crate) fn initial(
 ) -> Vec<(ClientId, BoxedActor)> {
     for book in [book, side] {
         let book = &mut *book.borrow_mut();
-        (book.gone, book.may_reject_timestamps) = (gone(plan), may_reject_timestamps(plan));
+        book.gone = gone(plan);
+        book.may_reject_timestamps = may_reject_timestamps(plan);
     }
     side.borrow_mut().uploaded = book.borrow().uploaded.clone();
     let at = at.to_vec();
@@ -135,7 +136,8 @@ fn readers(
         let max_wait = Duration::from_millis(rng.random_range(0..1_000));
         let think = Duration::from_millis(rng.random_range(1..300));
         for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
-            let (retention, from_followers) = (plan.trim.is_some(), number % 2 == 1);
+            let retention = plan.trim.is_some();
+            let from_followers = number % 2 == 1;
             let options = ReaderOptions {
                 from: at.to_vec(),
                 keys,
@@ -173,7 +175,8 @@ fn readers(
 fn group_members(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in groups_with_members(plan) {
-        let (knobs, first) = (&plan.groups[number], members(plan, number).start);
+        let knobs = &plan.groups[number];
+        let first = members(plan, number).start;
         for member in 0..knobs.members + u32::from(knobs.rival) {
             let id = first + member;
             let options = member_options(plan, knobs, number, member, at.to_vec());
@@ -222,7 +225,9 @@ pub(super) fn near_readers(
         .collect();
     let reader = |key: Key| -> Option<(ClientId, BoxedActor)> {
         let racks = Some(Racks { own: plan.rack_of(key.0)?, brokers: brokers.clone() });
-        let (from, keys, retention) = (at.to_vec(), vec![key], plan.trim.is_some());
+        let from = at.to_vec();
+        let keys = vec![key];
+        let retention = plan.trim.is_some();
         let options = ReaderOptions {
             from,
             keys,
@@ -251,7 +256,8 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
         min_isr: i16::try_from(plan.min_isr).expect("few"),
         unclean: false,
     };
-    let (name, configs) = (sequence::TOPIC.to_owned(), topic_configs(plan, &knobs));
+    let name = sequence::TOPIC.to_owned();
+    let configs = topic_configs(plan, &knobs);
     all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
     if plan.has_canaries() {
         let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];
@@ -401,10 +407,8 @@ fn compacted_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId,
         (knobs, 1)
     };
     let clients = |partition: u32| -> [(ClientId, BoxedActor); 2] {
-        let (index, think) = (
-            partition as i32,
-            slower * Duration::from_millis(if partition == 0 { 10 } else { 50 }),
-        );
+        let index = partition as i32;
+        let think = slower * Duration::from_millis(if partition == 0 { 10 } else { 50 });
         let writer = KeyWriter::new(index, knobs, book.clone(), plan.seed);
         let reader = KeyReader::new(index, think, kept(plan, &knobs), false, book.clone());
         [

@@ -70,10 +70,8 @@ impl DirMoves {
             name: (*name).to_owned(),
             partitions: (0..PARTITIONS as i32).map(PartitionIndex).collect(),
         };
-        let (path, topics) = (
-            LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned(),
-            self.companions.iter().map(whole).collect(),
-        );
+        let path = LOG_DIRS[self.burst % LOG_DIRS.len()].to_owned();
+        let topics = self.companions.iter().map(whole).collect();
         connection.send_request(
             now,
             2,

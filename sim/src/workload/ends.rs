@@ -109,7 +109,9 @@ impl Ends {
         if answer.error_code != ErrorCode::NONE {
             return Ok(());
         }
-        let (key, epoch, end) = (in_flight.key, answer.leader_epoch, answer.offset.0);
+        let key = in_flight.key;
+        let epoch = answer.leader_epoch;
+        let end = answer.offset.0;
         if in_flight.current_epoch.0 >= 0 && in_flight.current_epoch != epoch {
             return Err(format!(
                 "{}: ListOffsets for leader epoch {} was answered in epoch {epoch}",

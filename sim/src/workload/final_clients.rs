@@ -53,7 +53,8 @@ pub(crate) fn last_readers(
 ) -> Vec<(ClientId, BoxedActor)> {
     let (think, max_wait) = (Duration::from_millis(1), Duration::from_millis(100));
     let reader = |(part, (keys, book)): (usize, (Vec<Key>, &Book))| {
-        let (retention, from_followers) = (plan.trim.is_some(), false);
+        let retention = plan.trim.is_some();
+        let from_followers = false;
         let options = ReaderOptions {
             from: at.to_vec(),
             keys,
@@ -91,7 +92,8 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
     if let Some(missing) = &book.borrow().transactions.missing {
         return format!("liveness: a minute after all faults ended, {missing}");
     }
-    let (seen, of_side) = (book.borrow().last_seen.clone(), side.borrow().last_seen.clone());
+    let seen = book.borrow().last_seen.clone();
+    let of_side = side.borrow().last_seen.clone();
     format!(
         "liveness: consumers made no progress for a minute after all faults ended {}",
         show::list(

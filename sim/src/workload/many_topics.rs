@@ -33,7 +33,9 @@ pub(crate) fn client(book: &Book, entry: u32, new: Range<u32>) -> Box<dyn Actor>
         }
         .await;
         let book = &mut *script.book().borrow_mut();
-        book.violations.extend(outcome.err().map(|what| format!("many-topics: {what}")));
+        if let Err(what) = outcome {
+            book.violations.push(format!("many-topics: {what}"));
+        }
         book.scenarios -= 1;
     }))
 }

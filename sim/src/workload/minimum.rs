@@ -53,7 +53,8 @@ impl Minimum {
         let topics = plan.topics.iter().enumerate().map(|(at, knobs)| {
             (format!("t{at}"), least(knobs)..=knobs.replication.max(least(knobs)))
         });
-        let (topics, next) = (topics.collect(), Instant::default().after(every));
+        let topics = topics.collect();
+        let next = Instant::default().after(every);
         let mut rng = rng::stream(plan.seed, "minimum in sync");
         let mut rise = |(at, fault): &(u64, Fault)| {
             let late = fault.old_metadata().filter(|late| !late.is_empty())?;

@@ -127,12 +127,14 @@ impl Task for Moves {
             return;
         }
         let (mut name, mut made) = self.topics[self.rng.random_range(0..self.topics.len())].clone();
-        let (mut partition_index, mut acts) =
-            (PartitionIndex(self.rng.random_range(0..PARTITIONS as i32)), 10);
+        let mut partition_index = PartitionIndex(self.rng.random_range(0..PARTITIONS as i32));
+        let mut acts = 10;
         if let Some((topic, index)) = self.ongoing.take() {
             made =
                 self.topics.iter().find(|(name, _)| *name == topic).map_or(made, |(_, made)| *made);
-            (name, partition_index, acts) = (topic, index, 2);
+            name = topic;
+            partition_index = index;
+            acts = 2;
         }
         match self.rng.random_range(0..acts) {
             act @ 0..=4 => {
@@ -173,7 +175,9 @@ impl Task for Moves {
                 topic.partitions.iter().map(move |partition| (&topic.name, partition))
             });
             let moving: Vec<_> = moving.collect();
-            moving.iter().for_each(|(topic, partition)| self.look(topic, partition));
+            for (topic, partition) in &moving {
+                self.look(topic, partition);
+            }
             // Reassignments that last long enough to be listed are those that a fault delays.
             self.ongoing = moving
                 .choose(&mut self.rng)

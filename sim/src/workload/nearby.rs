@@ -76,7 +76,8 @@ impl Nearby {
     pub fn on_metadata(&mut self, response: &MetadataResponse) {
         let Some((leader, epoch)) = leader_in(response, self.key) else { return };
         if epoch >= self.epoch && self.address_of(leader).is_some() {
-            (self.leader, self.epoch) = (Some(leader), epoch);
+            self.leader = Some(leader);
+            self.epoch = epoch;
         }
     }
 

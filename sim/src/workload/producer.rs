@@ -178,8 +178,8 @@ impl ProducerActor {
             if answer.error_code == ErrorCode::NONE
                 && self.doubts.random_ratio(self.options.doubts, 100)
             {
-                (answer.error_code, answer.base_offset) =
-                    (ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND, klamm_protocol::id::Offset(-1));
+                answer.error_code = ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND;
+                answer.base_offset = klamm_protocol::id::Offset(-1);
             }
         }
     }

@@ -139,7 +139,9 @@ impl ReaderActor {
         if self.options.from.len() > 1 {
             // A new or restarted leader may have a lower high watermark. Only on one connection
             // must it never decrease.
-            self.positions.values_mut().for_each(|position| position.high = 0);
+            for position in self.positions.values_mut() {
+                position.high = 0;
+            }
         } else {
             // The log start offset may decrease after a crash. A position that is still out of
             // range is reported again.
@@ -291,8 +293,10 @@ impl ReaderActor {
     }
 
     fn answered(&mut self, now: Now, response: FetchResponse) {
-        let (mut polled, mut ends) = (Polled::new(), BTreeMap::new());
-        let (mut has_error, mut preferred) = (false, None);
+        let mut polled = Polled::new();
+        let mut ends = BTreeMap::new();
+        let mut has_error = false;
+        let mut preferred = None;
         for topic in response.responses {
             for partition in topic.partitions {
                 let Some(key) = self.key_of(&topic.topic, partition.partition_index) else {
@@ -349,8 +353,8 @@ impl ReaderActor {
                     self.lost.remove(&key);
                     continue;
                 }
-                let (from, start) =
-                    (std::mem::replace(&mut position.next, answer.offset.0), answer.offset.0);
+                let from = std::mem::replace(&mut position.next, answer.offset.0);
+                let start = answer.offset.0;
                 if start < from || !self.book.borrow().may_be_deleted(key, start - 1) {
                     self.violation(format!(
                         "{}: offset {from} was reported out of range, but the log starts at \
@@ -479,7 +483,8 @@ impl ReaderActor {
         if self.options.until_end && self.nearby.is_none() {
             self.book.borrow_mut().gone.begins(key, start);
         }
-        (position.high, position.start) = (high, start);
+        position.high = high;
+        position.start = start;
         let book = self.book.borrow();
         let reached = book.reached.get(&key).map_or(0, |offset| offset.0 + 1);
         position.ended = book.draining && position.next >= high.max(reached);
@@ -557,7 +562,8 @@ impl ReaderActor {
             .iter()
             .find(|batch| self.epoch().0 >= 0 && batch.header().leader_epoch > self.epoch());
         if let Some(batch) = newer {
-            let (named, epoch) = (self.epoch(), batch.header().leader_epoch);
+            let named = self.epoch();
+            let epoch = batch.header().leader_epoch;
             self.violation(format!(
                 "{}: a fetch in leader epoch {named} returned a batch of epoch {epoch}",
                 partition_name(key)

@@ -49,8 +49,8 @@ impl Session {
             let topic = if version >= 13 { (String::new(), id) } else { (name, Uuid::ZERO) };
             Position { topic, index, offset: Offset::ZERO, bounds: Default::default(), sent: None }
         };
-        let (max_bytes, isolation_level) =
-            (LIMITS[rng.random_range(0..LIMITS.len())], rng.random::<bool>().into());
+        let max_bytes = LIMITS[rng.random_range(0..LIMITS.len())];
+        let isolation_level = rng.random::<bool>().into();
         let next = FetchRequest {
             session_epoch: 0,
             max_wait_ms: 100,

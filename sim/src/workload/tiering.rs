@@ -77,7 +77,8 @@ pub(super) fn clients(
         positions: SortedMap::new(),
     };
     let operator = knobs.enabled_at.map(|time| -> BoxedActor {
-        let (configs, next) = (plan.tiering_configs(), Instant(time));
+        let configs = plan.tiering_configs();
+        let next = Instant(time);
         Box::new(TaskClient::new(
             at.to_vec(),
             Enabler {
@@ -140,8 +141,6 @@ impl Task for Enabler {
     }
 
     fn on_response(&mut self, _: Now, _: &mut Connection, _: &Response) {}
-
-    fn on_request_lost(&mut self) {}
 }
 
 /// Reads several partitions at once from random uploaded offsets, often with small limits.
@@ -159,7 +158,8 @@ impl Task for OldRecords {
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(Duration::from_millis(self.rng.random_range(10..400)));
-        let (uploaded, rng) = (self.book.borrow().uploaded.lock().clone(), &mut self.rng);
+        let uploaded = self.book.borrow().uploaded.lock().clone();
+        let rng = &mut self.rng;
         let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
         let mut topics: Vec<FetchTopic> = Vec::new();
         for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| *end > Offset::ZERO)
@@ -183,7 +183,8 @@ impl Task for OldRecords {
                 }),
             }
         }
-        let (max_bytes, isolation_level) = (limit(rng), rng.random_ratio(2, 3).into());
+        let max_bytes = limit(rng);
+        let isolation_level = rng.random_ratio(2, 3).into();
         let request = FetchRequest {
             replica_id: BrokerId(-1),
             max_wait_ms: 200,
@@ -210,14 +211,14 @@ impl Task for OldRecords {
             let (batches, _) = Batch::readable(
                 &data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default(),
             );
-            let next = batches.last().map(|last| last.header().next_offset());
-            self.positions.extend(next.map(|next| ((topic.clone(), data.partition_index), next)));
+            if let Some(last) = batches.last() {
+                self.positions
+                    .insert((topic.clone(), data.partition_index), last.header().next_offset());
+            }
             has_error |= !data.error_code.is_none();
         }
         if has_error && self.rng.random_ratio(1, 6) {
             connection.try_next_node(now);
         }
     }
-
-    fn on_request_lost(&mut self) {}
 }

@@ -50,10 +50,11 @@ pub(super) struct Visitor {
 
 impl Visitor {
     pub(super) fn new(plan: &Plan, book: Book) -> Self {
-        let (shared_topic, deletes) =
-            (plan.shared_topic(), plan.trim.is_some_and(|trim| trim.every.is_some()));
-        let (rng, topics, offsets) =
-            (rng::stream(plan.seed, "visitor"), SortedMap::new(), SortedMap::new());
+        let shared_topic = plan.shared_topic();
+        let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
+        let rng = rng::stream(plan.seed, "visitor");
+        let topics = SortedMap::new();
+        let offsets = SortedMap::new();
         Self {
             book,
             rng,
@@ -75,10 +76,8 @@ impl Visitor {
         let mut topics = Vec::new();
         for name in self.topics.keys().cloned().collect::<Vec<_>>() {
             let partitions = indexes().map(|partition_index| {
-                let (recent, old) = (
-                    now.wall.0 - self.rng.random_range(0..1_000),
-                    now.wall.0 - self.rng.random_range(0..30_000),
-                );
+                let recent = now.wall.0 - self.rng.random_range(0..1_000);
+                let old = now.wall.0 - self.rng.random_range(0..30_000);
                 let timestamp =
                     self.pick(&[-2, -1, if version >= 7 { -3 } else { 0 }, recent, old]);
                 ListOffsetsPartition {
@@ -103,9 +102,10 @@ impl Visitor {
     }
 
     fn fetch(&mut self) -> (i16, Request) {
-        let (version, mut topics) = (self.rng.random_range(4..=18), Vec::<FetchTopic>::new());
-        let (partition_max_bytes, max_bytes) =
-            (self.pick(&[1, 500, 3_000]), self.pick(&[1, 2_000, 20_000]));
+        let version = self.rng.random_range(4..=18);
+        let mut topics = Vec::<FetchTopic>::new();
+        let partition_max_bytes = self.pick(&[1, 500, 3_000]);
+        let max_bytes = self.pick(&[1, 2_000, 20_000]);
         for (name, id) in &self.topics {
             let wanted = |partition| {
                 let fetch_offset = *self.offsets.get(&(name.clone(), partition))?;
@@ -239,10 +239,10 @@ impl Task for Visitor {
                 .iter()
                 .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
             {
-                self.offsets.extend(
-                    (result.offset.0 >= 0)
-                        .then(|| ((topic.name.clone(), result.partition_index), result.offset)),
-                );
+                if result.offset.0 >= 0 {
+                    self.offsets
+                        .insert((topic.name.clone(), result.partition_index), result.offset);
+                }
             }
         }
         self.remaining -= 1;

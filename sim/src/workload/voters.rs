@@ -390,7 +390,8 @@ impl Task for Voters {
         if self.book.borrow().calm_from.is_some() {
             let alone_from = *self.alone_from.get_or_insert_with(|| {
                 // Another operator may have changed the voters since they were described.
-                (self.seen, self.again) = (None, None);
+                self.seen = None;
+                self.again = None;
                 now.at.after(QUIET)
             });
             self.next = alone_from.max(now.at.after(STEP));
@@ -426,12 +427,15 @@ impl Task for Voters {
         }
         // Request the next change immediately. The last one may not be committed yet, if the
         // operator did not wait for that.
-        if let Some((voters, leader)) =
-            self.before.take().filter(|_| code.is_none() && self.rng.random_ratio(2, 3))
+        if let Some((voters, leader)) = self.before.take()
+            && code.is_none()
+            && self.rng.random_ratio(2, 3)
         {
-            (self.seen, self.next) = (Some((applied(&voters, &in_flight), leader)), now.at);
+            self.seen = Some((applied(&voters, &in_flight), leader));
+            self.next = now.at;
         } else if self.rng.random_ratio(1, 6) {
-            (self.again, self.next) = (Some(in_flight), now.at);
+            self.again = Some(in_flight);
+            self.next = now.at;
         }
     }
 

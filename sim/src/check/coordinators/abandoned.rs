@@ -46,7 +46,8 @@ impl Abandoned {
         consumer_session_ms: i64,
     ) {
         for (key, offset, value) in replay.records() {
-            let (key, value) = (key.clone(), Some(value.clone()));
+            let key = key.clone();
+            let value = Some(value.clone());
             let lease = if topic == OFFSETS_TOPIC {
                 membership(key.clone(), value, consumer_session_ms)
             } else {

@@ -108,8 +108,8 @@ impl Fencing {
             std::mem::take(&mut self.answered)
         {
             let Operation { id, producer, kind } = &operation;
-            let (history, is_fresh) =
-                (transactions.history(id), epoch.is_some() && epoch == epoch_of(id));
+            let history = transactions.history(id);
+            let is_fresh = epoch.is_some() && epoch == epoch_of(id);
             // A deposed coordinator responds from an earlier state, in which the id may not have
             // existed.
             let states = &history[if is_fresh { since } else { 0 }..];

@@ -105,10 +105,9 @@ impl Oracle {
             return;
         };
         for (id, replay) in replays.iter().filter(|(id, _)| !unclean.contains(id)) {
-            self.image
-                .topic_by_id(id.topic)
-                .into_iter()
-                .for_each(|topic| abandoned.add((&topic.name, *id), replay, session_ms));
+            if let Some(topic) = self.image.topic_by_id(id.topic) {
+                abandoned.add((&topic.name, *id), replay, session_ms);
+            }
         }
     }
 
@@ -116,7 +115,9 @@ impl Oracle {
     pub(crate) fn on_idle(&mut self) {
         self.health().on_idle();
         let now_ms = self.now_ms();
-        self.coordinators.iter_mut().for_each(|it| it.abandoned.restart_timeouts(now_ms));
+        if let Some(it) = &mut self.coordinators {
+            it.abandoned.restart_timeouts(now_ms);
+        }
     }
 
     /// Checks, on the idle cluster, that what those clients left behind has expired in time.
@@ -158,7 +159,10 @@ impl Oracle {
     /// The offset at which the committed records end, if the node has them all. A deposed leader
     /// may not.
     fn committed_on(&self, node: u32, id: PartitionId) -> Option<Offset> {
-        let truth = self.truths.get(&id).filter(|_| !self.may_lose(self.image(), id))?;
+        if self.may_lose(self.image(), id) {
+            return None;
+        }
+        let truth = self.truths.get(&id)?;
         truth.is_known_to(self.nodes.get(&node)?.replicas.get(&id)?).ok().map(|()| truth.high)
     }
 }
@@ -262,11 +266,9 @@ impl Coordinators {
                 elapsed_ms.max(wall_ms) >= i64::from(state.value.transaction_timeout_ms) * 9 / 10;
             let process = self.process(node);
             process.fencing.on_append(&id, &state, is_overdue)?;
-            process.completed.extend(matches!(state.status, Status::Complete { .. }).then_some((
-                home,
-                batch.header().base_offset,
-                id,
-            )));
+            if matches!(state.status, Status::Complete { .. }) {
+                process.completed.push((home, batch.header().base_offset, id));
+            }
         }
         Ok(())
     }
@@ -278,7 +280,8 @@ impl Coordinators {
         partition: &Partition,
         committed: impl Iterator<Item = &'a Batch>,
     ) {
-        let (process, is_coordinated) = (self.process(node), is_coordinated(partition));
+        let process = self.process(node);
+        let is_coordinated = is_coordinated(partition);
         if is_coordinated && partition.leader().is_some() {
             process.changed.insert(partition.id);
         }
@@ -293,10 +296,12 @@ impl Coordinators {
         let topic = &*partition.topic;
         if is_coordinated(partition) {
             let replay = self.replays.entry(partition.id).or_default();
-            let deleted = replay.apply(batch).into_iter().filter(|_| topic == OFFSETS_TOPIC);
-            deleted
-                .filter_map(|key| replay.deleted_group(key))
-                .for_each(|group| self.deletions.add(group));
+            let deleted = replay.apply(batch);
+            if topic == OFFSETS_TOPIC {
+                for group in deleted.into_iter().filter_map(|key| replay.deleted_group(key)) {
+                    self.deletions.add(group);
+                }
+            }
         }
         if self.has_lost_transactions {
             return Ok(());
@@ -349,8 +354,8 @@ impl Coordinators {
                 .map_err(|what| format!("{}: {what}", partition.folder()))?;
         }
         let process = self.processes.entry(node).or_default();
-        let (changed, completed) =
-            (std::mem::take(&mut process.changed), std::mem::take(&mut process.completed));
+        let changed = std::mem::take(&mut process.changed);
+        let completed = std::mem::take(&mut process.completed);
         if !self.has_lost_transactions {
             process.fencing.judge(&self.transactions, |id| {
                 oracle.undisputed_epoch(self.transactions.home(id)?)
@@ -377,7 +382,8 @@ impl Coordinators {
         view: View<'_>,
         partition: &Partition,
     ) -> Verdict {
-        let (id, process) = (partition.id, self.processes.entry(node).or_default());
+        let id = partition.id;
+        let process = self.processes.entry(node).or_default();
         let (Some(leader), Some(high)) = (partition.leader(), oracle.committed_on(node, id)) else {
             return Ok(());
         };
@@ -396,11 +402,9 @@ impl Coordinators {
         };
         process.compared.insert(id, position);
         let mut replay = std::borrow::Cow::Borrowed(&*self.replays.entry(id).or_default());
-        replica
-            .content
-            .range(high..)
-            .filter_map(|(_, held)| held.batch.as_ref())
-            .for_each(|batch| drop(replay.to_mut().apply(batch)));
+        for batch in replica.content.range(high..).filter_map(|(_, held)| held.batch.as_ref()) {
+            replay.to_mut().apply(batch);
+        }
         replay.compare(&partition.topic, state)
     }
 }

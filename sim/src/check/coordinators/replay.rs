@@ -26,10 +26,11 @@ impl Replay {
         if let Some(marker) = Marker::of(batch) {
             let ended: Vec<_> =
                 self.0.extract_if(.., |(_, producer), _| *producer == marker.producer).collect();
-            ended
-                .into_iter()
-                .filter(|_| marker.is_commit)
-                .for_each(|((key, _), (offset, value))| self.set(key, offset, Some(value)));
+            if marker.is_commit {
+                for ((key, _), (offset, value)) in ended {
+                    self.set(key, offset, Some(value));
+                }
+            }
             return deleted;
         }
         for record in records_of(batch) {
@@ -40,7 +41,9 @@ impl Replay {
                     (record.offset, value.unwrap_or_default()),
                 );
             } else {
-                deleted.extend(value.is_none().then(|| key.clone()));
+                if value.is_none() {
+                    deleted.push(key.clone());
+                }
                 self.set(key, record.offset, value);
             }
         }
@@ -52,7 +55,9 @@ impl Replay {
     fn set(&mut self, key: Bytes, offset: Offset, value: Option<Bytes>) {
         let of_key = (key.clone(), ProducerId::NONE)..=(key.clone(), ProducerId(i64::MAX));
         self.0.extract_if(of_key, |_, (earlier, _)| *earlier < offset).for_each(drop);
-        self.0.extend(value.map(|value| ((key, ProducerId::NONE), (offset, value))));
+        if let Some(value) = value {
+            self.0.insert((key, ProducerId::NONE), (offset, value));
+        }
     }
 
     /// The key, offset and value of each record that has taken effect.

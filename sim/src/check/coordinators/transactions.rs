@@ -80,8 +80,8 @@ impl State {
 
     fn may_follow(&self, before: &Self) -> bool {
         use Status::{Complete, Dead, Empty, Ongoing, Prepare};
-        let (is_same, is_bumped) =
-            (self.producer() == before.producer(), self.succeeds(before.producer()));
+        let is_same = self.producer() == before.producer();
+        let is_bumped = self.succeeds(before.producer());
         let is_rotated =
             before.value.producer_epoch.0 >= i16::MAX - 1 && self.value.producer_epoch.0 == 0;
         let continues = before.partitions().all(|partition| self.includes(partition))
@@ -136,8 +136,8 @@ impl Transactions {
 
     /// A record of `__transaction_state` is committed.
     pub(super) fn on_state(&mut self, home: PartitionId, id: &str, state: State) -> Verdict {
-        let (states, unknown) =
-            (&mut self.ids.entry(id.to_owned()).or_insert((home, Vec::new())).1, State::of(None));
+        let states = &mut self.ids.entry(id.to_owned()).or_insert((home, Vec::new())).1;
+        let unknown = State::of(None);
         let before = states.last().unwrap_or(&unknown);
         if !state.may_follow(before) {
             return Err(format!(
@@ -156,7 +156,8 @@ impl Transactions {
         partition: PartitionId,
         batch: &Batch,
     ) -> Verdict {
-        let (header, marker) = (batch.header(), Marker::of(batch));
+        let header = batch.header();
+        let marker = Marker::of(batch);
         let producer = (header.producer_id, header.producer_epoch);
         let was_open =
             self.markers.insert((partition, producer.0), marker.map(|marker| marker.epoch))
@@ -183,8 +184,9 @@ impl Transactions {
         let what = marker.map_or("transactional batch", |marker| {
             if marker.is_commit { "commit marker" } else { "abort marker" }
         });
-        let (offset, epoch, state) =
-            (header.base_offset, producer.1.0, klamm_explore::show::or_none(history.last()));
+        let offset = header.base_offset;
+        let epoch = producer.1.0;
+        let state = klamm_explore::show::or_none(history.last());
         Err(format!(
             "the {what} at offset {offset}, of epoch {epoch}, does not belong to its \
              coordinator's transaction [{state}]"

@@ -43,9 +43,13 @@ pub(in crate::check) struct Run {
 impl Run {
     pub(in crate::check) fn new(plan: &Plan, operations: Operations) -> Self {
         let mut health = Health::default();
-        plan.nodes().for_each(|node| health.set_serving(0, node, false));
-        let (bounds, voters, plan, applied) =
-            (plan.bounds(), plan.first_voters(), plan.clone(), SortedMap::new());
+        for node in plan.nodes() {
+            health.set_serving(0, node, false);
+        }
+        let bounds = plan.bounds();
+        let voters = plan.first_voters();
+        let plan = plan.clone();
+        let applied = SortedMap::new();
         Self {
             health,
             controller: None,
@@ -75,7 +79,8 @@ impl Run {
 
     /// Returns the previous leadership if this node has just been elected.
     pub(super) fn on_view(&mut self, node: u32, view: View<'_>) -> Option<Leadership> {
-        let (now, is_serving) = (self.now, view.is_serving() || node <= self.plan.controllers);
+        let now = self.now;
+        let is_serving = view.is_serving() || node <= self.plan.controllers;
         self.health.set_serving(now, node, is_serving && !view.is_on_its_way_down());
         self.applied.insert(node, view.applied());
         let epoch = view
@@ -88,7 +93,8 @@ impl Run {
                 .map(|voter| node_of(voter.id))
         };
         if !voters().eq(self.voters.iter().copied()) {
-            (self.voters, self.voters_changed) = (voters().collect(), now);
+            self.voters = voters().collect();
+            self.voters_changed = now;
         }
         if let Some(known) = self.controller.as_mut().filter(|known| known.epoch == epoch) {
             known.last_seen = now;

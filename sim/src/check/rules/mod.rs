@@ -116,11 +116,9 @@ impl Rules {
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
         for (name, rule) in &mut self.rules {
-            self.found.extend(
-                call(rule.as_mut(), Facts::new(&self.run, image))
-                    .err()
-                    .map(|what| format!("{name}: {what}")),
-            );
+            if let Err(what) = call(rule.as_mut(), Facts::new(&self.run, image)) {
+                self.found.push(format!("{name}: {what}"));
+            }
         }
     }
 
@@ -169,7 +167,8 @@ impl Rules {
         if !is_replica_fetch(request)
             && !matches!(request, Request::Produce(produce) if produce.acks == 0)
         {
-            let (now, correlation) = (self.run.now, header.correlation);
+            let now = self.run.now;
+            let correlation = header.correlation;
             let exchange = Exchange {
                 node,
                 correlation,
@@ -190,7 +189,9 @@ impl Rules {
     ) {
         let Some(queue) = self.waiting.get_mut(&(node, conn)) else { return };
         let exchange = queue.pop_front_if(|exchange| exchange.correlation == correlation);
-        queue.front_mut().into_iter().for_each(|next| next.first_since = self.run.now);
+        if let Some(next) = queue.front_mut() {
+            next.first_since = self.run.now;
+        }
         if queue.is_empty() {
             self.on_closed(node, conn);
         }
@@ -202,7 +203,9 @@ impl Rules {
                 &exchange,
                 response,
             );
-            self.found.extend(verdict.err().map(|what| format!("refusals: {what}")));
+            if let Err(what) = verdict {
+                self.found.push(format!("refusals: {what}"));
+            }
         }
     }
 

@@ -56,7 +56,9 @@ impl Rule for Progress {
         self.canaries.retain(|name, _| all.contains_key(name));
         for (name, operations) in all.iter_mut() {
             for operation in operations.iter() {
-                operation.partitions.iter().for_each(|partition| self.watch(facts, *partition));
+                for partition in &operation.partitions {
+                    self.watch(facts, *partition);
+                }
                 self.check(facts, name, operation).map_err(|what| format!("{name} {what}"))?;
             }
             operations.retain(|operation| operation.finished.is_none());
@@ -95,10 +97,8 @@ impl Progress {
         let clean_since = self.canaries.entry(name).or_default().clean_since;
         let is_steady =
             clean_since.is_some_and(|since| self.is_undisturbed(facts, operation, since));
-        let (canary, took) = (
-            self.canaries.get_mut(name).expect("it was just inserted"),
-            Duration::from_nanos(ended - operation.started),
-        );
+        let canary = self.canaries.get_mut(name).expect("it was just inserted");
+        let took = Duration::from_nanos(ended - operation.started);
         canary.is_hopeless = !is_possible(facts, operation);
         if is_steady {
             if let Some(why) = &operation.failure {
@@ -163,10 +163,8 @@ impl Progress {
 }
 
 fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdict {
-    let (others, outage) = (
-        facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node)),
-        facts.health.outage(),
-    );
+    let others = facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node));
+    let outage = facts.health.outage();
     let since = operation
         .started
         .max(facts.health.affected_until(others))

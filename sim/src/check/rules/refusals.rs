@@ -90,7 +90,9 @@ impl Refusals {
         if std::mem::replace(&mut self.applied, view.applied()) != self.applied {
             self.last_metadata_change = now;
             let removed = self.replicas.iter_mut().filter(|(id, _)| view.partition(**id).is_none());
-            removed.for_each(|(_, states)| record(states, now, State::default()));
+            for (_, states) in removed {
+                record(states, now, State::default());
+            }
         }
         if std::mem::replace(&mut self.is_disk_unwritable, view.has_unwritable_dir())
             || self.is_disk_unwritable
@@ -190,8 +192,9 @@ impl Refusals {
             // It may have been created or deleted meanwhile.
             Some(_) | None => self.last_metadata_change >= exchange.arrived,
         };
-        let (node, api, name) =
-            (exchange.node, exchange.request.api(), topic.map_or(name, |it| &it.name));
+        let node = exchange.node;
+        let api = exchange.request.api();
+        let name = topic.map_or(name, |it| &it.name);
         if has_cause {
             Ok(())
         } else {

@@ -46,7 +46,8 @@ impl Rule for Timeouts {
             }
         };
         self.has_acted = has_acted;
-        let (took, cause) = (facts.since(began), outage.describe());
+        let took = facts.since(began);
+        let cause = outage.describe();
         if has_acted && took < *expected.start() {
             return Err(format!(
                 "{what} was early after {cause} [{took:?}, expected {expected:?}]"

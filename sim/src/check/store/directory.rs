@@ -97,10 +97,9 @@ impl Directory {
                 let starts = (&*path == STARTS_FILE)
                     .then(|| checkpoint::decode(&String::from_utf8_lossy(bytes)));
                 for (folder, start) in starts.flatten().unwrap_or_default() {
-                    self.logs
-                        .get_mut(folder.as_str())
-                        .into_iter()
-                        .for_each(|log| log.release_below(start));
+                    if let Some(log) = self.logs.get_mut(folder.as_str()) {
+                        log.release_below(start);
+                    }
                 }
             }
             StoreOp::Remove { .. } => self.files.allow(&path, at, None),

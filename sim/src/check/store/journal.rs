@@ -98,7 +98,8 @@ impl File {
         let frame = synced
             .get(range.clone())
             .filter(|frame| is_next && visible.get(range) == Some(frame))?;
-        (self.position, self.generation) = (self.position + frame.len(), Some(generation));
+        self.position = self.position + frame.len();
+        self.generation = Some(generation);
         let mut body = Bytes::copy_from_slice(&frame[HEADER_BYTES..]);
         while let Some((folder, place, data)) = next_entry(&mut body) {
             self.entries.entry(folder).or_default().insert(place, data);

@@ -104,9 +104,13 @@ impl Log {
     fn reset(&mut self, at: u64, end: Offset) {
         let end = self.resetting.map_or(end, |earlier| earlier.min(end));
         self.segments.retain(|_, segment| segment.end() > self.start);
-        self.segments.values_mut().for_each(|segment| segment.truncate(end));
-        (self.start, self.reset_at, self.resetting, self.accepted) =
-            (self.start.min(end), at, Some(end), None);
+        for segment in self.segments.values_mut() {
+            segment.truncate(end);
+        }
+        self.start = self.start.min(end);
+        self.reset_at = at;
+        self.resetting = Some(end);
+        self.accepted = None;
     }
 
     pub(super) fn release_below(&mut self, start: Offset) {
@@ -219,8 +223,9 @@ impl Log {
                 .collect();
             derived::check_recovered(recovered, &batches)?;
         }
-        (self.start, self.resetting, self.history.synced) =
-            (self.start.max(recovered.start), None, Offset::ZERO);
+        self.start = self.start.max(recovered.start);
+        self.resetting = None;
+        self.history.synced = Offset::ZERO;
         self.promise(evidence, recovered.end)
     }
 
@@ -306,7 +311,9 @@ impl Log {
             return Ok(());
         };
         let swap_end = kind.strip_suffix(".swap").and_then(|end| end.parse().ok());
-        if let Some(end) = swap_end.filter(|_| change == Change::Replaced) {
+        if let Some(end) = swap_end
+            && change == Change::Replaced
+        {
             return self.on_swap(evidence, name, base..Offset(end));
         }
         let from = if let Change::Overwritten(from) = change { from } else { 0 };

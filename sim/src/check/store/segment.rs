@@ -96,13 +96,16 @@ impl Segment {
     }
 
     pub(super) fn append(&mut self, batches: Vec<Batch>) {
-        batches.into_iter().for_each(|batch| self.batches.push((self.bytes(), batch)));
+        for batch in batches {
+            self.batches.push((self.bytes(), batch));
+        }
     }
 
     pub(super) fn truncate(&mut self, end: Offset) {
         let count = self.count_below(end);
         self.batches.truncate(count);
-        (self.promised, self.flushed) = (self.promised.min(count), self.flushed.min(count));
+        self.promised = self.promised.min(count);
+        self.flushed = self.flushed.min(count);
     }
 
     /// From now on, the batches below `end` must survive. The name of a swap need not be durable,

@@ -73,7 +73,8 @@ impl Sessions {
         for ((name, index), cached) in &mut session.partitions {
             let records = cached.take_records();
             let (batches, rest) = Batch::readable(&records);
-            (bytes, count) = (bytes + records.len(), count + batches.len());
+            bytes = bytes + records.len();
+            count = count + batches.len();
             let Some(id) = by.partition(&cached.topic.0, cached.topic.1, *index) else { continue };
             let Some(result) = &cached.result else {
                 return Err(format!("{name}-{index}: a fetch response omits a new partition"));
@@ -133,10 +134,10 @@ fn check_without_session(
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
     {
-        let Some(id) = by
-            .partition(&topic.topic, topic.topic_id, result.partition_index)
-            .filter(|_| result.error_code.is_none())
-        else {
+        if !result.error_code.is_none() {
+            continue;
+        }
+        let Some(id) = by.partition(&topic.topic, topic.topic_id, result.partition_index) else {
             continue;
         };
         let name = by.name(&topic.topic, topic.topic_id);
@@ -175,9 +176,9 @@ impl Session {
     ) -> Verdict {
         let key = |name: &str, id, index| (by.name(name, id).to_owned(), index);
         for topic in &request.forgotten_topics_data {
-            topic.partitions.iter().for_each(|index| {
-                drop(self.partitions.remove(&key(&topic.topic, topic.topic_id, *index)))
-            });
+            for index in &topic.partitions {
+                self.partitions.remove(&key(&topic.topic, topic.topic_id, *index));
+            }
         }
         for (topic, wanted) in request
             .topics
@@ -188,9 +189,11 @@ impl Session {
                 .partitions
                 .entry(key(&topic.topic, topic.topic_id, wanted.partition))
                 .or_default();
-            (cached.topic, cached.wanted) = ((topic.topic.clone(), topic.topic_id), wanted.clone());
+            cached.topic = (topic.topic.clone(), topic.topic_id);
+            cached.wanted = wanted.clone();
         }
-        (self.epoch, self.peak) = (request.session_epoch, self.peak.max(self.partitions.len()));
+        self.epoch = request.session_epoch;
+        self.peak = self.peak.max(self.partitions.len());
         for (topic, result) in response
             .responses
             .iter()
@@ -241,8 +244,9 @@ impl Read<'_> {
     }
 
     fn check(&self, logs: &Logs, asked: Moment, by: &impl Answerer) -> Verdict {
-        let (log, starts, from) =
-            (logs.of(self.id), logs.starts(by.node(), self.id, asked), self.wanted.fetch_offset);
+        let log = logs.of(self.id);
+        let starts = logs.starts(by.node(), self.id, asked);
+        let from = self.wanted.fetch_offset;
         // KIP-207: a new leader's watermark may be behind until it has committed something itself.
         let known = log
             .as_of(asked)

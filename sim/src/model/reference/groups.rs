@@ -111,8 +111,8 @@ impl Groups {
     /// A transaction's record takes effect with its marker, unless a later record with the same key
     /// already has.
     pub(super) fn commit(&mut self, now: Moment, home: PartitionId, batch: &Batch) -> Verdict {
-        let (header, mut payloads) =
-            (batch.header(), records_of(batch).into_iter().map(|record| record.payload));
+        let header = batch.header();
+        let mut payloads = records_of(batch).into_iter().map(|record| record.payload);
         if let Some(marker) = Marker::of(batch) {
             while let Some(at) = self
                 .pending
@@ -240,10 +240,8 @@ impl Groups {
             for sent in topic.partitions.iter().filter(|sent| {
                 accepted.clone().any(|it| it.partition_index == sent.partition_index)
             }) {
-                let (key, offset) = (
-                    (by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index),
-                    sent.committed_offset,
-                );
+                let key = (by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index);
+                let offset = sent.committed_offset;
                 if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
                     return Err(format!(
                         "group {}: the commit of offset {offset} for {}-{} was acknowledged but \
@@ -268,9 +266,9 @@ impl Groups {
             let known = self.pending.iter().filter(|pending| {
                 request.require_stable && pending.since < asked && by.leads(pending.home).is_some()
             });
-            known
-                .filter(|pending| pending.is_offset_of(name, topic, index))
-                .for_each(|pending| pending.is_ignored.store(true, Ordering::Relaxed));
+            for pending in known.filter(|pending| pending.is_offset_of(name, topic, index)) {
+                pending.is_ignored.store(true, Ordering::Relaxed);
+            }
             let (group, oldest) = self.of(name, asked, by);
             let was = group
                 .offsets

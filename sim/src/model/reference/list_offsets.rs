@@ -21,7 +21,10 @@ pub(super) fn listed(
     response: &ListOffsetsResponse,
     by: &impl Answerer,
 ) -> Verdict {
-    for topic in request.topics.iter().filter(|_| request.replica_id.0 == -1) {
+    if request.replica_id.0 != -1 {
+        return Ok(());
+    }
+    for topic in &request.topics {
         // Denied topics come last in a response.
         let results =
             response.topics.iter().filter(|it| it.name == topic.name).flat_map(|it| &it.partitions);
@@ -61,7 +64,8 @@ struct Lookup<'a> {
 
 impl Lookup<'_> {
     fn check(&self, time: Timestamp, result: &ListOffsetsPartitionResponse) -> Verdict {
-        let (found, kept) = (result.offset, *self.starts.end());
+        let found = result.offset;
+        let kept = *self.starts.end();
         self.log.ends(if time.0 == LATEST { self.known } else { Offset::UNKNOWN }, found)?;
         let better = match (time.0, found == Offset::UNKNOWN) {
             (EARLIEST, _) => (!self.starts.contains(&found)).then_some(kept),
@@ -86,7 +90,8 @@ impl Lookup<'_> {
     }
 
     fn check_record(&self, time: Timestamp, result: &ListOffsetsPartitionResponse) -> Verdict {
-        let (found, start) = (result.offset, *self.starts.start());
+        let found = result.offset;
+        let start = *self.starts.start();
         if found < start {
             return Err(format!(
                 "ListOffsets by time returned the deleted offset {found} [the log starts at \

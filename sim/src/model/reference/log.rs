@@ -128,7 +128,8 @@ impl Logs {
     }
 
     pub(super) fn append(&mut self, now: Moment, id: PartitionId, batch: &Batch) -> Verdict {
-        let (log, header) = (self.of(id), batch.header());
+        let log = self.of(id);
+        let header = batch.header();
         if header.base_offset != log.end()
             || log.last().is_some_and(|last| last.leader_epoch > header.leader_epoch)
         {
@@ -152,14 +153,15 @@ impl Logs {
         response: &ProduceResponse,
         by: &impl Answerer,
     ) -> Verdict {
-        for (topic, answers) in
-            request.topic_data.iter().zip(&response.responses).filter(|_| request.acks == -1)
-        {
+        if request.acks != -1 {
+            return Ok(());
+        }
+        for (topic, answers) in request.topic_data.iter().zip(&response.responses) {
             for (sent, answer) in topic.partition_data.iter().zip(&answers.partition_responses) {
-                let Some(id) = by
-                    .partition(&topic.name, topic.topic_id, sent.index)
-                    .filter(|_| answer.error_code.is_none())
-                else {
+                if !answer.error_code.is_none() {
+                    continue;
+                }
+                let Some(id) = by.partition(&topic.name, topic.topic_id, sent.index) else {
                     continue;
                 };
                 let there = self

@@ -124,7 +124,9 @@ impl Reference {
         response: &Response,
         by: &impl Answerer,
     ) -> Verdict {
-        let (logs, groups, asked) = (&self.logs, &self.groups, *asked);
+        let logs = &self.logs;
+        let groups = &self.groups;
+        let asked = *asked;
         match (request, response) {
             (Request::Produce(request), Response::Produce(response)) => {
                 logs.produced(request, response, by)

@@ -50,9 +50,9 @@ fn sent(batches: &[(i64, &'static str)]) -> Option<klamm_protocol::wire::Records
 /// A log of `a`, `b` and `c`.
 fn abc() -> Reference {
     let mut model = Reference::default();
-    (0..)
-        .zip(["a", "b", "c"])
-        .for_each(|(at, key)| model.commit(ID, Owner::Clients, &batch(at, key, None)).unwrap());
+    for (at, key) in (0..).zip(["a", "b", "c"]) {
+        model.commit(ID, Owner::Clients, &batch(at, key, None)).unwrap();
+    }
     model
 }
 

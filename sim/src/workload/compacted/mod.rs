@@ -86,7 +86,8 @@ impl GuaranteedRetention {
 impl Ledger {
     /// Records a batch that is sent until it is acknowledged.
     pub fn begin(&mut self, batch: Vec<Written>) {
-        (self.open, self.open_at) = (batch, None);
+        self.open = batch;
+        self.open_at = None;
     }
 
     /// Records that the batch was acknowledged at offset `base`, with log start offset `start`.
@@ -218,8 +219,9 @@ mod tests {
     #[test]
     fn the_last_record_of_each_key_must_be_seen() {
         let ledger = ledger();
-        let (one, two, gone) =
-            ((0, written(1, 1, false)), (1, written(2, 2, false)), (2, written(3, 1, true)));
+        let one = (0, written(1, 1, false));
+        let two = (1, written(2, 2, false));
+        let gone = (2, written(3, 1, true));
         ledger.check_round(&round(&[two, gone]), 3, 1_000, KEPT).unwrap();
         ledger.check_round(&round(&[one, two]), 2, 1_000, KEPT).unwrap();
         ledger.check_round(&round(&[gone]), 3, 1_000, KEPT).unwrap_err();

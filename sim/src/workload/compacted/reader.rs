@@ -162,7 +162,8 @@ impl Task for Reader {
         if !self.book.borrow().topics_made {
             return;
         }
-        let (partition, name) = (PartitionIndex(self.partition), TOPIC.to_owned());
+        let partition = PartitionIndex(self.partition);
+        let name = TOPIC.to_owned();
         let Some(position) = self.position else {
             let partitions = vec![ListOffsetsPartition {
                 partition_index: partition,
@@ -233,6 +234,4 @@ impl Task for Reader {
             Err(what) => self.violation(&what),
         }
     }
-
-    fn on_request_lost(&mut self) {}
 }

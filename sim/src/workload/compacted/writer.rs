@@ -62,8 +62,8 @@ impl Writer {
         let mut batch = Vec::new();
         for _ in 0..self.rng.random_range(1..5) {
             self.number += 1;
-            let (key, is_tombstone) =
-                (self.rng.random_range(0..self.knobs.keys), self.rng.random_ratio(1, 4));
+            let key = self.rng.random_range(0..self.knobs.keys);
+            let is_tombstone = self.rng.random_ratio(1, 4);
             batch.push(Written { number: self.number, key, is_tombstone, at: now.wall.0 });
             let value = (!is_tombstone).then(|| vec![b'.'; self.rng.random_range(0..100)].into());
             let number = Header {
@@ -113,8 +113,9 @@ impl Writer {
             }
             _ => Ok(()),
         };
-        book.violations
-            .extend(verdict.err().map(|what| format!("{TOPIC}-{}: {what}", self.partition)));
+        if let Err(what) = verdict {
+            book.violations.push(format!("{TOPIC}-{}: {what}", self.partition));
+        }
     }
 }
 
@@ -178,6 +179,4 @@ impl Task for Writer {
             );
         }
     }
-
-    fn on_request_lost(&mut self) {}
 }

@@ -112,17 +112,17 @@ impl Holdings {
     /// Records that an operator asked to remove an instance.
     pub(crate) fn on_removal_requested(&mut self, now: u64, instance: &str) {
         for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
-            (holder.rival, holder.lives.1) = (Some(now), 0);
+            holder.rival = Some(now);
+            holder.lives.1 = 0;
         }
     }
 
     /// Records that `node` is not the coordinator. If it becomes the coordinator again, another one
     /// may have removed its members in the meantime.
     pub fn resigned(&mut self, node: &str) {
-        self.holders
-            .values_mut()
-            .filter(|holder| holder.lives.0 == node)
-            .for_each(|holder| holder.lives.1 = 0);
+        for holder in self.holders.values_mut().filter(|holder| holder.lives.0 == node) {
+            holder.lives.1 = 0;
+        }
     }
 
     /// Records a heartbeat. Partitions that its list of owned partitions omits are revoked.
@@ -133,7 +133,8 @@ impl Holdings {
         for (_, holder) in
             self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder))
         {
-            (holder.rival, holder.lives.1) = (Some(heartbeat.sent), 0);
+            holder.rival = Some(heartbeat.sent);
+            holder.lives.1 = 0;
         }
         let holder = self.holders.entry(heartbeat.process).or_default();
         holder.owner.clone_from(&heartbeat.owner);
@@ -211,7 +212,9 @@ impl Holdings {
             // With a classic member involved, a static member's successor replaces it immediately
             // (KIP-345).
             let before = before.filter(|_| !heartbeat.is_classic || holder.owner != *owner);
-            if let Some(before) = before.filter(|_| holder.must_be_in(node, now)) {
+            if let Some(before) = before
+                && holder.must_be_in(node, now)
+            {
                 let has =
                     format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
                 return Err(format!(
@@ -293,7 +296,9 @@ impl Holdings {
     /// name.
     pub(super) fn forget_assignments(&mut self) {
         self.given.clear();
-        self.holders.values_mut().for_each(|holder| holder.holds.clear());
+        for holder in self.holders.values_mut() {
+            holder.holds.clear();
+        }
     }
 
     /// Resets the state after the group was deleted.
@@ -315,7 +320,8 @@ mod tests {
     }
 
     fn heartbeat(process: u64, epoch: i32, owned: &[i32], sent: u64) -> Heartbeat {
-        let (owner, owned) = (format!("m{process}"), Some(parts(owned)));
+        let owner = format!("m{process}");
+        let owned = Some(parts(owned));
         Heartbeat {
             process,
             owner,

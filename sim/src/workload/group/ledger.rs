@@ -140,7 +140,9 @@ impl Ledger {
         self.claims.clear();
         self.holders.clear();
         self.newest = 0;
-        self.holdings.iter_mut().for_each(Holdings::forget_assignments);
+        if let Some(holdings) = &mut self.holdings {
+            holdings.forget_assignments();
+        }
     }
 
     /// Records the members' owned partitions that the leader of a cooperative generation received,
@@ -393,7 +395,9 @@ impl Ledger {
     /// Records that a member has processed these records.
     pub fn process(&mut self, part: &TopicPartition, offsets: impl IntoIterator<Item = i64>) {
         let spans = self.processed.entry(part.clone()).or_default();
-        offsets.into_iter().for_each(|offset| spans.add(offset));
+        for offset in offsets {
+            spans.add(offset);
+        }
     }
 
     /// The first offset in `wanted` that no member has processed.

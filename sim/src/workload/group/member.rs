@@ -212,20 +212,10 @@ impl MemberActor {
             return;
         };
         let mut book = self.book.borrow_mut();
-        if std::mem::take(&mut self.is_polling) {
-            book.recorder.complete(
-                now.at.0,
-                self.process,
-                Completion::info("the consumer crashed"),
-            );
-        } else {
+        if !std::mem::take(&mut self.is_polling) {
             book.recorder.invoke(now.at.0, self.process, Action::Crash);
-            book.recorder.complete(
-                now.at.0,
-                self.process,
-                Completion::info("the consumer crashed"),
-            );
         }
+        book.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
         if let Some(holdings) =
             book.groups.get_mut(&self.options.group.id).and_then(|ledger| ledger.holdings.as_mut())
         {
@@ -236,7 +226,8 @@ impl MemberActor {
 
     fn close(&mut self, now: Now) {
         let Life::Running(running) = &mut self.life else { return };
-        (running.closing, running.busy) = (true, None);
+        running.closing = true;
+        running.busy = None;
         self.end_poll(now, Polled::new());
         self.command(now, Command::Close);
     }
@@ -268,7 +259,8 @@ impl MemberActor {
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
                 Effect::Send { conn, call, version, mut request, answered } => {
-                    let (conn, call) = (outer(self.lives, conn), CallId(self.lives << 32 | call.0));
+                    let conn = outer(self.lives, conn);
+                    let call = CallId(self.lives << 32 | call.0);
                     if self.options.claims_old {
                         running.old_claims.rewrite(&mut request);
                     }
@@ -474,8 +466,9 @@ impl MemberActor {
         }
         // In the consumer protocol, a static member's subscription takes effect immediately.
         let is_classic = matches!(&self.life, Life::Running(running) if running.is_classic);
-        if let Some(instance) =
-            self.options.group.instance.clone().filter(|_| is_partial && is_classic)
+        if let Some(instance) = self.options.group.instance.clone()
+            && is_partial
+            && is_classic
         {
             self.book
                 .borrow_mut()
@@ -503,11 +496,9 @@ impl MemberActor {
             }
             Life::Running(running) if running.closing => self.input(now, Input::Tick),
             Life::Running(running) => {
-                let (mood, commits, busy) = (
-                    running.mood <= now.at,
-                    running.commits <= now.at,
-                    running.busy.is_some_and(|at| at <= now.at),
-                );
+                let mood = running.mood <= now.at;
+                let commits = running.commits <= now.at;
+                let busy = running.busy.is_some_and(|at| at <= now.at);
                 if commits {
                     running.commits = now.at.after(LAST_COMMITS);
                 }
@@ -518,10 +509,9 @@ impl MemberActor {
                 let duplicate = running.duplicate.take_if(|duplicate| duplicate.at <= now.at);
                 if duplicate.is_some() {
                     self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        ledger
-                            .holdings
-                            .iter_mut()
-                            .for_each(|holdings| holdings.sent_again(now.at.0, self.tap.process()));
+                        if let Some(holdings) = &mut ledger.holdings {
+                            holdings.sent_again(now.at.0, self.tap.process());
+                        }
                         Ok(())
                     });
                 }
@@ -581,8 +571,8 @@ impl MemberActor {
                 if call.0 >> 32 != self.lives || is_duplicate(call) {
                     return;
                 }
-                if let Some(duplicate) =
-                    running.duplicate.as_mut().filter(|_| !self.told.is_empty())
+                if let Some(duplicate) = running.duplicate.as_mut()
+                    && !self.told.is_empty()
                 {
                     duplicate.on_response(now.at, &response, &mut self.rng);
                 }

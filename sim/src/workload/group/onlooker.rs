@@ -64,7 +64,8 @@ impl Task for OffsetMonitor {
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.0..1.0)));
         self.calls += 1;
-        let (at, mut tap) = (self.rng.random_range(0..self.groups.len()), Tap::default());
+        let at = self.rng.random_range(0..self.groups.len());
+        let mut tap = Tap::default();
         let request = Request::OffsetFetch(committed(&self.groups[at], &self.keys));
         self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
             tap.on_request(now.at.0, CallId(self.calls), "", &request, ledger);

@@ -33,7 +33,9 @@ mod tests {
     #[test]
     fn runs_grow_and_join() {
         let mut spans = Spans::default();
-        [1, 3, 2, 7, 6, 6].into_iter().for_each(|offset| spans.add(offset));
+        for offset in [1, 3, 2, 7, 6, 6] {
+            spans.add(offset);
+        }
         assert_eq!(spans, Spans([(1, 4), (6, 8)].into()));
         let held: Vec<i64> = (0..10).filter(|offset| spans.holds(*offset)).collect();
         assert_eq!(held, [1, 2, 3, 6, 7]);

@@ -131,7 +131,9 @@ impl Tap {
         ledger: &mut Ledger,
     ) -> Result<(), String> {
         if let (Response::Metadata(response), Some(holdings)) = (response, &mut ledger.holdings) {
-            learned(response).for_each(|(topic, id)| holdings.learn(topic, id));
+            for (topic, id) in learned(response) {
+                holdings.learn(topic, id);
+            }
         }
         let Some((asked, deletions)) = self.asked.remove(&call) else { return Ok(()) };
         match (asked, response) {

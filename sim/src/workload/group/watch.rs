@@ -112,7 +112,8 @@ impl Watch {
         };
         self.calls += 1;
         if let Step::Committed(at) = self.step {
-            let (tap, call) = (&mut self.taps[at], CallId(self.calls));
+            let tap = &mut self.taps[at];
+            let call = CallId(self.calls);
             self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
                 tap.on_request(now.at.0, call, "", &request, ledger);
                 Ok(())
@@ -183,7 +184,8 @@ impl Watch {
                 self.set_status(at, format!("removing members returned {}", answer.error_code));
             }
             (Step::Committed(at), Response::OffsetFetch(answer)) => {
-                let (tap, call) = (&mut self.taps[at], CallId(self.calls));
+                let tap = &mut self.taps[at];
+                let call = CallId(self.calls);
                 let listen =
                     |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
                 self.book.borrow_mut().with_group(&self.groups[at], listen);
@@ -314,9 +316,9 @@ impl Watch {
                 if let Some(Ledger { changed, holdings: Some(holdings), .. }) =
                     self.book.borrow_mut().groups.get_mut(&self.groups[at])
                 {
-                    changed
-                        .iter()
-                        .for_each(|instance| holdings.on_removal_requested(now.at.0, instance));
+                    for instance in changed {
+                        holdings.on_removal_requested(now.at.0, instance);
+                    }
                 }
                 self.go_to(now, Step::Removal(at));
             }

@@ -45,10 +45,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
             &[("cleanup.policy", "compact"), ("segment.ms", "3600000"), lags[0], lags[1]],
         )
         .await?;
-    let (of_group, of_id) = (
-        cluster.coordinator(cluster.entry, 0, GROUP).await?,
-        cluster.coordinator(cluster.entry, 1, ID).await?,
-    );
+    let of_group = cluster.coordinator(cluster.entry, 0, GROUP).await?;
+    let of_id = cluster.coordinator(cluster.entry, 1, ID).await?;
     let append = async |node, topic| {
         cluster
             .produce(node, (topic, 0), -1, &batch(cluster.wall(), 8).finish(Identity::NONE))

@@ -72,7 +72,8 @@ async fn rebalance(
     leader: &mut ClassicMember,
     follower: &mut ClassicMember,
 ) -> Outcome {
-    let (other, generation) = (cluster.fork(), leader.generation + 1);
+    let other = cluster.fork();
+    let generation = leader.generation + 1;
     let rejoins = async {
         cluster
             .eventually(async || {

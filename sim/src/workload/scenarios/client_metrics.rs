@@ -81,8 +81,8 @@ async fn await_subscription(
             .await?;
         require_ok("GetTelemetrySubscriptions", response.error_code)?;
         require("the requested metrics", response.requested_metrics.join(","), metrics.join(","))?;
-        let (client_instance_id, subscription_id) =
-            (response.client_instance_id, response.subscription_id);
+        let client_instance_id = response.client_instance_id;
+        let subscription_id = response.subscription_id;
         Ok((
             connection,
             PushTelemetryRequest {

@@ -21,10 +21,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         return Ok(());
     }
     cluster.create_topic(TOPIC, 2, &[]).await?;
-    let (node, rebalance) = (cluster.coordinator(cluster.entry, 0, GROUP).await?, 4 * slack);
+    let node = cluster.coordinator(cluster.entry, 0, GROUP).await?;
+    let rebalance = 4 * slack;
     let mut first = ConsumerMember::new(GROUP, "first", TOPIC, rebalance);
-    (first.request.subscribed_topic_names, first.request.subscribed_topic_regex) =
-        (Some(Vec::new()), Some("scenario-subs.*".to_owned()));
+    first.request.subscribed_topic_names = Some(Vec::new());
+    first.request.subscribed_topic_regex = Some("scenario-subs.*".to_owned());
     first.request.server_assignor =
         Some(if cluster.plan.seed.is_multiple_of(2) { "uniform" } else { "range" }.to_owned());
     await_partitions(cluster, node, &mut first, 2).await?;

@@ -11,7 +11,8 @@ const PARTITION: (&str, i32) = ("scenario-fetch", 0);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(PARTITION.0, 1, &[]).await?;
-    let (producer, record) = (cluster.fork(), batch(cluster.wall(), 100).finish(Identity::NONE));
+    let producer = cluster.fork();
+    let record = batch(cluster.wall(), 100).finish(Identity::NONE);
     let wait = 4 * cluster.bounds.slack;
     let max_wait_ms = i32::try_from(wait.as_millis()).expect("a few seconds");
     let at = |offset| Script::fetch_request(PARTITION, Offset(offset));
@@ -34,7 +35,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 
     // The specification lets a broker decline any session. A consumer's new session never evicts
     // one that was just used.
-    let (slots, mut opened) = (cluster.plan.fetch_sessions, 0);
+    let slots = cluster.plan.fetch_sessions;
+    let mut opened = 0;
     for _ in 0..slots.map_or(1, |slots| slots + 2) {
         opened += u32::from(
             cluster.call(leader, FetchRequest { session_epoch: 0, ..at(2) }).await?.session_id != 0,

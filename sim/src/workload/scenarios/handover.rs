@@ -27,7 +27,8 @@ const LEAD_TIME: Duration = Duration::from_millis(20);
 type Acknowledged = (Offset, Bytes, &'static str);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
-    let (one, mut acknowledged) = (cluster.entry, Vec::new());
+    let one = cluster.entry;
+    let mut acknowledged = Vec::new();
     let Some(other) = cluster.plan.brokers().find(|node| *node != one) else { return Ok(()) };
     let assignments = vec![assignment(0, &[other, one])];
     cluster
@@ -116,8 +117,9 @@ async fn write(
     change: &'static str,
     producer: u32,
 ) -> Outcome<Vec<Acknowledged>> {
-    let (script, deadline, mut acknowledged) =
-        (cluster.fork(), cluster.now().after(4 * cluster.bounds.slack), Vec::new());
+    let script = cluster.fork();
+    let deadline = cluster.now().after(4 * cluster.bounds.slack);
+    let mut acknowledged = Vec::new();
     while cluster.now() < deadline {
         let value = Bytes::from(format!("{change} {producer} {}", acknowledged.len()));
         let mut batch = BatchBuilder::new(Compression::None, None);
@@ -175,8 +177,9 @@ async fn elect(cluster: &Cluster) -> Outcome {
 /// The value of each committed record.
 async fn read_all(cluster: &Cluster) -> Outcome<SortedMap<Offset, Bytes>> {
     let (leader, _) = cluster.leader(cluster.entry, PARTITION).await?;
-    let (end, mut from, mut values) =
-        (cluster.list_offset(leader, PARTITION, -1).await?, Offset::ZERO, SortedMap::new());
+    let end = cluster.list_offset(leader, PARTITION, -1).await?;
+    let mut from = Offset::ZERO;
+    let mut values = SortedMap::new();
     while from < end {
         let (data, batches) = cluster.fetch(leader, Script::fetch_request(PARTITION, from)).await?;
         require_ok("Fetch", data.error_code)?;

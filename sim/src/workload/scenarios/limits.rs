@@ -96,7 +96,9 @@ fn room(others: usize) -> usize {
 
 /// Higher limits admit a rejected producer, in the order of its batches.
 async fn raised_limits(cluster: &Cluster) -> Outcome {
-    let (partition, late, since) = ((FLOODED, 0), 2 * PRODUCERS_PER_BROKER, cluster.now());
+    let partition = (FLOODED, 0);
+    let late = 2 * PRODUCERS_PER_BROKER;
+    let since = cluster.now();
     require(
         "a write of a new producer at the limit",
         write(cluster, partition, late, 0).await?,

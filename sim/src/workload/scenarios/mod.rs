@@ -134,7 +134,8 @@ impl Scenario {
         book: &Book,
         Start { image, controller, entry, silent }: Start,
     ) -> Box<dyn Actor> {
-        let (plan, Self(name, run)) = (plan.clone(), self);
+        let plan = plan.clone();
+        let Self(name, run) = self;
         book.borrow_mut().scenarios += 1;
         Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
             let cluster = Cluster {
@@ -149,8 +150,9 @@ impl Scenario {
             };
             let outcome = run(&cluster).await;
             let book = &mut *cluster.book().borrow_mut();
-            book.violations
-                .extend(outcome.err().map(|what| format!("{}: {what}", name.replace('_', "-"))));
+            if let Err(what) = outcome {
+                book.violations.push(format!("{}: {what}", name.replace('_', "-")));
+            }
             book.scenarios -= 1;
         }))
     }

@@ -17,7 +17,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         let records = cluster.eventually(async || read_stable(cluster, topic).await).await?;
         let end = records.last().map_or(0, |(offset, _)| offset + 1);
         let mut consumer = Consumer::new(cluster.fork(), &cluster.plan, cluster.client.0, topic);
-        let (mut start, mut since) = (-1, cluster.now());
+        let mut start = -1;
+        let mut since = cluster.now();
         while start < end {
             let step = async {
                 consumer.poll(false).await?;
@@ -55,7 +56,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 /// The offset of each record below the last stable offset, and whether it is aborted.
 async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(i64, bool)>> {
     let (leader, _) = cluster.leader(cluster.entry, (topic, 0)).await?;
-    let (mut from, mut records) = (cluster.list_offset(leader, (topic, 0), -2).await?, Vec::new());
+    let mut from = cluster.list_offset(leader, (topic, 0), -2).await?;
+    let mut records = Vec::new();
     loop {
         let (data, batches) = cluster
             .fetch(

@@ -22,9 +22,9 @@ const CONFIGS: [(&str, &str); 2] =
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(TOPIC, 1, &[]).await?;
     let mut records = batch(cluster.wall(), 8);
-    (1..8).for_each(|_| {
-        records.push(cluster.wall(), &Payload { key: None, value: None, headers: Vec::new() })
-    });
+    for _ in 1..8 {
+        records.push(cluster.wall(), &Payload { key: None, value: None, headers: Vec::new() });
+    }
     cluster.produce(leader, (TOPIC, 0), -1, &records.finish(Identity::NONE)).await?;
     let topic = (TOPIC, cluster.describe_topic(leader, TOPIC).await?.topic_id);
     let [mut a, mut b] =

@@ -51,8 +51,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 async fn stale_broker(cluster: &Cluster) -> Outcome {
     let topic = cluster.image.topic(canary::TOPIC).ok_or("the canaries' topic does not exist")?;
     let (index, partition) = topic.partitions.first_key_value().expect("a topic has partitions");
-    let (node, broker_id) =
-        (cluster.controller, partition.leader.ok_or("the canaries' topic has no leader")?);
+    let node = cluster.controller;
+    let broker_id = partition.leader.ok_or("the canaries' topic has no leader")?;
 
     let broker_epoch = epoch_of(cluster, broker_id) - 1;
     let heartbeat = BrokerHeartbeatRequest {
@@ -180,7 +180,8 @@ async fn invalid_isr_changes(cluster: &Cluster, id: PartitionId, broker_id: Brok
 }
 
 async fn stale_voter(cluster: &Cluster, node: u32, epoch: LeaderEpoch) -> Outcome {
-    let (stale, rival) = (LeaderEpoch(epoch.0 - 1), BrokerId(if node == 1 { 2 } else { 1 }));
+    let stale = LeaderEpoch(epoch.0 - 1);
+    let rival = BrokerId(if node == 1 { 2 } else { 1 });
     let vote = async |cluster_id: &str, replica_epoch: LeaderEpoch, pre_vote: bool| {
         let last_offset = Offset(i64::MAX / 2);
         let data = vote::PartitionData {

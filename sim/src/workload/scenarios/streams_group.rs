@@ -118,10 +118,10 @@ fn topology(cluster: &Cluster) -> Topology {
             ..Default::default()
         }]
     };
-    let (source_topics, repartition_sink_topics) =
-        (vec![SOURCE.to_owned()], vec![REPARTITION.to_owned()]);
-    let (repartition_source_topics, state_changelog_topics) =
-        (internal(REPARTITION), internal(CHANGELOG));
+    let source_topics = vec![SOURCE.to_owned()];
+    let repartition_sink_topics = vec![REPARTITION.to_owned()];
+    let repartition_source_topics = internal(REPARTITION);
+    let state_changelog_topics = internal(CHANGELOG);
     let subtopologies = vec![
         Subtopology {
             subtopology_id: "0".to_owned(),

@@ -28,7 +28,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         times.push(cluster.now().since(since));
     }
     times.sort_unstable();
-    let (median, wait) = (times[FETCHES / 2], Duration::from_millis(WAIT_MS.into()));
+    let median = times[FETCHES / 2];
+    let wait = Duration::from_millis(WAIT_MS.into());
     if median > wait + cluster.bounds.request {
         return Err(format!("most fetches without data were late: {median:?}, expected {wait:?}"));
     }

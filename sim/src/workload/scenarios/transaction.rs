@@ -23,8 +23,8 @@ const TOPIC: &str = "scenario-transaction";
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(TOPIC, 1, &[]).await?;
-    let (node, timeout) =
-        (cluster.coordinator(cluster.entry, 1, ID).await?, 8 * cluster.bounds.slack);
+    let node = cluster.coordinator(cluster.entry, 1, ID).await?;
+    let timeout = 8 * cluster.bounds.slack;
     let mut zombie = init(cluster, node, ID, timeout).await?;
     // The error is a retriable one until the coordinator knows the topic, and the leader has
     // replaced a dead connection to it.

@@ -67,8 +67,8 @@ impl ClassicMember {
             response = script.call(node, self.request.clone()).await?;
         }
         if response.error_code.is_none() {
-            (self.request.member_id, self.generation) =
-                (response.member_id.clone(), response.generation_id);
+            self.request.member_id = response.member_id.clone();
+            self.generation = response.generation_id;
         }
         Ok(response)
     }
@@ -103,7 +103,8 @@ impl ClassicMember {
     }
 
     pub(crate) async fn heartbeat(&self, script: &Script, node: u32) -> Outcome<ErrorCode> {
-        let (group_id, member_id) = (self.request.group_id.clone(), self.id().to_owned());
+        let group_id = self.request.group_id.clone();
+        let member_id = self.id().to_owned();
         Ok(script
             .call(
                 node,

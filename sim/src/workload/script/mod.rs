@@ -206,7 +206,9 @@ impl Script {
 
 impl Drop for Script {
     fn drop(&mut self) {
-        self.connections.take().into_values().for_each(|conn| self.close(conn));
+        for conn in self.connections.take().into_values() {
+            self.close(conn);
+        }
     }
 }
 
@@ -234,7 +236,8 @@ impl Actor for ScriptActor {
     fn handle(&mut self, now: Now, input: ToClient) {
         {
             let io = &mut *self.io.borrow_mut();
-            (io.now, io.wake_at) = (now, None);
+            io.now = now;
+            io.wake_at = None;
             match input {
                 ToClient::Tick => {}
                 ToClient::Connected { conn } => {
@@ -244,8 +247,11 @@ impl Actor for ScriptActor {
                 ToClient::Answer { call, response } => drop(io.responses.insert(call, *response)),
             }
         }
-        self.main
-            .take_if(|main| main.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        if let Some(main) = &mut self.main
+            && main.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        {
+            self.main = None;
+        }
     }
 
     fn poll(&mut self) -> Option<FromClient> {
@@ -263,7 +269,9 @@ pub(crate) async fn both<A, B>(
     one: impl Future<Output = Outcome<A>>,
     other: impl Future<Output = Outcome<B>>,
 ) -> Outcome<(A, B)> {
-    let (mut one, mut other, mut results) = (Box::pin(one), Box::pin(other), (None, None));
+    let mut one = Box::pin(one);
+    let mut other = Box::pin(other);
+    let mut results = (None, None);
     poll_fn(|cx| {
         if results.0.is_none()
             && let Poll::Ready(result) = one.as_mut().poll(cx)

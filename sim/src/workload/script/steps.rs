@@ -262,7 +262,8 @@ impl Script {
         group: &str,
         configs: &[(&str, &str)],
     ) -> Outcome {
-        let (resource_type, resource_name) = (GROUP_RESOURCE, group.to_owned());
+        let resource_type = GROUP_RESOURCE;
+        let resource_name = group.to_owned();
         let resources = vec![DescribeConfigsResource {
             resource_type,
             resource_name: resource_name.clone(),

@@ -76,14 +76,10 @@ impl User {
         knobs: SecurityKnobs,
         book: Book,
     ) -> Self {
-        let (name, mut rng) = (
-            user_of(id).expect("it is one of the users"),
-            rng::stream(seed, &format!("user {id}")),
-        );
-        let (session, zero) = (
-            if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None },
-            Instant::default(),
-        );
+        let name = user_of(id).expect("it is one of the users");
+        let mut rng = rng::stream(seed, &format!("user {id}"));
+        let session = if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None };
+        let zero = Instant::default();
         let partitions = TOPICS
             .into_iter()
             .chain([knobs.shared_topic])
@@ -252,7 +248,8 @@ impl User {
         let Response::SaslAuthenticate(response) = response else { return };
         if response.error_code != ErrorCode::NONE {
             // The server closes the connection.
-            (self.session, self.next) = (Session::None, now.at.after(THINK_MAX));
+            self.session = Session::None;
+            self.next = now.at.after(THINK_MAX);
             return;
         }
         let is_honest = *is_honest;

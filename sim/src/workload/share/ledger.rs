@@ -57,8 +57,8 @@ impl Ledger {
         *self.unanswered.entry(topic).or_default() -= 1;
         for &(offset, count) in deliveries {
             let history = self.records.entry((topic, offset)).or_default();
-            (history.deliveries, history.latest) =
-                (history.deliveries.max(count), Some((node, sent.0, now)));
+            history.deliveries = history.deliveries.max(count);
+            history.latest = Some((node, sent.0, now));
             if history.confirmed.is_some_and(|(at, epoch)| at < sent.0 && epoch <= sent.1) {
                 return Err(format!(
                     "a record was delivered after its acknowledgement had been confirmed [offset \
@@ -90,9 +90,9 @@ impl Ledger {
     }
 
     pub(super) fn on_processed(&mut self, topic: &'static str, offsets: &[i64]) {
-        offsets.iter().for_each(|offset| {
-            self.records.entry((topic, *offset)).or_default().is_processed = true
-        });
+        for offset in offsets {
+            self.records.entry((topic, *offset)).or_default().is_processed = true;
+        }
     }
 
     pub(super) fn on_confirmed(&mut self, topic: &'static str, moment: Moment, offsets: &[i64]) {
@@ -102,9 +102,9 @@ impl Ledger {
     }
 
     pub(crate) fn on_compacted(&mut self, topic: &'static str, removable: &[Offset]) {
-        removable.iter().for_each(|offset| {
-            self.records.entry((topic, offset.0)).or_default().is_removable = true
-        });
+        for offset in removable {
+            self.records.entry((topic, offset.0)).or_default().is_removable = true;
+        }
     }
 
     /// Checks a record below the group's start offset.

@@ -31,8 +31,12 @@ const CONFIGS: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    if !plan.has_share_group() {
+        return Vec::new();
+    }
     let client = |id: u32| -> (ClientId, BoxedActor) {
-        let (plan, topic) = (plan.clone(), TOPICS[id as usize % TOPICS.len()]);
+        let plan = plan.clone();
+        let topic = TOPICS[id as usize % TOPICS.len()];
         (
             ClientId(id),
             Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| {
@@ -40,7 +44,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
             })),
         )
     };
-    (FIRST_CLIENT..FIRST_CLIENT + 4).filter(|_| plan.has_share_group()).map(client).collect()
+    (FIRST_CLIENT..FIRST_CLIENT + 4).map(client).collect()
 }
 
 async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
@@ -88,8 +92,8 @@ pub(crate) struct Consumer {
 
 impl Consumer {
     pub(crate) fn new(script: Script, plan: &Plan, id: u32, topic: &'static str) -> Self {
-        let (brokers, rng) =
-            (plan.brokers().collect(), rng::stream(plan.seed, &format!("share consumer {id}")));
+        let brokers = plan.brokers().collect();
+        let rng = rng::stream(plan.seed, &format!("share consumer {id}"));
         Self {
             script,
             id,
@@ -133,7 +137,8 @@ impl Consumer {
         );
         report(book, verdict);
 
-        let (received, earlier) = (script.now(), locks.len());
+        let received = script.now();
+        let earlier = locks.len();
         let mut acks = Vec::new();
         for (offset, _) in fetched? {
             match choose_ack(rng, is_erratic) {
@@ -179,8 +184,8 @@ impl Consumer {
 
     /// Returns a node that reports itself as the partition's leader and has the group's configs.
     async fn find_leader(&mut self) -> Outcome<(u32, LeaderEpoch)> {
-        let (script, source) =
-            (&self.script, self.brokers[self.rng.random_range(0..self.brokers.len())]);
+        let script = &self.script;
+        let source = self.brokers[self.rng.random_range(0..self.brokers.len())];
         let member = match &mut self.member {
             Some(member) => member,
             none => {

@@ -149,15 +149,20 @@ impl StreamsMember {
         };
         let book = &mut *self.script.book().borrow_mut();
         let verdict = book.streams.claim(self.script.now(), (self.group, self.name.clone()), claim);
-        book.violations.extend(verdict.err().map(|what| format!("streams group: {what}")));
+        if let Err(what) = verdict {
+            book.violations.push(format!("streams group: {what}"));
+        }
     }
 
     /// Stops its tasks, and leaves. The next heartbeat joins with another id.
     pub(crate) async fn leave(&mut self, coordinator: u32) -> Outcome {
-        (self.assigned, self.running, self.epoch, self.lease_until) =
-            (SortedSet::new(), SortedSet::new(), -1, None);
+        self.assigned = SortedSet::new();
+        self.running = SortedSet::new();
+        self.epoch = -1;
+        self.lease_until = None;
         let request = self.request();
-        (self.incarnation, self.epoch) = (self.incarnation + 1, 0);
+        self.incarnation = self.incarnation + 1;
+        self.epoch = 0;
         self.report();
         require_ok(
             "StreamsGroupHeartbeat",

@@ -24,6 +24,9 @@ const PROCESSES: [&str; 4] = ["a", "a", "b", "c"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
+    if !plan.has_streams_group() {
+        return Vec::new();
+    }
     let client = |(id, process): (u32, &'static str)| -> (ClientId, BoxedActor) {
         let plan = plan.clone();
         (
@@ -33,7 +36,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
             })),
         )
     };
-    (FIRST_CLIENT..).zip(PROCESSES).filter(|_| plan.has_streams_group()).map(client).collect()
+    (FIRST_CLIENT..).zip(PROCESSES).map(client).collect()
 }
 
 /// Each topic has a subtopology of its name. Two are stateful, with their source as changelog.
@@ -51,13 +54,12 @@ fn topology() -> Topology {
 }
 
 async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
-    let (brokers, rng) = (
-        plan.brokers().collect::<Vec<_>>(),
-        &mut rng::stream(plan.seed, &format!("streams member {id}")),
-    );
+    let brokers = plan.brokers().collect::<Vec<_>>();
+    let rng = &mut rng::stream(plan.seed, &format!("streams member {id}"));
     let mut member =
         StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology());
-    let (mut coordinator, mut has_reset) = (None, id != FIRST_CLIENT);
+    let mut coordinator = None;
+    let mut has_reset = id != FIRST_CLIENT;
     // The others wait for the first member, which sets an offset as a tool would. That puts an
     // offset before the group in its log.
     while !script.book().borrow().draining {

@@ -12,7 +12,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
-    let (book, brokers) = (setting.book.clone(), plan.brokers().collect::<Vec<_>>());
+    let book = setting.book.clone();
+    let brokers = plan.brokers().collect::<Vec<_>>();
     let main = move |script: Script| async move {
         for (number, source) in
             brokers.into_iter().cycle().enumerate().take_while(|_| !setting.is_draining())

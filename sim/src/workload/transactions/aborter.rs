@@ -39,8 +39,10 @@ pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
         .iter()
         .filter(|(_, fault)| matches!(fault, Fault::DelayMessage { .. }))
         .map(|(at, _)| Instant(*at));
-    let (delays, brokers) = (delays.collect(), plan.brokers().collect());
-    let (book, rng) = (setting.book.clone(), rng::stream(setting.seed, "transactional aborter"));
+    let delays = delays.collect();
+    let brokers = plan.brokers().collect();
+    let book = setting.book.clone();
+    let rng = rng::stream(setting.seed, "transactional aborter");
     let main = move |script| {
         Aborter { script, setting, rng, delays, producer: NEW_INSTANCE, is_epoch_unused: false }
             .run(brokers)
@@ -60,10 +62,11 @@ struct Aborter {
 
 impl Aborter {
     async fn run(mut self, brokers: Vec<u32>) {
-        let (batches, mut source) = (self.script.fork(), 0);
+        let batches = self.script.fork();
+        let mut source = 0;
         while !self.setting.is_draining() {
-            let (has_topics, rest) =
-                (self.setting.book.borrow().topics_made, self.setting.book.borrow().rest);
+            let has_topics = self.setting.book.borrow().topics_made;
+            let rest = self.setting.book.borrow().rest;
             if has_topics && self.transact(&batches, brokers[source % brokers.len()]).await.is_err()
             {
                 source += 1;

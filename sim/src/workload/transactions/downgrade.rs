@@ -14,7 +14,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const SAFE_DOWNGRADE: i8 = 2;
 
 pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
-    let (book, brokers) = (setting.book.clone(), plan.brokers().collect::<Vec<_>>());
+    let book = setting.book.clone();
+    let brokers = plan.brokers().collect::<Vec<_>>();
     let update = FeatureUpdateKey {
         feature: TRANSACTION_FEATURE.to_owned(),
         upgrade_type: SAFE_DOWNGRADE,

@@ -171,8 +171,8 @@ impl Ledger {
 
     /// A key that no reader has seen may be in any partition.
     fn may_be_deleted(&self, key: u32) -> bool {
-        let (partition, highest) =
-            (self.partitions.get(&key), self.keyed.get(&key).copied().unwrap_or(0));
+        let partition = self.partitions.get(&key);
+        let highest = self.keyed.get(&key).copied().unwrap_or(0);
         self.deleted_below
             .iter()
             .any(|(index, below)| partition.is_none_or(|it| it == index) && highest < *below)
@@ -228,7 +228,8 @@ mod tests {
         };
         assert!(read(Fate::Open).unwrap_err().starts_with("uncommitted read"));
         assert!(read(Fate::Aborted).unwrap_err().starts_with("aborted read"));
-        let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
+        let mut ledger = ledger(Fate::Committing);
+        let mut reading = Reading::default();
         ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 0, "0.1").unwrap();
         assert!(
             ledger
@@ -241,7 +242,8 @@ mod tests {
 
     #[test]
     fn one_visible_record_requires_the_whole_transaction_and_its_output() {
-        let (mut ledger, mut reading) = (ledger(Fate::Committing), Reading::default());
+        let mut ledger = ledger(Fate::Committing);
+        let mut reading = Reading::default();
         assert_eq!(ledger.missing(&reading, false), None);
         for (topic, text) in [(INPUT, "0.0"), (INPUT, "0.1"), (OUTPUT, "0.0"), (OUTPUT, "0.1")] {
             ledger.on_read(&mut reading, (topic, PartitionIndex(0)), 0, text).unwrap();

@@ -76,8 +76,9 @@ impl Setting {
     /// Applies `act` to the ledger, and records its error as a violation.
     fn check(&self, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
         let book = &mut *self.book.borrow_mut();
-        book.violations
-            .extend(act(&mut book.transactions).err().map(|what| format!("transactions: {what}")));
+        if let Err(what) = act(&mut book.transactions) {
+            book.violations.push(format!("transactions: {what}"));
+        }
     }
 
     fn spawn<F: Future<Output = ()> + 'static>(
@@ -87,12 +88,10 @@ impl Setting {
         at: &[Address],
         main: fn(Process, Self) -> F,
     ) -> Box<dyn Actor> {
-        let (name, seed, percent, gate) = (
-            format!("{role} {}", self.number),
-            self.seed,
-            self.knobs.duplicates,
-            topics_made(&self.book),
-        );
+        let name = format!("{role} {}", self.number);
+        let seed = self.seed;
+        let percent = self.knobs.duplicates;
+        let gate = topics_made(&self.book);
         let process = Supervisor::new(
             &name,
             Box::new(move |it| Box::pin(main(it, self.clone()))),

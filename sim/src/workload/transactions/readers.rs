@@ -31,8 +31,8 @@ struct Reader {
 impl Reader {
     fn new(it: &Process, setting: &Setting, rng: &mut Rng) -> Self {
         let mut consumer = it.consumer_with(|config| {
-            (config.isolation, config.rack) =
-                (Isolation::ReadCommitted, setting.rack.clone().unwrap_or_default());
+            config.isolation = Isolation::ReadCommitted;
+            config.rack = setting.rack.clone().unwrap_or_default();
             config.common.request_timeout = Duration::from_secs(3);
             config.common.metadata_max_age = Duration::from_secs(5);
             config.partition_max_bytes = if rng.random() { 1 << 20 } else { 600 };
@@ -52,8 +52,8 @@ impl Reader {
             if !std::mem::replace(&mut self.is_polling, true) {
                 self.consumer.tell(Command::Poll { max_records: 500 });
             }
-            let (mut event, mut timeout) =
-                (pin!(self.consumer.event()), pin!(it.sleep(until.saturating_sub(it.elapsed()))));
+            let mut event = pin!(self.consumer.event());
+            let mut timeout = pin!(it.sleep(until.saturating_sub(it.elapsed())));
             let event = poll_fn(|cx| {
                 if timeout.as_mut().poll(cx).is_ready() {
                     Poll::Ready(None)
@@ -103,7 +103,8 @@ pub(super) async fn read_along(it: Process, setting: Setting) {
 
 pub(super) async fn read_all(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "last reader");
-    let (mut reader, mut complete_since) = (Reader::new(&it, &setting, rng), it.elapsed());
+    let mut reader = Reader::new(&it, &setting, rng);
+    let mut complete_since = it.elapsed();
     while it.elapsed() < complete_since + LINGER {
         let count = reader.read(&it, &setting, it.elapsed() + Duration::from_millis(500)).await;
         if count.is_none() {
@@ -126,10 +127,8 @@ pub(super) async fn watch_offsets(it: Process, setting: Setting) {
     let rng = &mut setting.rng(&it, "offset watcher");
     while !setting.is_draining() {
         let mut consumer = it.consumer_with(|config| {
-            (config.isolation, config.group) = (
-                Isolation::ReadCommitted,
-                Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) }),
-            );
+            config.isolation = Isolation::ReadCommitted;
+            config.group = Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) });
         });
         consumer.tell(Command::Assign {
             parts: (0..PARTITIONS as i32).map(|index| TopicPartition::new(INPUT, index)).collect(),

@@ -28,12 +28,11 @@ struct Instance {
 
 impl Instance {
     async fn start(it: &Process, setting: &Setting, rng: &mut Rng, role: &str) -> Option<Self> {
-        let (id, started) = (
-            format!("{role}-{}", setting.number % 2),
-            setting.book.borrow_mut().transactions.tick(),
-        );
+        let id = format!("{role}-{}", setting.number % 2);
+        let started = setting.book.borrow_mut().transactions.tick();
         let mut producer = it.transactional_producer_with(&id, |config| {
-            (config.transaction_timeout, config.allows_v2) = (setting.knobs.timeout, rng.random());
+            config.transaction_timeout = setting.knobs.timeout;
+            config.allows_v2 = rng.random();
             config.producer.common.request_timeout =
                 Duration::from_millis(if rng.random() { 1_000 } else { 3_000 });
             config.producer.delivery_timeout = Duration::from_secs(10);
@@ -135,8 +134,8 @@ pub(super) async fn process(it: Process, setting: Setting) {
             } else {
                 Protocol::Classic
             };
-            let (session_timeout, heartbeat_interval) =
-                (Duration::from_secs(2), Duration::from_millis(400));
+            let session_timeout = Duration::from_secs(2);
+            let heartbeat_interval = Duration::from_millis(400);
             let max_poll_interval = Duration::from_secs(3);
             config.group = Some(GroupConfig {
                 protocol,
@@ -146,8 +145,8 @@ pub(super) async fn process(it: Process, setting: Setting) {
                 auto_commit: None,
                 ..GroupConfig::new(GROUP)
             });
-            (config.isolation, config.common.request_timeout) =
-                (Isolation::ReadCommitted, Duration::from_secs(3));
+            config.isolation = Isolation::ReadCommitted;
+            config.common.request_timeout = Duration::from_secs(3);
         });
         consumer.subscribe(&[INPUT]);
         while copy(&it, &setting, rng, &mut instance, &mut consumer).await {}
@@ -166,10 +165,9 @@ async fn copy(
 ) -> bool {
     let Ok(records) = consumer.poll().await else { return false };
     let Some(offsets) = consumer.offsets() else { return false };
-    records
-        .iter()
-        .map(crate::world::process::Received::text)
-        .for_each(|text| instance.producer.send(OUTPUT, Some(&text), &text));
+    for text in records.iter().map(crate::world::process::Received::text) {
+        instance.producer.send(OUTPUT, Some(&text), &text);
+    }
     if !setting.is_draining() {
         // A pause may outlast its membership, and make it a zombie.
         let most = if rng.random_ratio(1, 30) {

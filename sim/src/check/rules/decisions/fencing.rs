@@ -67,10 +67,8 @@ impl Fencing {
         if let Record::RegisterBroker(it) = record
             && it.broker_id != step.view.id()
         {
-            let (heard, penalty) = (
-                Since::exactly(step.now),
-                self.0.get(&it.broker_id).and_then(|session| session.penalty),
-            );
+            let heard = Since::exactly(step.now);
+            let penalty = self.0.get(&it.broker_id).and_then(|session| session.penalty);
             let session = Session {
                 epoch: it.broker_epoch,
                 is_fenced: it.fenced,
@@ -92,7 +90,8 @@ impl Fencing {
 
 impl Session {
     fn on_change(&mut self, step: Step<'_>, change: &BrokerRegistrationChangeRecord) -> Verdict {
-        let (id, silence) = (change.broker_id, step.now.since(self.heard.earliest));
+        let id = change.broker_id;
+        let silence = step.now.since(self.heard.earliest);
         let has_asked = heartbeats(step, id, self.epoch)
             .any(|it| it.want_fence || it.want_shut_down || self.is_stopping);
         self.is_fenced = if change.fenced == 0 { self.is_fenced } else { change.fenced > 0 };

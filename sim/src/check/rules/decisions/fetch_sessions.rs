@@ -47,20 +47,21 @@ impl FetchSessions {
             if error.is_none() && !step.view.is_serving() {
                 self.held.push((*conn, fetch.clone()));
             } else {
-                self.update(*conn, fetch)
-                    .iter()
-                    .for_each(|(id, position)| visit(&fetch.replica_state, *id, position));
+                for (id, position) in self.update(*conn, fetch) {
+                    visit(&fetch.replica_state, *id, position);
+                }
             }
         }
         for (conn, _, session) in &events.fetch_responses {
-            self.sessions.extend(
-                self.opening
-                    .remove(conn)
-                    .filter(|_| *session != 0)
-                    .map(|positions| (*session, positions)),
-            );
+            if let Some(positions) = self.opening.remove(conn)
+                && *session != 0
+            {
+                self.sessions.insert(*session, positions);
+            }
         }
-        events.closed.iter().for_each(|conn| drop(self.opening.remove(conn)));
+        for conn in &events.closed {
+            self.opening.remove(conn);
+        }
     }
 
     fn update(&mut self, conn: ConnId, fetch: &FetchRequest) -> &Positions {

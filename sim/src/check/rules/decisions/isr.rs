@@ -99,13 +99,18 @@ impl Isrs {
     }
 
     fn track(&mut self, step: Step<'_>, partition: &Partition) {
-        let (id, now) = (partition.id, step.now);
+        let id = partition.id;
+        let now = step.now;
         let Some((leader, _)) = leading(partition) else {
-            return self.led.get_mut(&id).into_iter().for_each(|led| led.end = None);
+            if let Some(led) = self.led.get_mut(&id) {
+                led.end = None;
+            }
+            return;
         };
         if self.led.get(&id).is_none_or(|led| led.epoch != leader.epoch) {
-            let (epoch, epoch_start, followers) =
-                (leader.epoch, leader.epoch_start, SortedMap::new());
+            let epoch = leader.epoch;
+            let epoch_start = leader.epoch_start;
+            let followers = SortedMap::new();
             self.led.insert(
                 id,
                 Leadership {
@@ -186,7 +191,8 @@ impl Leadership {
         sender: &ReplicaState,
         position: &FetchPartition,
     ) -> Verdict {
-        let (id, offset) = (sender.replica_id, position.fetch_offset);
+        let id = sender.replica_id;
+        let offset = position.fetch_offset;
         let Some(((leader, isr), follower)) = leading(partition).zip(self.followers.get_mut(&id))
         else {
             return Ok(());
@@ -200,7 +206,8 @@ impl Leadership {
         if is_replaced || !continues_log(leader, position) {
             return Ok(());
         }
-        let (end, is_member) = (leader.log.written(), isr.confirmed().contains(&id));
+        let end = leader.log.written();
+        let is_member = isr.confirmed().contains(&id);
         // The leader may be unable to verify a log of which it has deleted every record.
         let is_binding =
             is_member || offset > leader.log.start() || position.log_start_offset >= offset;
@@ -267,12 +274,13 @@ impl Leadership {
 
     fn remember(&mut self, now: Instant, leader: &Leader, isr: &Isr) {
         if (self.state.0, self.state.1.as_ref()) != (isr.partition_epoch(), isr.proposed()) {
-            (self.state, self.changed) = ((isr.partition_epoch(), isr.proposed().cloned()), now);
+            self.state = (isr.partition_epoch(), isr.proposed().cloned());
+            self.changed = now;
         }
         self.end = Some(leader.log.written());
-        self.followers
-            .values_mut()
-            .for_each(|follower| follower.compare(now, leader.log.written()));
+        for follower in self.followers.values_mut() {
+            follower.compare(now, leader.log.written());
+        }
     }
 
     /// A leader looks for lagging followers twice per lag time. The fetch of an idle partition
@@ -315,8 +323,11 @@ impl Follower {
     }
 
     fn compare(&mut self, now: Instant, end: Offset) {
-        self.behind =
-            self.behind.or(Some(now)).filter(|_| self.last.is_none_or(|fetch| fetch.offset < end));
+        if self.last.is_none_or(|fetch| fetch.offset < end) {
+            self.behind.get_or_insert(now);
+        } else {
+            self.behind = None;
+        }
     }
 }
 
@@ -327,8 +338,9 @@ fn leading(partition: &Partition) -> Option<(&Leader, &Isr)> {
 /// Whether the position is of this leader epoch, within the log, and not diverging. Any other says
 /// nothing about the follower.
 fn continues_log(leader: &Leader, position: &FetchPartition) -> bool {
-    let (log, offset, last_epoch) =
-        (&leader.log, position.fetch_offset, position.last_fetched_epoch);
+    let log = &leader.log;
+    let offset = position.fetch_offset;
+    let last_epoch = position.last_fetched_epoch;
     let agrees = |(epoch, end)| epoch >= last_epoch && end >= offset;
     position.current_leader_epoch == leader.epoch
         && (log.start()..=log.end()).contains(&offset)

@@ -111,9 +111,11 @@ impl Decisions {
         } else if let Input::Closed { conn } = input {
             self.on_closed(*conn);
         } else if let Input::Answer { call, outcome, .. } = input {
-            self.events.refused.extend(
-                self.probes.remove(call).filter(|_| matches!(outcome, Err(Unreachable::Refused))),
-            );
+            if let Some(broker) = self.probes.remove(call)
+                && matches!(outcome, Err(Unreachable::Refused))
+            {
+                self.events.refused.push(broker);
+            }
         }
     }
 

@@ -28,7 +28,8 @@ impl Resignation {
     }
 
     pub(super) fn check(&mut self, step: Step<'_>) -> Verdict {
-        let (view, led) = (step.view, std::mem::replace(&mut self.epoch, step.view.quorum_led()));
+        let view = step.view;
+        let led = std::mem::replace(&mut self.epoch, step.view.quorum_led());
         let Some(voters) = led.or(self.epoch).and_then(|_| view.quorum_voters()) else {
             return Ok(());
         };
