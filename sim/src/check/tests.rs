@@ -386,7 +386,7 @@ fn whom_a_leader_proposes_in_a_former_life_does_not_count() {
         let record =
             RegisterBrokerRecord { broker_id: other, broker_epoch: epoch, ..Default::default() };
         image.replay(&Record::RegisterBroker(record)).unwrap();
-        super::names_former_life(&image, &isr, other)
+        super::state::names_former_life(&image, &isr, other)
     };
     assert!(!names_former_life(10));
     assert!(names_former_life(20));

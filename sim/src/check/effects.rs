@@ -1,0 +1,272 @@
+//! Passes the inputs, effects and store operations of a node to the checks, and keeps the
+//! model of its replicas up to date.
+
+use super::replica::{Kind, Replica};
+use super::{ELECTION_FILE, Oracle, Seen, claims, clients, copies, corruption, epochs, handover};
+use crate::world::disk::Disk;
+use klamm_core::broker::io::Halt;
+use klamm_core::broker::{Effect, Input, View};
+use klamm_explore::show;
+use klamm_log::partition::Partition;
+use klamm_log::store::op::StoreOp;
+use klamm_metadata::quorum::Election;
+use klamm_protocol::id::{LogId, Offset, Ticket};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::{Request, Response};
+
+impl Oracle {
+    /// A node is about to get an input.
+    pub(crate) fn input(&mut self, node: u32, input: &Input) {
+        if let Input::Request { conn, header, body, .. } = input {
+            self.access.on_request(node, *conn, header);
+            self.features.on_request((node, &self.image), header.version, body);
+            if let Some(rules) = &mut self.rules {
+                rules.on_request(node, *conn, header, body);
+            }
+        }
+        if let Some(rules) = &mut self.rules {
+            rules.on_input(node, input);
+        }
+        self.check_coordinators(node, |it, oracle| {
+            it.on_input(oracle, node, input);
+            Ok(())
+        });
+        if let Input::Request { body: Request::DeleteRecords(request), .. } = input {
+            self.on_delete_records(node, request);
+        }
+        if let Input::Closed { conn } = input {
+            if let Some(rules) = &mut self.rules {
+                rules.on_closed(node, *conn);
+            }
+        }
+        if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
+            self.producer_ids.on_request((node, *conn, header.correlation), request);
+        }
+    }
+
+    /// A node emits an effect.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all effects, those that say something of what must hold across nodes"
+    )]
+    pub(crate) fn on_effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
+        self.enter(node, life, view);
+        if let Effect::Reply { conn, correlation, body, .. } = effect {
+            self.access.on_response((node, *conn, *correlation), life, view, body);
+            if let Some(rules) = &mut self.rules {
+                rules.on_response((node, *conn, *correlation), view, &self.image, body);
+            }
+        }
+        if let Some(rules) = &mut self.rules {
+            rules.on_effect(node, view, effect);
+        }
+        self.features.on_effect(view, effect);
+        self.check_coordinators(node, |it, oracle| it.on_effect(oracle, node, view, effect));
+        if let Effect::Halt { .. } = effect {
+            self.on_exit(node);
+        }
+        match effect {
+            Effect::Close { conn, .. } => {
+                if let Some(rules) = &mut self.rules {
+                    rules.on_closed(node, *conn);
+                }
+            }
+            Effect::Note { text, .. } => {
+                self.see_note(node, text);
+                self.see_replacement_on_full_disk(node, view, text);
+                self.keeps_producers &=
+                    !text.contains("opening the log without producer snapshots");
+                self.see_kept_log(node, view, text);
+            }
+            Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
+            Effect::Reply { body: Response::Fetch(fetch), .. } => {
+                for verdict in clients::fetched(view, fetch) {
+                    self.judge(node, verdict);
+                }
+            }
+            Effect::Reply { body: Response::FetchSnapshot(response), .. } => {
+                self.see_producers_sent(view, response)
+            }
+            Effect::Reply { body: Response::DeleteRecords(response), .. } => {
+                self.on_records_deleted(node, view, response)
+            }
+            Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
+                let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
+                self.judge(node, verdict);
+            }
+            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
+                self.judge(node, claims::assigns(view, told))
+            }
+            Effect::Call { body: Request::Fetch(fetch), .. } => {
+                self.judge(node, handover::check_fetch(fetch))
+            }
+            Effect::Call { body: Request::WriteTxnMarkers(request), .. } => {
+                self.see_markers(node, view, request)
+            }
+            Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
+                self.seen(node).stopped =
+                    view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
+            }
+            Effect::Reply { conn, correlation, body: Response::InitProducerId(given), .. } => {
+                let verdict = self.producer_ids.on_response((node, *conn, *correlation), given);
+                self.judge(node, verdict);
+            }
+            _ => {}
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "of all operations, those that change what a log holds"
+    )]
+    fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
+        self.stores.on_issued(node, ticket, op);
+        self.see_replacement(node, view, op);
+        let verdict = self.see_discard(node, view, op);
+        self.judge(node, verdict);
+        let seen = self.seen(node);
+        match op {
+            StoreOp::Create { log, .. } => seen.on_create(view, ticket, *log),
+            StoreOp::Append { log, batches, .. } => {
+                if let Some(partition) = view.by_log(*log) {
+                    self.on_append(node, view, partition, batches);
+                }
+            }
+            StoreOp::Clean { log, until, terms, peers_cleaned, .. } => {
+                let verdict =
+                    self.see_cleaning(node, view, (ticket, *log), (*until, *peers_cleaned), terms);
+                self.judge(node, verdict);
+            }
+            StoreOp::Truncate { log, to } => {
+                if let Some(replica) =
+                    view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id))
+                {
+                    replica.cut(*to);
+                }
+            }
+            StoreOp::Restart { log, at } => seen.on_restart(view, ticket, *log, *at),
+            StoreOp::Delete { log, .. } => seen.on_delete(view, ticket, *log),
+            StoreOp::Save { name, bytes, .. } if name == ELECTION_FILE => {
+                if let Ok(election) = Election::decode(&String::from_utf8_lossy(bytes)) {
+                    seen.saving.insert(ticket, election);
+                }
+            }
+            StoreOp::Save { dir, name, .. } => {
+                seen.last_saves.on_issued(view, ticket, *dir, name);
+                if let Some(snapshot) = epochs::Snapshot::of(view, *dir, name) {
+                    seen.snapshots.insert(ticket, snapshot);
+                }
+                if let Some(switch) = copies::Switch::of(view, *dir, name) {
+                    seen.switches.insert(ticket, switch);
+                }
+            }
+            _ => {}
+        }
+        self.seen(node).switches.retain(|_, switch| !switch.is_abandoned(view));
+    }
+
+    fn on_append(&mut self, node: u32, view: View<'_>, partition: &Partition, batches: &[Batch]) {
+        self.see_decisions(node, partition, batches);
+        self.on_tiered_append(partition, batches);
+        self.note_append_times(partition, batches);
+        let kind = Kind::of(partition);
+        if kind == Kind::Compacted {
+            let verdict = self.see_catch_up(node, view, partition, batches);
+            self.judge(node, verdict);
+        }
+        self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
+        if let Some(first) = batches.first()
+            && kind == Kind::Metadata
+        {
+            let verdict = self.see_changes(node, partition, first.header().base_offset);
+            self.judge(node, verdict);
+        }
+    }
+
+    /// A node's store has completed an operation.
+    pub fn stored(&mut self, node: u32, ticket: Ticket, is_ok: bool) {
+        let seen = self.seen(node);
+        seen.has_failed |= !is_ok;
+        seen.last_saves.on_completed(ticket, is_ok);
+        if is_ok {
+            seen.deleting.remove(&ticket);
+        }
+        if let Some(id) = seen.restarting.remove(&ticket)
+            && is_ok
+            && let Some(replica) = seen.replicas.get_mut(&id)
+        {
+            replica.former = None;
+        }
+        if let Some(election) = seen.saving.remove(&ticket)
+            && is_ok
+        {
+            self.see_election(node, election);
+        }
+    }
+
+    /// A node has recovered from this disk. A vote that is durable there counts, even if the
+    /// process that saved it crashed before the save completed.
+    pub fn opened(&mut self, node: u32, disk: &Disk) {
+        if let Some(path) =
+            corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path))
+        {
+            self.judge(node, Err(format!("started with a corrupt state file [{path}]")));
+        }
+        if let Some(Ok(election)) = disk
+            .durable_content(ELECTION_FILE)
+            .map(|file| Election::decode(&String::from_utf8_lossy(&file)))
+        {
+            self.see_election(node, election);
+        }
+    }
+
+    pub(super) fn see_election(&mut self, node: u32, election: Election) {
+        let directory = self.seen(node).directory;
+        let risen = self.voter_epochs.reach(directory, election.epoch.0);
+        self.judge(node, risen);
+        if let Some(voted) = election.voted {
+            let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
+                let first =
+                    show::or_none(self.votes.get(&(directory, election.epoch)).map(show::voter));
+                format!(
+                    "voted twice in quorum epoch {}: for [{first}], then for [{}]",
+                    election.epoch,
+                    show::voter(&voted)
+                )
+            });
+            self.judge(node, verdict);
+        }
+    }
+}
+
+impl Seen {
+    fn on_create(&mut self, view: View<'_>, ticket: Ticket, log: LogId) {
+        let Some(partition) = view.by_log(log) else { return };
+        self.stopped.remove(&partition.id);
+        self.replacing.remove(&partition.id);
+        self.logs.insert(log, partition.id);
+        self.creations.on_issued(ticket, view, partition);
+        self.replicas.insert(partition.id, Replica::default());
+        self.fingerprints.remove(&partition.id);
+    }
+
+    fn on_restart(&mut self, view: View<'_>, ticket: Ticket, log: LogId, at: Offset) {
+        let Some(partition) = view.by_log(log) else { return };
+        let Some(replica) = self.replicas.get_mut(&partition.id) else { return };
+        replica.restart(at);
+        self.stopped.remove(&partition.id);
+        self.restarting.insert(ticket, partition.id);
+    }
+
+    fn on_delete(&mut self, view: View<'_>, ticket: Ticket, log: LogId) {
+        let Some(id) = self.logs.remove(&log) else { return };
+        // When a replica has moved to another directory, its old log is deleted.
+        if view.partitions().any(|partition| partition.id == id && partition.log != log) {
+            return;
+        }
+        self.fingerprints.remove(&id);
+        if let Some(replica) = self.replicas.remove(&id) {
+            self.deleting.insert(ticket, (id, replica));
+        }
+    }
+}
