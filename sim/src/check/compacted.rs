@@ -5,8 +5,8 @@
 //! `__consumer_offsets` must yield the same groups as the complete log.
 
 use super::Oracle;
+use super::committed_log::Truth;
 use super::replica::{Content, Held, Replica};
-use super::truth::Truth;
 use crate::model::reference::records_of;
 use crate::world::disk::Disk;
 use bytes::Bytes;

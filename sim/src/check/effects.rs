@@ -2,7 +2,10 @@
 //! model of its replicas up to date.
 
 use super::replica::{Kind, Replica};
-use super::{ELECTION_FILE, Oracle, Seen, claims, clients, copies, corruption, epochs, handover};
+use super::{
+    ELECTION_FILE, Oracle, Seen, broker_reports, copies, corruption, epochs, fetch_responses,
+    kafka_compat,
+};
 use crate::world::disk::Disk;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
@@ -80,7 +83,7 @@ impl Oracle {
             }
             Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
-                for verdict in clients::fetched(view, fetch) {
+                for verdict in fetch_responses::fetched(view, fetch) {
                     self.judge(node, verdict);
                 }
             }
@@ -91,14 +94,15 @@ impl Oracle {
                 self.on_records_deleted(node, view, response)
             }
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
-                let verdict = claims::registers(asked.previous_broker_epoch, self.seen(node).died);
+                let verdict =
+                    broker_reports::registers(asked.previous_broker_epoch, self.seen(node).died);
                 self.judge(node, verdict);
             }
             Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
-                self.judge(node, claims::assigns(view, told))
+                self.judge(node, broker_reports::assigns(view, told))
             }
             Effect::Call { body: Request::Fetch(fetch), .. } => {
-                self.judge(node, handover::check_fetch(fetch))
+                self.judge(node, kafka_compat::check_fetch(fetch))
             }
             Effect::Call { body: Request::WriteTxnMarkers(request), .. } => {
                 self.see_markers(node, view, request)

@@ -4,14 +4,14 @@
 //! need.
 
 mod access;
-mod answers;
 pub(crate) mod at_rest;
+mod broker_reports;
 pub(crate) mod bucket;
 mod catch_up;
-mod claims;
-mod clients;
+mod committed_log;
 mod compacted;
 mod configs;
+mod convergence;
 mod coordinators;
 mod copies;
 pub(crate) mod corruption;
@@ -19,8 +19,8 @@ pub mod derived;
 mod effects;
 mod epochs;
 pub(crate) mod features;
-mod following;
-mod handover;
+mod fetch_responses;
+mod kafka_compat;
 mod last_known_elr;
 mod markers;
 mod metadata;
@@ -31,11 +31,12 @@ mod producers;
 mod quorum;
 mod quotas;
 mod replica;
+mod responses;
 #[cfg(madsim)]
 pub(crate) mod restore;
 mod retention;
+mod rule_hooks;
 mod rules;
-mod settled;
 mod sole_copy;
 mod stale_logs;
 mod state;
@@ -43,10 +44,11 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod time;
-mod truth;
 
 use crate::model::by_offset::ByOffset;
 use crate::model::reference::{Moment, Reference};
+use committed_log::Truth;
+pub use convergence::Progress;
 use klamm_config::Durability;
 use klamm_core::broker::View;
 use klamm_metadata::controller::Image;
@@ -61,9 +63,7 @@ use klamm_protocol::id::{
 };
 pub(crate) use old_disks::CopiedReplicas;
 use replica::{Replica, Voters};
-pub use settled::Progress;
 use std::collections::BTreeSet;
-use truth::Truth;
 
 /// The file with a voter's vote.
 const ELECTION_FILE: &str = "__cluster_metadata-0/quorum-state";
@@ -146,7 +146,7 @@ struct Seen {
     metadata_floor: Option<Offset>,
     /// A disk operation failed in this incarnation.
     has_failed: bool,
-    last_saves: handover::LastSaves,
+    last_saves: kafka_compat::LastSaves,
     has_exited: bool,
     corruptions: Vec<corruption::Corruption>,
     /// The logs that are re-replicated after corruption, each with the end of the committed records

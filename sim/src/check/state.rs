@@ -1,7 +1,7 @@
 //! Checks a node's state after each event: its logs, its high watermarks and its leaderships.
 
 use super::replica::Kind;
-use super::{Fingerprint, Led, Oracle, Seen, handover, stale_logs};
+use super::{Fingerprint, Led, Oracle, Seen, kafka_compat, stale_logs};
 use crate::plan::transactions::SHARE_STATE;
 use klamm_core::broker::View;
 use klamm_explore::show;
@@ -42,7 +42,7 @@ impl Oracle {
             seen.applied = Offset(-1);
             seen.has_failed = false;
             seen.has_exited = false;
-            seen.last_saves = handover::LastSaves::default();
+            seen.last_saves = kafka_compat::LastSaves::default();
             // It crashed before they were deleted. It finds and opens them, until it has replayed
             // their deletion.
             for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {

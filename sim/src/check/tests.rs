@@ -1,10 +1,10 @@
 //! Each rule that depends on history is tested with a state that violates it.
 
 use super::Oracle;
+use super::committed_log::Truth;
 use super::compacted::Keys;
+use super::convergence::Progress;
 use super::replica::{Held, Kind, Replica};
-use super::settled::Progress;
-use super::truth::Truth;
 use bytes::Bytes;
 use klamm_config::quorum::{METADATA_FOLDER, voter};
 use klamm_config::{BrokerConfig, Durability, LogDir, Properties};
@@ -414,7 +414,7 @@ fn who_died_with_its_page_cache_presents_no_epoch_of_before() {
         (5, Some(7), false),
     ] {
         assert_eq!(
-            super::claims::registers(presented, died).is_ok(),
+            super::broker_reports::registers(presented, died).is_ok(),
             is_right,
             "{presented} after {died:?}"
         );
@@ -441,7 +441,7 @@ fn a_follower_keeps_a_copy_that_the_minimum_needs_until_the_others_are_back() {
         };
         image.replay(&Record::Partition(record)).unwrap();
         assert_eq!(
-            super::claims::gives_up(BrokerId(2), image.partition(id).unwrap(), min).is_ok(),
+            super::broker_reports::gives_up(BrokerId(2), image.partition(id).unwrap(), min).is_ok(),
             is_right,
             "{in_sync} of {min}"
         );

@@ -4,10 +4,10 @@ use super::clients::{
     group_name, groups_with_members, kept, keys, near_readers, reading, side_reading,
 };
 use super::compacted::reader::Reader as KeyReader;
-use super::group::watch::Watch;
+use super::group::stability::Watch;
 use super::reader::{Options as ReaderOptions, ReaderActor};
+use super::recovery::Whole;
 use super::task::TaskClient;
-use super::whole::Whole;
 use super::{Book, PARTITIONS, partition_name, place, transactions};
 use crate::plan::CompactionKnobs;
 use crate::plan::current::Plan;

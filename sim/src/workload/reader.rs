@@ -1,8 +1,8 @@
 //! Readers that use the wire protocol directly, so that the checks do not depend on the client
 //! state machines. Each reads its keys in order from the beginning, and validates every response.
 
-use super::nearby::{Nearby, Racks, leader_in, leader_request};
 use super::partition_name;
+use super::replica_selection::{Nearby, Racks, leader_in, leader_request};
 use super::{Book, decode, place};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{self, Action, Completion, Key, Polled, Process, Record};

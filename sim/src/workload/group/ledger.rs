@@ -5,7 +5,7 @@
 //! Only responses that the coordinator sends after a durable write count as known: an assignment
 //! does, a join does not.
 
-use super::holdings::Holdings;
+use super::ownership::Holdings;
 use super::spans::Spans;
 use klamm_explore::show;
 use klamm_protocol::collections::SortedMap;

@@ -1,13 +1,13 @@
 //! The consumer group workload: members, the observed history of each group, and the final check
 //! that groups settle.
 
-pub mod holdings;
 pub mod ledger;
 pub mod member;
-pub mod onlooker;
+pub mod offset_monitor;
+pub mod ownership;
 pub mod quirks;
 pub mod spans;
+pub mod stability;
 pub mod tap;
-pub mod watch;
 
 pub use ledger::Ledger;

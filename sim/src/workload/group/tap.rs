@@ -1,8 +1,8 @@
 //! Records a member's requests to its coordinator and their responses in the group's ledger, so
 //! that the checks do not depend on the consumer state machine.
 
-use super::holdings::{Heartbeat, Part};
 use super::ledger::{Claim, CommitNo, CommitOutcome, Ledger, Member};
+use super::ownership::{Heartbeat, Part};
 use klamm_protocol::assign::Assignor;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;

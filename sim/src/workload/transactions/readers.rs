@@ -72,7 +72,7 @@ impl Reader {
                     .payload
                     .key
                     .as_ref()
-                    .is_some_and(|key| key.starts_with(visitor::KEY_PREFIX.as_bytes()))
+                    .is_some_and(|key| key.starts_with(mixed_client::KEY_PREFIX.as_bytes()))
                 {
                     continue;
                 }

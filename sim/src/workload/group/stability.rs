@@ -6,7 +6,7 @@
 //! regardless of its subscription, and no rebalance starts (KIP-345, `GroupMetadataManager`).
 
 use super::ledger::Ledger;
-use super::onlooker::committed;
+use super::offset_monitor::committed;
 use super::tap::Tap;
 use crate::workload::connection::{Connection, ConnectionEvent, should_try_next_node};
 use crate::workload::{Book, place};

@@ -1,7 +1,7 @@
 //! The state that the cluster must reach once it has healed and had time to recover.
 
+use super::committed_log::Truth;
 use super::replica::Replica;
-use super::truth::Truth;
 use super::{Oracle, Seen, is_at_hand};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
