@@ -93,7 +93,7 @@ pub(super) struct Access {
     /// The state from each applied offset on.
     history: SortedMap<Offset, State>,
     /// The most that each node has applied since it was formatted.
-    reached: SortedMap<u32, Offset>,
+    max_applied: SortedMap<u32, Offset>,
     /// The client and the user of each request, and what its node had applied.
     pending: SortedMap<Call, (u32, &'static str, Offset)>,
     /// The salt in the last challenge on each connection.
@@ -115,7 +115,7 @@ impl Access {
     }
 
     pub(super) fn on_formatted(&mut self, node: u32) {
-        self.reached.remove(&node);
+        self.max_applied.remove(&node);
     }
 
     /// The node's next process numbers its connections from the start.
@@ -126,8 +126,8 @@ impl Access {
     }
 
     pub(super) fn on_applied(&mut self, node: u32, applied: Offset) {
-        let reached = self.reached.entry(node).or_default();
-        *reached = applied.max(*reached);
+        let max_applied = self.max_applied.entry(node).or_default();
+        *max_applied = applied.max(*max_applied);
     }
 
     pub(super) fn on_request(&mut self, node: u32, conn: ConnId, header: &RequestHeader) {
@@ -137,7 +137,7 @@ impl Access {
         {
             self.pending.insert(
                 (node, conn, header.correlation),
-                (client, user, self.reached.get(&node).copied().unwrap_or_default()),
+                (client, user, self.max_applied.get(&node).copied().unwrap_or_default()),
             );
         }
     }
@@ -145,7 +145,7 @@ impl Access {
     pub(super) fn on_response(
         &mut self,
         call @ (node, conn, _): Call,
-        life: u64,
+        process_id: u64,
         view: View<'_>,
         response: &Response,
     ) {
@@ -160,7 +160,14 @@ impl Access {
         let transfer = transferred(response).map(|(key, bytes, throttle_ms)| {
             let at = self.now as f64 / 1e9;
             let throttle = f64::from(throttle_ms) / 1e3;
-            Decision::Throttle(Transfer { key, client, process: (node, life), at, bytes, throttle })
+            Decision::Throttle(Transfer {
+                key,
+                client,
+                process: (node, process_id),
+                at,
+                bytes,
+                throttle,
+            })
         });
         let decisions = operations(response)
             .into_iter()
@@ -177,7 +184,7 @@ impl Access {
         if let Some(salt) = self.sessions.get(&(node, conn))
             && !matches!(response, Response::SaslHandshake(_) | Response::SaslAuthenticate(_))
         {
-            let before = self.reached.get(&node).copied().unwrap_or_default();
+            let before = self.max_applied.get(&node).copied().unwrap_or_default();
             let decision = Decision::Served { salt: salt.clone() };
             let during = before..=view.applied().max(before);
             self.observations.push(Observation { node, user, decision, during });
@@ -220,7 +227,7 @@ impl Access {
     }
 
     /// The wrong decisions among those that were made with metadata up to `committed`.
-    pub(super) fn judge(&mut self, committed: Offset) -> Vec<String> {
+    pub(super) fn take_violations(&mut self, committed: Offset) -> Vec<String> {
         let history = &self.history;
         let empty = State::default();
         let due =

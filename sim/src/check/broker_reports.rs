@@ -4,29 +4,32 @@
 use klamm_core::broker::View;
 use klamm_explore::show;
 use klamm_metadata::controller::directory;
-use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::controller::image::Partition as PartitionState;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
 
 /// A broker registers with the claim that it has lost nothing since the registration `presented`.
-/// In page-cache mode, no process may claim that for a registration under which it `died`, or for
+/// In page-cache mode, no process may claim that for a registration under which it `crashed_epoch`, or for
 /// any earlier one (KIP-966).
-pub(super) fn registers(presented: i64, died: Option<i64>) -> Verdict {
-    match died.filter(|died| (0..=*died).contains(&presented)) {
-        Some(died) => Err(format!(
-            "the broker claims a clean shutdown in broker epoch {presented}, but crashed in epoch \
-             {died}"
+pub(super) fn check_registration(claimed_epoch: i64, crashed_epoch: Option<i64>) -> Verdict {
+    match crashed_epoch.filter(|crashed_epoch| (0..=*crashed_epoch).contains(&claimed_epoch)) {
+        Some(crashed_epoch) => Err(format!(
+            "the broker claims a clean shutdown in broker epoch {claimed_epoch}, but crashed in epoch \
+             {crashed_epoch}"
         )),
         None => Ok(()),
     }
 }
 
 /// A broker reports the directories of its replicas, and which replicas it gives up.
-pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Verdict {
-    for topic in
-        told.directories.iter().filter(|dir| dir.id == directory::LOST).flat_map(|dir| &dir.topics)
+pub(super) fn check_assignment(view: View<'_>, request: &AssignReplicasToDirsRequest) -> Verdict {
+    for topic in request
+        .directories
+        .iter()
+        .filter(|dir| dir.id == directory::LOST)
+        .flat_map(|dir| &dir.topics)
     {
         for id in topic
             .partitions
@@ -36,11 +39,11 @@ pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Ver
             let follows = view
                 .partitions()
                 .find(|partition| partition.id == id && partition.follower().is_some());
-            let Some((partition, decided)) = follows.zip(view.image().partition(id)) else {
+            let Some((partition, state)) = follows.zip(view.image().partition(id)) else {
                 continue;
             };
             let min = partition.config.min_insync_replicas as usize;
-            gives_up(view.id(), decided, min)
+            check_discarded_replica(view.id(), state, min)
                 .map_err(|what| format!("{}: {what}", partition.folder()))?;
         }
     }
@@ -49,15 +52,19 @@ pub(super) fn assigns(view: View<'_>, told: &AssignReplicasToDirsRequest) -> Ver
 
 /// A follower gives up a log that still accepts records. That must not stop all acknowledgements
 /// while another replica has yet to come back.
-pub(super) fn gives_up(follower: BrokerId, decided: &Decided, min: usize) -> Verdict {
-    let left = decided.isr.iter().filter(|member| **member != follower).count();
+pub(super) fn check_discarded_replica(
+    follower: BrokerId,
+    state: &PartitionState,
+    min: usize,
+) -> Verdict {
+    let left = state.isr.iter().filter(|member| **member != follower).count();
     if left < min
-        && min <= decided.isr.len()
-        && decided.replicas.iter().any(|replica| !decided.isr.contains(replica))
+        && min <= state.isr.len()
+        && state.replicas.iter().any(|replica| !state.isr.contains(replica))
     {
         return Err(format!(
             "a follower discarded a replica that min.insync.replicas requires {}",
-            show::partition(decided)
+            show::partition(state)
         ));
     }
     Ok(())

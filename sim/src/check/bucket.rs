@@ -2,7 +2,7 @@
 //! or DeleteRecords removes it. At rest the bucket has all records, and nothing else.
 
 use super::Oracle;
-use super::replica::Held;
+use super::replica::LogEntry;
 use crate::plan::current::Plan;
 use crate::plan::{Retention, TieringKnobs};
 use crate::workload::tiering::Uploaded;
@@ -37,7 +37,7 @@ type LiveTopics<'a> = SortedMap<RemoteTopicId, &'a str>;
 
 /// What is known of the bucket.
 #[derive(Debug)]
-pub(super) struct Tiers {
+pub(super) struct BucketState {
     bucket: Bucket,
     uploaded: Uploaded,
     now: u64,
@@ -54,7 +54,7 @@ pub(super) struct Tiers {
     damaged_at: Option<u64>,
 }
 
-impl Tiers {
+impl BucketState {
     /// Damages the newest segment if it was added at or after `from`, and the plan's time has come.
     fn inject_damage(
         &mut self,
@@ -102,7 +102,7 @@ impl Tiers {
 }
 
 #[cfg(madsim)]
-impl Tiers {
+impl BucketState {
     pub(super) fn take_copy(&mut self) -> Option<Objects> {
         self.copy.take()
     }
@@ -192,7 +192,7 @@ impl Oracle {
         } else {
             objects.damages_manifest_at = knobs.damaged_at;
         }
-        self.tiers = Some(Box::new(Tiers {
+        self.tiering = Some(Box::new(BucketState {
             bucket: Bucket::new(plan.seed, TieringKnobs { full_at, ..knobs }, objects),
             uploaded,
             now: 0,
@@ -207,27 +207,27 @@ impl Oracle {
     }
 
     pub(crate) fn bucket(&self) -> Option<&Bucket> {
-        self.tiers.as_ref().map(|tiers| &tiers.bucket)
+        self.tiering.as_ref().map(|tiering| &tiering.bucket)
     }
 
     /// The highest offset up to which the bucket has ever had the partition.
     pub(super) fn uploaded(&self, id: PartitionId) -> Offset {
-        let tiers = self.tiers.as_ref().zip(self.image.topic_by_id(id.topic));
-        tiers.map_or(Offset::ZERO, |(tiers, topic)| tiers.uploaded.end(&topic.name, id.index))
+        let tiering = self.tiering.as_ref().zip(self.image.topic_by_id(id.topic));
+        tiering.map_or(Offset::ZERO, |(tiering, topic)| tiering.uploaded.end(&topic.name, id.index))
     }
 
     pub(super) fn on_remote_deletion(&mut self, topic: &str, index: PartitionIndex, below: Offset) {
-        let Some(tiers) = &mut self.tiers else { return };
-        let known = tiers.deletions.entry((topic.to_owned(), index)).or_default();
+        let Some(tiering) = &mut self.tiering else { return };
+        let known = tiering.deletions.entry((topic.to_owned(), index)).or_default();
         *known = below.max(*known);
     }
 
     pub(super) fn on_tiered_append(&mut self, partition: &Partition, batches: &[Batch]) {
-        let Some(tiers) = &mut self.tiers else { return };
+        let Some(tiering) = &mut self.tiering else { return };
         if partition.topic.starts_with("__") {
             return;
         }
-        let history = tiers.partitions.entry(partition.id).or_default();
+        let history = tiering.partitions.entry(partition.id).or_default();
         history.config.get_or_insert_with(|| (*partition.config).clone());
         history.sizes.extend(
             batches
@@ -237,9 +237,9 @@ impl Oracle {
         );
     }
 
-    pub(super) fn on_wall(&mut self, wall: Timestamp) {
-        if let Some(tiers) = &mut self.tiers {
-            tiers.wall = tiers.wall.max(wall);
+    pub(super) fn advance_wall_clock(&mut self, wall: Timestamp) {
+        if let Some(tiering) = &mut self.tiering {
+            tiering.wall = tiering.wall.max(wall);
         }
     }
 
@@ -250,14 +250,14 @@ impl Oracle {
 
     /// The log start offset in the metadata only rises, and only as far as retention or
     /// DeleteRecords allows.
-    pub(super) fn see_recorded_start(
+    pub(super) fn check_recorded_start(
         &self,
         topic: &str,
         id: PartitionId,
         before: &KlammTieredStart,
         after: &KlammTieredStart,
     ) -> Verdict {
-        let Some(tiers) = &self.tiers else { return Ok(()) };
+        let Some(tiering) = &self.tiering else { return Ok(()) };
         if before == after || self.may_lose(&self.image, id) {
             return Ok(());
         }
@@ -269,9 +269,9 @@ impl Oracle {
             ));
         }
         let requested =
-            tiers.deletions.get(&(topic.to_owned(), id.index)).copied().unwrap_or_default();
+            tiering.deletions.get(&(topic.to_owned(), id.index)).copied().unwrap_or_default();
         let from = before.offset.max(requested);
-        if after.offset > from && !self.is_expired(tiers, id, from..after.offset) {
+        if after.offset > from && !self.is_expired(tiering, id, from..after.offset) {
             return Err(format!(
                 "the recorded log start moved to {}, which neither retention nor DeleteRecords \
                  allows",
@@ -282,33 +282,33 @@ impl Oracle {
     }
 
     /// A replica of a topic that was always tiered lacks only what is uploaded or deleted.
-    pub(super) fn see_local_start(
+    pub(super) fn check_local_start(
         &self,
         view: View<'_>,
         partition: &Partition,
         start: Offset,
     ) -> Verdict {
         let is_current =
-            self.tiers.is_some() && self.image.topic_by_id(partition.id.topic).is_some();
+            self.tiering.is_some() && self.image.topic_by_id(partition.id.topic).is_some();
         let is_tiered = || {
             view.image().properties(&Resource::topic(&partition.topic)).get(ORIGIN)
                 == Some(&Origin::Created.to_string())
         };
         let end = self.uploaded(partition.id);
         let recorded = self.recorded_start(partition.id);
-        let tiers = self.tiers.as_ref().filter(|_| is_current && start > end.max(recorded));
-        if let Some(tiers) =
-            tiers.filter(|tiers| !is_tiered() && self.is_expired(tiers, partition.id, end..start))
+        let tiering = self.tiering.as_ref().filter(|_| is_current && start > end.max(recorded));
+        if let Some(tiering) = tiering
+            .filter(|tiering| !is_tiered() && self.is_expired(tiering, partition.id, end..start))
         {
             // If the topic is tiered later, a fetch of these records waits for the first manifest,
             // like one of uploaded records.
-            tiers.uploaded.raise(&partition.topic, partition.id.index, start);
-        } else if tiers.is_some() && is_tiered() && !self.may_lose(&self.image, partition.id) {
+            tiering.uploaded.raise(&partition.topic, partition.id.index, start);
+        } else if tiering.is_some() && is_tiered() && !self.may_lose(&self.image, partition.id) {
             return Err(format!(
                 "the local log starts at {start}, but the bucket has only the records below {end}"
             ));
         }
-        let mut folders = self.tiers.iter().flat_map(|tiers| tiers.folders.iter());
+        let mut folders = self.tiering.iter().flat_map(|tiering| tiering.folders.iter());
         let is_live =
             |remote: RemoteTopicId| view.image().remote_id(&partition.topic) == Some(remote);
         let damaged = folders.find_map(|((remote, _), folder)| {
@@ -330,13 +330,13 @@ impl Oracle {
 
     /// Checks what has happened in the bucket up to `now`.
     pub(super) fn advance_bucket(&mut self, now: u64) {
-        let Some(mut tiers) = self.tiers.take() else { return };
-        tiers.now = now;
-        tiers.bucket.clone().at(now, |objects| {
+        let Some(mut tiering) = self.tiering.take() else { return };
+        tiering.now = now;
+        tiering.bucket.clone().at(now, |objects| {
             for (key, change) in objects.take_changes() {
-                let verdict = self.see_change(&mut tiers, objects, &key, change);
+                let verdict = self.check_bucket_change(&mut tiering, objects, &key, change);
                 if let Err(what) = verdict {
-                    self.found.push(format!("bucket: {what}"));
+                    self.violations.push(format!("bucket: {what}"));
                 }
             }
             // The operator raises the quota if no segment will expire.
@@ -345,7 +345,7 @@ impl Oracle {
                     objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some()
                 };
                 let is_live = self.image.tiered_topics().any(|(_, id)| id == *remote);
-                let retention = tiers
+                let retention = tiering
                     .partitions
                     .get(&folder.id)
                     .and_then(|it| it.config.as_ref()?.retention_ms);
@@ -354,17 +354,17 @@ impl Oracle {
                     && folder.manifest.segments().iter().any(exists)
                     && !self.may_lose(&self.image, folder.id)
             };
-            objects.is_full = objects.is_full && tiers.folders.iter().any(will_expire);
-            if tiers.copy_at.take_if(|at| *at <= now).is_some() {
-                tiers.copy = Some(objects.without_faults());
+            objects.is_full = objects.is_full && tiering.folders.iter().any(will_expire);
+            if tiering.copy_at.take_if(|at| *at <= now).is_some() {
+                tiering.copy = Some(objects.without_faults());
             }
         });
-        self.tiers = Some(tiers);
+        self.tiering = Some(tiering);
     }
 
-    fn see_change(
+    fn check_bucket_change(
         &mut self,
-        tiers: &mut Tiers,
+        tiering: &mut BucketState,
         objects: &mut Objects,
         key: &str,
         change: Change,
@@ -375,13 +375,13 @@ impl Oracle {
         };
         let topic = topic.to_owned();
         let is_needed =
-            tiers.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name));
+            tiering.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name));
         let verdict = match change {
             Change::Created if kind == "manifests" => {
-                self.see_manifest(tiers, objects, &topic, folder)
+                self.check_manifest(tiering, objects, &topic, folder)
             }
             Change::Replaced => Err(format!("an object was overwritten [{key}]")),
-            Change::Deleted if is_needed && !self.frees_space(tiers, objects, folder, name) => {
+            Change::Deleted if is_needed && !self.frees_space(tiering, objects, folder, name) => {
                 Err(format!("an object was deleted that the newest manifest needs [{key}]"))
             }
             Change::Deleted if is_needed => {
@@ -398,12 +398,12 @@ impl Oracle {
     /// passed it.
     fn frees_space(
         &self,
-        tiers: &Tiers,
+        tiering: &BucketState,
         objects: &Objects,
         key: (RemoteTopicId, PartitionIndex),
         name: &str,
     ) -> bool {
-        let Folder { id, manifest, .. } = &tiers.folders[&key];
+        let Folder { id, manifest, .. } = &tiering.folders[&key];
         let segment = manifest
             .segments()
             .iter()
@@ -413,9 +413,9 @@ impl Oracle {
             && segment.is_some_and(|segment| self.may_lose(&self.image, *id) || is_deleted(segment))
     }
 
-    fn see_manifest(
+    fn check_manifest(
         &mut self,
-        tiers: &mut Tiers,
+        tiering: &mut BucketState,
         objects: &mut Objects,
         topic: &str,
         key: (RemoteTopicId, PartitionIndex),
@@ -432,15 +432,15 @@ impl Oracle {
             batches: SortedMap::new(),
             damaged: None,
         };
-        let mut folder = tiers.folders.remove(&key).unwrap_or_else(first);
-        let verdict = self.see_segments(tiers, objects, topic, key, (&mut folder, manifest));
-        tiers.folders.insert(key, folder);
+        let mut folder = tiering.folders.remove(&key).unwrap_or_else(first);
+        let verdict = self.check_segments(tiering, objects, topic, key, (&mut folder, manifest));
+        tiering.folders.insert(key, folder);
         verdict
     }
 
-    fn see_segments(
+    fn check_segments(
         &mut self,
-        tiers: &mut Tiers,
+        tiering: &mut BucketState,
         objects: &mut Objects,
         topic: &str,
         key: (RemoteTopicId, PartitionIndex),
@@ -467,17 +467,17 @@ impl Oracle {
                 && folder.verified.insert(segment.name)
             {
                 folder.damaged.get_or_insert(*segment);
-                tiers.copy_at = None;
+                tiering.copy_at = None;
             }
             if folder.verified.insert(segment.name) {
                 self.check_uploaded_batches(folder, &batches_of(objects, dir, segment)?)?;
             }
         }
-        tiers.inject_damage(objects, dir, folder, before.end());
-        tiers.uploaded.raise(topic, key.1, manifest.end());
+        tiering.inject_damage(objects, dir, folder, before.end());
+        tiering.uploaded.raise(topic, key.1, manifest.end());
         self.features.on_upload(&self.image, id, manifest.segments().len());
         if may_lose {
-            return self.see_continuation(folder);
+            return self.check_continuation(folder);
         }
         if manifest.start() < before.start()
             || (manifest.end() < before.end() && !was_damaged)
@@ -492,10 +492,10 @@ impl Oracle {
             ));
         }
         let requested =
-            tiers.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
+            tiering.deletions.get(&(topic.to_owned(), key.1)).copied().unwrap_or_default();
         if manifest.start() > before.start().max(requested) {
             self.features.on_retention(&self.image, id);
-            if !self.is_expired(tiers, id, before.start().max(requested)..manifest.start()) {
+            if !self.is_expired(tiering, id, before.start().max(requested)..manifest.start()) {
                 return Err(format!(
                     "the start moved to {}, which neither retention nor DeleteRecords allows",
                     manifest.start()
@@ -508,15 +508,16 @@ impl Oracle {
     /// Records the batches of a new segment, which must all be committed.
     fn check_uploaded_batches(&self, folder: &mut Folder, batches: &[Batch]) -> Verdict {
         let may_lose = self.may_lose(&self.image, folder.id);
-        let truth = self.truths.get(&folder.id);
+        let committed_log = self.committed_logs.get(&folder.id);
         for batch in batches {
             let base = batch.header().base_offset;
-            let held = Held::of(batch);
-            folder.batches.insert(base, held.crc);
-            let committed = truth.and_then(|truth| truth.content.get(&base));
-            if !may_lose && !committed.is_some_and(|it| it.is(&held)) {
+            let entry = LogEntry::of(batch);
+            folder.batches.insert(base, entry.crc);
+            let committed =
+                committed_log.and_then(|committed_log| committed_log.content.get(&base));
+            if !may_lose && !committed.is_some_and(|it| it.is(&entry)) {
                 return Err(format!(
-                    "offset {base} was uploaded as [{held}], which is not committed"
+                    "offset {base} was uploaded as [{entry}], which is not committed"
                 ));
             }
         }
@@ -525,7 +526,7 @@ impl Oracle {
 
     /// After an unclean election, a leader must not write other records at offsets that the bucket
     /// has.
-    fn see_continuation(&self, folder: &Folder) -> Verdict {
+    fn check_continuation(&self, folder: &Folder) -> Verdict {
         let (id, manifest) = (folder.id, &folder.manifest);
         let leader = self
             .image
@@ -540,34 +541,35 @@ impl Oracle {
         let mut own = replica
             .content
             .range(manifest.start()..manifest.end())
-            .filter(|(_, held)| held.epoch == manifest.leader_epoch());
-        let differing = own.find(|(base, held)| folder.batches.get(*base) != Some(&held.crc));
+            .filter(|(_, entry)| entry.epoch == manifest.leader_epoch());
+        let differing = own.find(|(base, entry)| folder.batches.get(*base) != Some(&entry.crc));
         differing.map_or(Ok(()), |(base, _)| {
             Err(format!("the leader and the bucket have different records at offset {base}"))
         })
     }
 
-    fn is_expired(&self, tiers: &Tiers, id: PartitionId, offsets: Range<Offset>) -> bool {
-        let (Some(truth), Some(History { config: Some(config), sizes })) =
-            (self.truths.get(&id), tiers.partitions.get(&id))
+    fn is_expired(&self, tiering: &BucketState, id: PartitionId, offsets: Range<Offset>) -> bool {
+        let (Some(committed_log), Some(History { config: Some(config), sizes })) =
+            (self.committed_logs.get(&id), tiering.partitions.get(&id))
         else {
             return false;
         };
         let remaining: u64 =
             sizes.range((offsets.end, LeaderEpoch(-1))..).map(|(_, bytes)| u64::from(*bytes)).sum();
-        let mut deleted = truth.content.range(offsets).filter_map(|(_, held)| held.batch.as_ref());
+        let mut deleted =
+            committed_log.content.range(offsets).filter_map(|(_, entry)| entry.batch.as_ref());
         let age = |batch: &Batch| {
-            tiers.wall.0 - self.true_timestamp(id, batch, batch.header().max_timestamp).0
+            tiering.wall.0 - self.true_timestamp(id, batch, batch.header().max_timestamp).0
         };
         config
             .retention_ms
-            .is_some_and(|keep| deleted.all(|it| age(it) > keep && self.has_stayed(id, it, config)))
+            .is_some_and(|keep| deleted.all(|it| age(it) > keep && self.has_aged(id, it, config)))
             || config.retention_bytes.is_some_and(|keep| remaining >= keep)
     }
 
     /// The objects that the bucket lacks or should not have, once all writes have stopped.
     pub(crate) fn unsettled_bucket(&self) -> Option<String> {
-        let tiers = self.tiers.as_ref()?;
+        let tiering = self.tiering.as_ref()?;
         let image = &self.image;
         let live: LiveTopics<'_> = image.tiered_topics().map(|(name, id)| (id, name)).collect();
         for (remote, topic) in
@@ -579,7 +581,7 @@ impl Oracle {
                     .replicas
                     .get(&PartitionId { topic: topic.id, index })
                     .map_or(Offset::ZERO, |replica| replica.end);
-                if tiers
+                if tiering
                     .folders
                     .get(&(*remote, index))
                     .is_none_or(|folder| folder.manifest.end() != end)
@@ -591,8 +593,8 @@ impl Oracle {
                 }
             }
         }
-        tiers.bucket.at(tiers.now, |objects| {
-            tiers
+        tiering.bucket.at(tiering.now, |objects| {
+            tiering
                 .leaked_object(objects, &live)
                 .or_else(|| self.unpublished_offset(objects, &live))
                 .or_else(|| outdated_catalog(objects, image, &live))

@@ -49,7 +49,7 @@ impl CatchUp {
 
 impl Oracle {
     /// A node is about to append these batches to a compacted log.
-    pub(super) fn see_catch_up(
+    pub(super) fn check_catch_up(
         &mut self,
         node: u32,
         view: View<'_>,
@@ -58,14 +58,15 @@ impl Oracle {
     ) -> Verdict {
         let id = partition.id;
         let may_lose = self.may_lose(view.image(), id);
-        let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
+        let committed =
+            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high);
         let deleted_below = self
             .nodes
             .values()
-            .filter_map(|seen| Some(seen.replicas.get(&id)?.known_from()))
+            .filter_map(|node_state| Some(node_state.replicas.get(&id)?.known_from()))
             .max()
             .unwrap_or_default();
-        let replica = self.seen(node).replicas.entry(id).or_default();
+        let replica = self.node_mut(node).replicas.entry(id).or_default();
         let end = replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next);
         let catch_up = &mut replica.catch_up;
         let has_begun = std::mem::replace(&mut catch_up.has_begun, true);
@@ -90,12 +91,12 @@ impl Oracle {
     }
 
     /// A follower that cannot read its leader's copy continues its own log, and logs an error.
-    pub(super) fn see_kept_log(&mut self, node: u32, view: View<'_>, text: &str) {
+    pub(super) fn on_log_kept(&mut self, node: u32, view: View<'_>, text: &str) {
         if text.contains("It may have missed tombstones")
             && let Some(partition) =
                 view.partitions().find(|partition| names_log(text, &partition.folder()))
         {
-            self.seen(node).replicas.entry(partition.id).or_default().catch_up.source =
+            self.node_mut(node).replicas.entry(partition.id).or_default().catch_up.source =
                 partition.follower().map(|it| it.epoch);
         }
     }

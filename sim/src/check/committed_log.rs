@@ -1,14 +1,14 @@
 //! The committed records of a partition, which are learned from its leaders and never change.
 
 use super::compacted::Keys;
-use super::replica::{Content, Held, Replica, Voters};
+use super::replica::{Content, LogEntry, Replica, Voters};
 use klamm_explore::show;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 
 /// The committed part of one partition.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Truth {
+pub(super) struct CommittedLog {
     pub(super) content: Content,
     /// The voter sets, by the offset of their batch in the metadata log.
     pub(super) voters: SortedMap<Offset, Voters>,
@@ -17,7 +17,7 @@ pub(super) struct Truth {
     pub(super) keys: Option<Keys>,
 }
 
-impl Truth {
+impl CommittedLog {
     /// Checks a replica that considers everything below `high` committed.
     ///
     /// # Errors
@@ -37,15 +37,15 @@ impl Truth {
         }
         let from = replica.compared.max(replica.known_from());
         if from < high {
-            for (base, held) in replica.content.range(from..high) {
+            for (base, entry) in replica.content.range(from..high) {
                 match self.content.get(base) {
-                    Some(other) if held.is(other) || self.has_whole(*base, held) => {}
+                    Some(other) if entry.is(other) || self.is_valid_remainder(*base, entry) => {}
                     None if *base >= self.high => {
-                        self.content.insert(*base, held.clone());
+                        self.content.insert(*base, entry.clone());
                         if let Some(keys) = &mut self.keys
-                            && let Some(batch) = &held.batch
+                            && let Some(batch) = &entry.batch
                         {
-                            keys.take_in(batch);
+                            keys.add_batch(batch);
                         }
                         if let Some(voters) = replica.voters.get(base) {
                             self.voters.insert(*base, voters.clone());
@@ -55,7 +55,7 @@ impl Truth {
                     // supplied its content.
                     other => {
                         return Err(format!(
-                            "offset {base} holds [{held}], but the committed batch is [{}]",
+                            "offset {base} holds [{entry}], but the committed batch is [{}]",
                             show::or_none(other)
                         ));
                     }
@@ -64,10 +64,10 @@ impl Truth {
             // Only a compacted log may lack a batch between others.
             let mut all = self.content.range(from..high.min(replica.end));
             if self.keys.is_some()
-                && let Some((base, held)) =
-                    all.find(|(base, held)| !self.is_in(replica, **base, held))
+                && let Some((base, entry)) =
+                    all.find(|(base, entry)| !self.is_present_on(replica, **base, entry))
             {
-                return Err(lacking(replica, *base, held));
+                return Err(describe_mismatch(replica, *base, entry));
             }
         }
         replica.compared = replica.compared.max(high);
@@ -80,20 +80,20 @@ impl Truth {
     ///
     /// # Errors
     /// It lacks committed batches.
-    pub(super) fn is_held_by(&self, replica: &Replica) -> Result<(), String> {
-        self.is_held_below(replica, replica.durable)
+    pub(super) fn check_durable_on(&self, replica: &Replica) -> Result<(), String> {
+        self.check_present_below(replica, replica.durable)
     }
 
-    fn is_held_below(&self, replica: &Replica, end: Offset) -> Result<(), String> {
+    fn check_present_below(&self, replica: &Replica, end: Offset) -> Result<(), String> {
         if end < self.high {
             return Err(format!("its log ends at {end}, below the high watermark {}", self.high));
         }
         match self
             .content
             .last_key_value()
-            .filter(|(base, held)| !self.is_in(replica, **base, held))
+            .filter(|(base, entry)| !self.is_present_on(replica, **base, entry))
         {
-            Some((base, held)) => Err(lacking(replica, *base, held)),
+            Some((base, entry)) => Err(describe_mismatch(replica, *base, entry)),
             None => Ok(()),
         }
     }
@@ -103,25 +103,26 @@ impl Truth {
     ///
     /// # Errors
     /// It lacks committed batches.
-    pub(super) fn is_known_to(&self, replica: &Replica) -> Result<(), String> {
-        self.is_held_below(replica, replica.end)
+    pub(super) fn check_present_on(&self, replica: &Replica) -> Result<(), String> {
+        self.check_present_below(replica, replica.end)
     }
 
-    /// Like `is_held_by`, but compares every batch.
+    /// Like `check_durable_on`, but compares every batch.
     ///
     /// # Errors
     /// It lacks a committed batch.
-    pub(super) fn is_held_wholly_by(&self, replica: &Replica) -> Result<(), String> {
-        match self.content.iter().find(|(base, held)| !self.is_in(replica, **base, held)) {
-            Some((base, held)) => Err(lacking(replica, *base, held)),
-            None => self.is_held_by(replica),
+    pub(super) fn check_all_present_on(&self, replica: &Replica) -> Result<(), String> {
+        match self.content.iter().find(|(base, entry)| !self.is_present_on(replica, **base, entry))
+        {
+            Some((base, entry)) => Err(describe_mismatch(replica, *base, entry)),
+            None => self.check_durable_on(replica),
         }
     }
 }
 
-fn lacking(replica: &Replica, base: Offset, held: &Held) -> String {
+fn describe_mismatch(replica: &Replica, base: Offset, entry: &LogEntry) -> String {
     format!(
-        "offset {base} holds [{}], but the committed batch is [{held}]",
+        "offset {base} holds [{}], but the committed batch is [{entry}]",
         show::or_none(replica.content.get(&base))
     )
 }

@@ -5,8 +5,8 @@
 //! `__consumer_offsets` must yield the same groups as the complete log.
 
 use super::Oracle;
-use super::committed_log::Truth;
-use super::replica::{Content, Held, Replica};
+use super::committed_log::CommittedLog;
+use super::replica::{Content, LogEntry, Replica};
 use crate::model::reference::records_of;
 use crate::world::disk::Disk;
 use bytes::Bytes;
@@ -56,14 +56,14 @@ const PRODUCER_EXPIRATION_MS: i64 = 86_400_000;
 
 impl Keys {
     /// Adds a committed batch.
-    pub(super) fn take_in(&mut self, batch: &Batch) {
+    pub(super) fn add_batch(&mut self, batch: &Batch) {
         self.producers.replay_batch(batch);
         let header = batch.header();
         let Some(marker) = Marker::of(batch) else {
             if header.is_transactional() {
                 self.open.entry(header.producer_id).or_default().push(batch.clone());
             } else {
-                self.note(batch);
+                self.record_keys(batch);
             }
             return;
         };
@@ -74,14 +74,14 @@ impl Keys {
         );
         for batch in &batches {
             if marker.is_commit {
-                self.note(batch);
+                self.record_keys(batch);
             } else {
                 self.aborted.extend(records_of(batch).iter().map(|record| record.offset));
             }
         }
     }
 
-    fn note(&mut self, batch: &Batch) {
+    fn record_keys(&mut self, batch: &Batch) {
         for (key, offset) in records_of(batch)
             .into_iter()
             .filter_map(|record| Some((record.payload.key?, record.offset)))
@@ -97,7 +97,7 @@ impl Keys {
     fn orphan(&self, found: &Content, offsets: Range<Offset>) -> Option<Offset> {
         // A tail that has diverged holds other batches in the marker's place.
         let is_in_gap = |marker: Offset| {
-            found.range(..=marker).next_back().is_none_or(|(_, held)| held.next <= marker)
+            found.range(..=marker).next_back().is_none_or(|(_, entry)| entry.next <= marker)
         };
         let gone = self.markers.range(offsets.clone()).filter(|(marker, _)| is_in_gap(**marker));
         gone.flat_map(|(_, batches)| batches)
@@ -110,7 +110,7 @@ impl Keys {
         self.expired.first()?;
         let batches = found
             .range(offsets.clone())
-            .filter_map(|(_, held)| held.batch.as_ref())
+            .filter_map(|(_, entry)| entry.batch.as_ref())
             .filter(|batch| !batch.header().is_control());
         let records: SortedMap<Offset, Record> =
             batches.flat_map(records_of).map(|record| (record.offset, record)).collect();
@@ -133,46 +133,49 @@ impl Keys {
 
     /// Whether a cleaner may have reduced a committed batch to `left`, which is `None` if the batch
     /// was removed. `expired` has the tombstones that it was allowed to remove.
-    pub(super) fn allow(
+    pub(super) fn allows_remainder(
         &self,
-        whole: &Held,
-        left: Option<&Held>,
+        whole: &LogEntry,
+        left: Option<&LogEntry>,
         expired: &SortedSet<Offset>,
     ) -> bool {
         let Some(batch) = &whole.batch else { return false };
         let left = match left {
             // Its producer's next batch is validated against it.
-            None if self.is_remembered(batch) => return false,
+            None if self.is_in_producer_state(batch) => return false,
             None => Vec::new(),
-            Some(Held { batch: Some(left), .. }) if stands_as(left, batch) => records_of(left),
+            Some(LogEntry { batch: Some(left), .. }) if has_same_position(left, batch) => {
+                records_of(left)
+            }
             Some(_) => return false,
         };
         let mut left = left.into_iter().peekable();
-        let is_right =
-            |record: Record| left.next_if_eq(&record).is_some() || self.may_go(&record, expired);
+        let is_right = |record: Record| {
+            left.next_if_eq(&record).is_some() || self.is_removable(&record, expired)
+        };
         records_of(batch).into_iter().all(is_right) && left.next().is_none()
     }
 
     /// The largest timestamp among the records of a committed batch that no cleaner may remove.
-    pub(super) fn newest_kept(&self, batch: &Batch) -> Option<Timestamp> {
+    pub(super) fn max_retained_timestamp(&self, batch: &Batch) -> Option<Timestamp> {
         records_of(batch)
             .iter()
-            .filter(|record| !self.may_go(record, &self.expired))
+            .filter(|record| !self.is_removable(record, &self.expired))
             .map(|record| record.timestamp)
             .max()
     }
 
     /// Describes the first record of `whole` that is missing from `left` but may not be removed.
-    fn missed(
+    fn describe_missing(
         &self,
-        whole: &Held,
-        left: Option<&Held>,
+        whole: &LogEntry,
+        left: Option<&LogEntry>,
         expired: &SortedSet<Offset>,
     ) -> Option<String> {
         let left = left.and_then(|left| left.batch.as_ref()).map(records_of).unwrap_or_default();
         let missed = records_of(whole.batch.as_ref()?)
             .into_iter()
-            .find(|record| !left.contains(record) && !self.may_go(record, expired))?;
+            .find(|record| !left.contains(record) && !self.is_removable(record, expired))?;
         Some(match missed.payload.value {
             Some(_) => {
                 format!("; the latest record of a key, at offset {}, was removed", missed.offset)
@@ -185,7 +188,7 @@ impl Keys {
         })
     }
 
-    fn is_remembered(&self, batch: &Batch) -> bool {
+    fn is_in_producer_state(&self, batch: &Batch) -> bool {
         let header = batch.header();
         let producer = self
             .producers
@@ -197,7 +200,7 @@ impl Keys {
         })
     }
 
-    fn may_go(&self, record: &Record, expired: &SortedSet<Offset>) -> bool {
+    fn is_removable(&self, record: &Record, expired: &SortedSet<Offset>) -> bool {
         if self.markers.contains_key(&record.offset) {
             return expired.contains(&record.offset);
         }
@@ -209,7 +212,7 @@ impl Keys {
 }
 
 /// Whether two batches have the same offsets, leader epoch, producer and sequence.
-fn stands_as(one: &Batch, other: &Batch) -> bool {
+fn has_same_position(one: &Batch, other: &Batch) -> bool {
     let place = |batch: &Batch| {
         let header = batch.header();
         let producer = (header.producer_id, header.producer_epoch, header.base_sequence);
@@ -251,7 +254,7 @@ impl Tombstones {
     /// `dated`. Returns the tombstones that may be removed.
     pub(super) fn clean(
         &mut self,
-        (until, dated): (Offset, Offset),
+        (until, horizons_below): (Offset, Offset),
         terms: &Terms,
     ) -> SortedSet<Offset> {
         self.cleaned = self.cleaned.max(until);
@@ -259,7 +262,7 @@ impl Tombstones {
         for (offset, horizon) in self
             .waiting
             .range_mut(..until)
-            .filter(|(offset, horizon)| **offset < dated || horizon.is_some())
+            .filter(|(offset, horizon)| **offset < horizons_below || horizon.is_some())
         {
             // An aborted cleaning sets no delete horizons, and the next one may set them by a clock
             // that has gone back.
@@ -276,41 +279,47 @@ impl Tombstones {
     }
 }
 
-impl Truth {
+impl CommittedLog {
     /// Whether a replica has a committed batch, or a valid remainder after cleaning on this replica
     /// or on the one that it was fetched from.
-    pub(super) fn is_in(&self, replica: &Replica, base: Offset, whole: &Held) -> bool {
+    pub(super) fn is_present_on(&self, replica: &Replica, base: Offset, whole: &LogEntry) -> bool {
         replica.holds(base, whole)
-            || self
-                .keys
-                .as_ref()
-                .is_some_and(|keys| keys.allow(whole, replica.content.get(&base), &keys.expired))
+            || self.keys.as_ref().is_some_and(|keys| {
+                keys.allows_remainder(whole, replica.content.get(&base), &keys.expired)
+            })
     }
 
     /// Whether a batch is a valid remainder of the committed batch at its offset after cleaning.
-    pub(super) fn has_whole(&self, base: Offset, left: &Held) -> bool {
+    pub(super) fn is_valid_remainder(&self, base: Offset, left: &LogEntry) -> bool {
         let keys = self.keys.as_ref().zip(self.content.get(&base));
-        keys.is_some_and(|(keys, whole)| keys.allow(whole, Some(left), &keys.expired))
+        keys.is_some_and(|(keys, whole)| keys.allows_remainder(whole, Some(left), &keys.expired))
     }
 }
 
 impl Oracle {
     /// A node begins to clean a log below `until`.
-    pub(super) fn see_cleaning(
+    pub(super) fn check_cleaning(
         &mut self,
         node: u32,
         view: View<'_>,
         (ticket, log): (Ticket, LogId),
-        (until, dated): (Offset, Offset),
+        (until, horizons_below): (Offset, Offset),
         terms: &Terms,
     ) -> Verdict {
         let Some(partition) = view.by_log(log) else { return Ok(()) };
         let (id, high) = (partition.id, partition.high());
         let active = partition.open_log().map_or(until, |log| log.segments().active().base);
-        let seen = self.seen(node);
-        seen.cleaning.insert(ticket, log);
-        let expired = seen.replicas.entry(id).or_default().tombstones.clean((until, dated), terms);
-        if let Some(keys) = self.truths.get_mut(&id).and_then(|truth| truth.keys.as_mut()) {
+        let node_state = self.node_mut(node);
+        node_state.cleaning.insert(ticket, log);
+        let expired = node_state
+            .replicas
+            .entry(id)
+            .or_default()
+            .tombstones
+            .clean((until, horizons_below), terms);
+        if let Some(keys) =
+            self.committed_logs.get_mut(&id).and_then(|committed_log| committed_log.keys.as_mut())
+        {
             keys.expired.extend(expired);
             keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
             keys.cleaned_until = keys.cleaned_until.max(until);
@@ -330,7 +339,7 @@ impl Oracle {
             let mut peers =
                 view.image().partition(id).into_iter().flat_map(|state| &state.replicas);
             if let Some(peer) =
-                peers.find(|peer| cleaned(peer) < dated.min(until) && is_klamm(peer))
+                peers.find(|peer| cleaned(peer) < horizons_below.min(until) && is_klamm(peer))
             {
                 let what = format!(
                     "set delete horizons for offsets that another replica has not compacted \
@@ -352,23 +361,25 @@ impl Oracle {
     /// The records of a topic's partition 0 that are obsolete now, and that some replica's cleaner
     /// has passed.
     pub(crate) fn removable(&self, topic: &str) -> Vec<Offset> {
-        let truth = self.image().topic(topic).and_then(|topic| {
-            self.truths.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) })
+        let committed_log = self.image().topic(topic).and_then(|topic| {
+            self.committed_logs.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) })
         });
-        let Some(Truth { content, keys: Some(keys), .. }) = truth else { return Vec::new() };
+        let Some(CommittedLog { content, keys: Some(keys), .. }) = committed_log else {
+            return Vec::new();
+        };
         let records = content
             .range(..keys.cleaned_until)
-            .filter_map(|(_, held)| held.batch.as_ref())
+            .filter_map(|(_, entry)| entry.batch.as_ref())
             .flat_map(records_of);
         records
-            .filter(|record| keys.may_go(record, &keys.expired))
+            .filter(|record| keys.is_removable(record, &keys.expired))
             .map(|record| record.offset)
             .collect()
     }
 
     /// The log that a node has cleaned, if the completed store operation was a cleaning.
     pub fn cleaned(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
-        self.seen(node).cleaning.remove(&ticket)
+        self.node_mut(node).cleaning.remove(&ticket)
     }
 
     /// Compares the files of the node's compacted logs with what was appended to each. `only`
@@ -380,10 +391,10 @@ impl Oracle {
         disks: &[Disk],
         only: Option<LogId>,
     ) {
-        let is_meant = |partition: &&Partition| {
+        let is_selected = |partition: &&Partition| {
             partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log)
         };
-        for partition in view.partitions().filter(is_meant) {
+        for partition in view.partitions().filter(is_selected) {
             let disk = &disks[usize::from(partition.dir.0)];
             // Nothing is required of a partition that may lose records.
             if self.may_lose(view.image(), partition.id) {
@@ -395,10 +406,11 @@ impl Oracle {
                 if only.is_none() && &*partition.topic == OFFSETS_TOPIC {
                     self.compare_groups(node, partition, &found)?;
                 }
-                self.seen(node).replicas.entry(partition.id).or_default().tombstones.gone = gone;
+                self.node_mut(node).replicas.entry(partition.id).or_default().tombstones.gone =
+                    gone;
                 Ok(())
             });
-            self.judge(
+            self.report(
                 node,
                 verdict.map_err(|what| format!("{} on disk: {what}", partition.folder())),
             );
@@ -406,18 +418,18 @@ impl Oracle {
     }
 
     /// The oracle's state for an open log.
-    fn known_of<'a>(
+    fn log_state<'a>(
         &'a self,
         node: u32,
         partition: &'a Partition,
-    ) -> Option<(&'a Log, &'a Replica, &'a Truth, &'a Keys)> {
+    ) -> Option<(&'a Log, &'a Replica, &'a CommittedLog, &'a Keys)> {
         let log = partition.open_log()?;
-        let truth = self.truths.get(&partition.id)?;
+        let committed_log = self.committed_logs.get(&partition.id)?;
         Some((
             log,
             self.nodes.get(&node)?.replicas.get(&partition.id)?,
-            truth,
-            truth.keys.as_ref()?,
+            committed_log,
+            committed_log.keys.as_ref()?,
         ))
     }
 
@@ -429,23 +441,25 @@ impl Oracle {
         partition: &Partition,
         found: &Content,
     ) -> Result<SortedSet<Offset>, String> {
-        let Some((log, replica, truth, keys)) = self.known_of(node, partition) else {
+        let Some((log, replica, committed_log, keys)) = self.log_state(node, partition) else {
             return Ok(SortedSet::new());
         };
         let Tombstones { expired, gone, .. } = &replica.tombstones;
         let mut gone_now = SortedSet::new();
         let all = log.start().max(replica.known_from())..log.written();
-        for (base, given) in replica.content.range(all.clone()) {
+        for (base, appended) in replica.content.range(all.clone()) {
             let left = found.get(base);
             if left.is_none() {
                 gone_now.insert(*base);
             }
-            let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(given));
-            if !is_known && (*base >= truth.high || !keys.allow(given, left, expired)) {
-                let high = truth.high;
-                let missed = keys.missed(given, left, expired).unwrap_or_default();
+            let is_known = left.map_or_else(|| gone.contains(base), |left| left.is(appended));
+            if !is_known
+                && (*base >= committed_log.high || !keys.allows_remainder(appended, left, expired))
+            {
+                let high = committed_log.high;
+                let missed = keys.describe_missing(appended, left, expired).unwrap_or_default();
                 return Err(format!(
-                    "offset {base} was written as [{given}] but holds [{}] (high watermark \
+                    "offset {base} was written as [{appended}] but holds [{}] (high watermark \
                      {high}){missed}",
                     show::or_none(left)
                 ));
@@ -473,12 +487,14 @@ impl Oracle {
 
     /// The compacted `__consumer_offsets` must yield the same groups as the complete log.
     fn compare_groups(&self, node: u32, partition: &Partition, found: &Content) -> Verdict {
-        let Some((log, replica, truth, _)) = self.known_of(node, partition) else { return Ok(()) };
-        let high = truth.high.min(log.written());
+        let Some((log, replica, committed_log, _)) = self.log_state(node, partition) else {
+            return Ok(());
+        };
+        let high = committed_log.high.min(log.written());
         let end = log.written();
-        let whole = truth.content.range(..high).chain(replica.content.range(high..end));
-        let whole = Rebuilt::of(whole.filter_map(|(_, held)| held.batch.as_ref()));
-        let left = Rebuilt::of(found.range(..end).filter_map(|(_, held)| held.batch.as_ref()));
+        let whole = committed_log.content.range(..high).chain(replica.content.range(high..end));
+        let whole = Rebuilt::of(whole.filter_map(|(_, entry)| entry.batch.as_ref()));
+        let left = Rebuilt::of(found.range(..end).filter_map(|(_, entry)| entry.batch.as_ref()));
         if whole == left {
             Ok(())
         } else {
@@ -509,7 +525,7 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     for (path, bytes) in files.iter().filter(|(path, _)| counts(path)) {
         let batches = Batch::all(bytes).map_err(|bad| format!("{path}: corrupt batch [{bad}]"))?;
         found.extend(
-            batches.into_iter().map(|batch| (batch.header().base_offset, Held::of(&batch))),
+            batches.into_iter().map(|batch| (batch.header().base_offset, LogEntry::of(&batch))),
         );
     }
     Ok(found)
@@ -531,22 +547,25 @@ mod tests {
             .content
             .iter()
             .filter(|(base, _)| base.0 != gone)
-            .map(|(base, held)| (*base, held.clone()))
+            .map(|(base, entry)| (*base, entry.clone()))
             .collect()
     }
 
     #[test]
-    fn the_files_of_a_log_hold_what_it_was_given_less_what_its_cleaner_could_take() {
+    fn log_files_hold_all_appended_records_except_removable_ones() {
         let whole = keyed(&[("a", "1"), ("b", "1"), ("a", "2")]);
         let mut oracle = compacting(&whole);
         let partition = following(3, 3);
         assert_eq!(oracle.compare_log(1, &partition, &without(&whole, 0)), Ok([Offset(0)].into()));
-        says(
+        assert_violation(
             "the latest record of a key, at offset 1, was removed",
             oracle.compare_log(1, &partition, &without(&whole, 1)),
         );
-        oracle.seen(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
-        says("a batch that was never appended", oracle.compare_log(1, &partition, &whole.content));
+        oracle.node_mut(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
+        assert_violation(
+            "a batch that was never appended",
+            oracle.compare_log(1, &partition, &whole.content),
+        );
     }
 
     #[test]
@@ -556,7 +575,7 @@ mod tests {
         let (compacted, mut diverged) = (without(&whole, 2), without(&whole, 2));
         diverged.insert(
             Offset(1),
-            Held { next: Offset(3), ..whole.content.get(&Offset(1)).unwrap().clone() },
+            LogEntry { next: Offset(3), ..whole.content.get(&Offset(1)).unwrap().clone() },
         );
         let orphans = [&whole.content, &compacted, &diverged]
             .map(|found| keys.orphan(found, Offset(0)..Offset(4)));
@@ -576,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_log_rebuilds_the_same_groups() {
+    fn a_compacted_log_rebuilds_the_same_groups() {
         let mut whole = Replica { end: Offset(2), ..Replica::default() };
         for at in [0, 1].map(Offset) {
             let value = OffsetCommitValue { offset: at, ..Default::default() };
@@ -592,7 +611,7 @@ mod tests {
         let oracle = compacting(&whole);
         let partition = following(2, 2);
         oracle.compare_groups(1, &partition, &without(&whole, 0)).unwrap();
-        says(
+        assert_violation(
             "gives a different group state",
             oracle.compare_groups(1, &partition, &without(&whole, 1)),
         );

@@ -25,7 +25,7 @@ pub(super) struct Expected {
 
 impl Oracle {
     /// A node has applied metadata.
-    pub(super) fn see_configs(&mut self, node: u32, view: View<'_>) -> Verdict {
+    pub(super) fn check_configs(&mut self, node: u32, view: View<'_>) -> Verdict {
         if view.image().counts().0.pow(2) > IMAGES_COMPARED_UP_TO || !view.is_serving() {
             return Ok(());
         }

@@ -1,13 +1,13 @@
 //! The state that the cluster must reach once it has healed and had time to recover.
 
-use super::committed_log::Truth;
+use super::committed_log::CommittedLog;
 use super::replica::Replica;
-use super::{Oracle, Seen, is_at_hand};
+use super::{NodeState, Oracle, is_at_hand};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
 use klamm_explore::show;
 use klamm_metadata::controller::Controller;
-use klamm_metadata::controller::image::{Partition as Decided, Topic};
+use klamm_metadata::controller::image::{Partition as PartitionState, Topic};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
@@ -40,7 +40,7 @@ impl Progress {
         ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>,
     ) -> usize {
         for (id, node, end) in ends {
-            self.reach(id, node, end);
+            self.advance(id, node, end);
         }
         self.records()
     }
@@ -49,7 +49,7 @@ impl Progress {
         self.reached.values().map(|end| end.0 as usize).sum()
     }
 
-    pub(super) fn reach(&mut self, id: PartitionId, node: BrokerId, end: Offset) {
+    pub(super) fn advance(&mut self, id: PartitionId, node: BrokerId, end: Offset) {
         let goal = self.goals.get(&id).copied().unwrap_or_default();
         let reached = self.reached.entry((id, node)).or_default();
         *reached = end.min(goal).max(*reached);
@@ -63,7 +63,7 @@ impl Oracle {
     pub fn can_spare(&self, node: u32) -> bool {
         let image = &self.image;
         // A replica that is removed at the end of a reassignment keeps nothing.
-        let keeps = |p: &Decided, member: BrokerId| {
+        let keeps = |p: &PartitionState, member: BrokerId| {
             member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member)
         };
         let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
@@ -75,7 +75,9 @@ impl Oracle {
         // A broker that moved it to a disk that was then lost is assumed to have it, until another
         // one can lead.
         let has_log = |id, member: BrokerId| {
-            self.nodes.get(&(member.0 as u32)).is_none_or(|seen| !seen.missing.contains(&id))
+            self.nodes
+                .get(&(member.0 as u32))
+                .is_none_or(|node_state| !node_state.missing.contains(&id))
         };
         let mut held = partitions.filter(|(_, p)| p.replicas.contains(&BrokerId(node as i32)));
         !self.is_loss_untold(node)
@@ -89,7 +91,7 @@ impl Oracle {
     pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
         let image = &self.image;
         let me = BrokerId(node as i32);
-        let is_held = |p: &Decided| {
+        let is_held = |p: &PartitionState| {
             p.isr
                 .iter()
                 .chain(&p.elr)
@@ -110,10 +112,13 @@ impl Oracle {
     /// Whether another node has lost data, and the controller does not know yet.
     #[must_use]
     pub(crate) fn is_loss_untold(&self, node: u32) -> bool {
-        let has_lost = |id, seen: &Seen| {
-            (seen.has_lost || !seen.lost.is_empty()) && self.is_yet_to_tell(id, seen)
+        let has_lost = |id, node_state: &NodeState| {
+            (node_state.has_lost || !node_state.lost.is_empty())
+                && self.awaits_registration(id, node_state)
         };
-        self.nodes.iter().any(|(id, seen)| *id != node && has_lost(BrokerId(*id as i32), seen))
+        self.nodes
+            .iter()
+            .any(|(id, node_state)| *id != node && has_lost(BrokerId(*id as i32), node_state))
     }
 
     /// Partitions that have no electable replica until an operator chooses one, with their topic
@@ -123,9 +128,9 @@ impl Oracle {
         let has_lost = |id, member: &BrokerId| {
             self.nodes
                 .get(&(member.0 as u32))
-                .is_some_and(|seen| seen.has_lost || seen.lost.contains(&id))
+                .is_some_and(|node_state| node_state.has_lost || node_state.lost.contains(&id))
         };
-        let is_stranded = |id: PartitionId, p: &Decided| {
+        let is_stranded = |id: PartitionId, p: &PartitionState| {
             let has_candidates = p.leader.is_some()
                 || !p.isr.is_empty()
                 || !p.elr.is_empty()
@@ -136,8 +141,8 @@ impl Oracle {
             let ids = topic
                 .partitions
                 .iter()
-                .map(|(index, decided)| (PartitionId { topic: topic.id, index: *index }, decided));
-            ids.filter(|(id, decided)| is_stranded(*id, decided))
+                .map(|(index, state)| (PartitionId { topic: topic.id, index: *index }, state));
+            ids.filter(|(id, state)| is_stranded(*id, state))
                 .map(|(id, _)| (id, topic.name.to_string()))
                 .collect()
         };
@@ -148,7 +153,7 @@ impl Oracle {
     /// happens if a topic is created just after its only live replica has crashed.
     #[must_use]
     pub fn is_empty(&self, id: PartitionId) -> bool {
-        self.truths.get(&id).is_none_or(|truth| truth.high == Offset::ZERO)
+        self.committed_logs.get(&id).is_none_or(|committed_log| committed_log.high == Offset::ZERO)
     }
 
     /// The committed end offset of the partition whose log folders have this name,
@@ -162,22 +167,23 @@ impl Oracle {
         let id =
             named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
         let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
-        id.and_then(|id| self.truths.get(&id)).map_or(Offset::ZERO, |truth| truth.high)
+        id.and_then(|id| self.committed_logs.get(&id))
+            .map_or(Offset::ZERO, |committed_log| committed_log.high)
     }
 
     /// An operator accepts any data loss in a partition.
     pub fn give_up(&mut self, id: PartitionId) {
-        self.given_up.insert(id);
+        self.accepted_losses.insert(id);
     }
 
     /// Partitions that a broker holds while another one is in sync.
     #[must_use]
     pub(crate) fn held_with_others(&self, broker: BrokerId) -> Vec<PartitionId> {
-        let is_meant = |p: &Decided| {
+        let is_selected = |p: &PartitionState| {
             p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker)
         };
         let of = |topic: &Topic| -> Vec<PartitionId> {
-            let meant = topic.partitions.iter().filter(|(_, decided)| is_meant(decided));
+            let meant = topic.partitions.iter().filter(|(_, state)| is_selected(state));
             meant.map(|(index, _)| PartitionId { topic: topic.id, index: *index }).collect()
         };
         self.image.topics().flat_map(of).collect()
@@ -185,9 +191,10 @@ impl Oracle {
 
     /// Where the log of each replica ends.
     pub fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
-        let nodes = self.nodes.iter().map(|(node, seen)| (BrokerId(*node as i32), seen));
-        nodes.flat_map(|(node, seen)| {
-            seen.replicas.iter().map(move |(id, replica)| (*id, node, replica.end))
+        let nodes =
+            self.nodes.iter().map(|(node, node_state)| (BrokerId(*node as i32), node_state));
+        nodes.flat_map(|(node, node_state)| {
+            node_state.replicas.iter().map(move |(id, replica)| (*id, node, replica.end))
         })
     }
 
@@ -202,11 +209,9 @@ impl Oracle {
             return found;
         }
         for topic in self.image.topics() {
-            for (index, decided) in
-                topic.partitions.iter().filter(|(_, decided)| is_complete(decided))
-            {
+            for (index, state) in topic.partitions.iter().filter(|(_, state)| is_complete(state)) {
                 if let Err(what) =
-                    self.differs(PartitionId { topic: topic.id, index: *index }, decided)
+                    self.compare_replicas(PartitionId { topic: topic.id, index: *index }, state)
                 {
                     found.push(format!("{}-{index}: {what}", topic.name));
                 }
@@ -223,12 +228,12 @@ impl Oracle {
             let others = topic
                 .partitions
                 .iter()
-                .filter(|(_, decided)| decided.leader.as_ref() != decided.replicas.first());
-            found.extend(others.map(|(index, decided)| {
+                .filter(|(_, state)| state.leader.as_ref() != state.replicas.first());
+            found.extend(others.map(|(index, state)| {
                 format!(
                     "{}-{index} is not led by its preferred replica {}",
                     topic.name,
-                    show::partition(decided)
+                    show::partition(state)
                 )
             }));
         }
@@ -246,24 +251,28 @@ impl Oracle {
             found.push(format!("broker {id} is not an active member of the cluster"));
         }
         for topic in image.topics() {
-            let partitions = topic.partitions.iter().filter(|(_, decided)| !is_complete(decided));
-            found.extend(partitions.map(|(index, decided)| {
-                format!("{}-{index} has not recovered {}", topic.name, show::partition(decided))
+            let partitions = topic.partitions.iter().filter(|(_, state)| !is_complete(state));
+            found.extend(partitions.map(|(index, state)| {
+                format!("{}-{index} has not recovered {}", topic.name, show::partition(state))
             }));
         }
         found
     }
 
-    pub(super) fn differs(&self, id: PartitionId, decided: &Decided) -> Result<(), String> {
+    pub(super) fn compare_replicas(
+        &self,
+        id: PartitionId,
+        state: &PartitionState,
+    ) -> Result<(), String> {
         let none = Replica::default();
         let of = |id_of: &BrokerId| {
             self.nodes
                 .get(&(id_of.0 as u32))
-                .and_then(|seen| seen.replicas.get(&id))
+                .and_then(|node_state| node_state.replicas.get(&id))
                 .unwrap_or(&none)
         };
-        let replicas = &decided.replicas;
-        if let Some(leader) = &decided.leader
+        let replicas = &state.replicas;
+        if let Some(leader) = &state.leader
             && let Some(late) = replicas.iter().find(|other| of(other).start < of(leader).start)
         {
             let (start, others) = (of(leader).start, of(late).start);
@@ -273,16 +282,16 @@ impl Oracle {
             ));
         }
         let first = of(&replicas[0]);
-        let known = self.truths.get(&id);
-        let is_compacted = known.is_some_and(|truth| truth.keys.is_some());
-        let truth = known.filter(|_| !self.may_lose(&self.image, id));
+        let known = self.committed_logs.get(&id);
+        let is_compacted = known.is_some_and(|committed_log| committed_log.keys.is_some());
+        let committed_log = known.filter(|_| !self.may_lose(&self.image, id));
         // Each replica of a compacted log cleans independently. Committed records must be present
         // or legitimately removed.
-        if let Some(truth) = truth
+        if let Some(committed_log) = committed_log
             && is_compacted
         {
-            return Self::differs_compacted(
-                truth,
+            return Self::compare_compacted_replicas(
+                committed_log,
                 replicas.iter().map(|other| (*other, of(other))),
             );
         }
@@ -314,19 +323,21 @@ impl Oracle {
                 ));
             }
         }
-        truth.map_or(Ok(()), |truth| truth.is_held_wholly_by(first))
+        committed_log.map_or(Ok(()), |committed_log| committed_log.check_all_present_on(first))
     }
 
-    fn differs_compacted<'a>(
-        truth: &Truth,
+    fn compare_compacted_replicas<'a>(
+        committed_log: &CommittedLog,
         replicas: impl Iterator<Item = (BrokerId, &'a Replica)>,
     ) -> Result<(), String> {
         for (id, replica) in replicas {
-            truth.is_held_wholly_by(replica).map_err(|what| format!("broker {id}: {what}"))?;
-            if replica.end != truth.high {
+            committed_log
+                .check_all_present_on(replica)
+                .map_err(|what| format!("broker {id}: {what}"))?;
+            if replica.end != committed_log.high {
                 return Err(format!(
                     "the log of broker {id} ends at offset {}, but the high watermark is {}",
-                    replica.end, truth.high
+                    replica.end, committed_log.high
                 ));
             }
         }
@@ -339,12 +350,12 @@ impl Oracle {
     /// # Errors
     /// The metadata differs.
     pub fn replayed(&self) -> Result<(), String> {
-        let Some(truth) = self.truths.get(&View::METADATA) else { return Ok(()) };
-        if truth.content.first_key_value().is_none_or(|(base, _)| *base > Offset::ZERO) {
+        let Some(committed_log) = self.committed_logs.get(&View::METADATA) else { return Ok(()) };
+        if committed_log.content.first_key_value().is_none_or(|(base, _)| *base > Offset::ZERO) {
             return Ok(());
         }
         let mut controller = Controller::default();
-        for batch in truth.content.values().filter_map(|held| held.batch.as_ref()) {
+        for batch in committed_log.content.values().filter_map(|held| held.batch.as_ref()) {
             let header = batch.header();
             if header.is_control() {
                 controller.pass(header);
@@ -373,13 +384,13 @@ impl Oracle {
 
 /// The batches that a replica holds from `start` on.
 fn from(replica: &Replica, start: Offset) -> impl Iterator<Item = (Offset, Offset, u32)> {
-    replica.content.range(start..).map(|(base, held)| (*base, held.next, held.crc))
+    replica.content.range(start..).map(|(base, entry)| (*base, entry.next, entry.crc))
 }
 
 /// Whether all replicas are in sync, there is a leader, and no reassignment is in progress.
-fn is_complete(decided: &Decided) -> bool {
-    let is_full = decided.isr.iter().collect::<SortedSet<_>>() == decided.replicas.iter().collect();
-    decided.leader.is_some() && is_full && !decided.is_moving() && decided.elr.is_empty()
+fn is_complete(state: &PartitionState) -> bool {
+    let is_full = state.isr.iter().collect::<SortedSet<_>>() == state.replicas.iter().collect();
+    state.leader.is_some() && is_full && !state.is_moving() && state.elr.is_empty()
 }
 
 fn first_difference<T: PartialEq>(

@@ -45,9 +45,15 @@ impl Switch {
 
 impl Oracle {
     /// A node's store has completed an operation, which may have been the last one of a copy.
-    pub(super) fn see_copy(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
+    pub(super) fn check_completed_copy(
+        &mut self,
+        node: u32,
+        ticket: Ticket,
+        is_ok: bool,
+        disks: &[Disk],
+    ) {
         let Some(Switch { folder, dirs, offsets }) =
-            self.seen(node).switches.remove(&ticket).filter(|_| is_ok)
+            self.node_mut(node).switches.remove(&ticket).filter(|_| is_ok)
         else {
             return;
         };
@@ -60,7 +66,7 @@ impl Oracle {
                 .and(copy.has_indexes(offsets.end))
                 .and(copy.has_old_producers());
             let verdict = verdict.and(self.stores.check_copy(node, &folder, dirs, offsets.end));
-            self.judge(
+            self.report(
                 node,
                 verdict
                     .map_err(|what| format!("{folder}: the copy in another log directory {what}")),

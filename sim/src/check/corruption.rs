@@ -68,7 +68,7 @@ pub(crate) fn unexplained(
 impl Oracle {
     pub(crate) fn on_corrupted(&mut self, node: u32, corruption: Corruption) {
         self.first_corrupted.get_or_insert(node);
-        self.seen(node).corruptions.push(corruption);
+        self.node_mut(node).corruptions.push(corruption);
     }
 
     /// Corrupt files beside a log may have made it unusable.
@@ -107,63 +107,67 @@ impl Oracle {
     /// A replica that the controller has written off is emptied, or deletes replaced segments. The
     /// leader may be corrupt where those are intact, so they must stay until the new log has their
     /// committed offsets.
-    pub(super) fn see_replacement(&mut self, node: u32, view: View<'_>, op: &StoreOp) {
+    pub(super) fn check_replacement(&mut self, node: u32, view: View<'_>, op: &StoreOp) {
         if let StoreOp::Restart { log, .. } = op
             && let Some(id) = view.by_log(*log).map(|partition| partition.id)
             && self
                 .image
                 .partition(id)
-                .is_some_and(|decided| decided.directory(view.id()) == Some(directory::LOST))
+                .is_some_and(|state| state.directory(view.id()) == Some(directory::LOST))
         {
-            let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
-            let seen = self.seen(node);
-            let held = seen.replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
-            seen.replacing.entry(id).or_insert(held.min(committed));
+            let committed = self
+                .committed_logs
+                .get(&id)
+                .map_or(Offset::ZERO, |committed_log| committed_log.high);
+            let node_state = self.node_mut(node);
+            let held = node_state.replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
+            node_state.replacing.entry(id).or_insert(held.min(committed));
         } else if let StoreOp::Remove { name, .. } = op
             && let Some((folder, below)) = replaced::parse(name)
             && let Some((id, log)) = view
                 .partitions()
                 .filter(|it| it.folder() == folder)
                 .find_map(|it| Some((it.id, it.open_log()?)))
-            && let Some(needed) = self.seen(node).replacing.get(&id).copied()
+            && let Some(needed) = self.node_mut(node).replacing.get(&id).copied()
         {
             if log.durable() >= needed || self.may_lose(view.image(), id) {
-                self.seen(node).replacing.remove(&id);
+                self.node_mut(node).replacing.remove(&id);
             } else if log.durable() < below {
                 let what = format!(
                     "{folder}: the old log had offsets up to {needed}, and is deleted when the \
                      new one ends at {}",
                     log.durable()
                 );
-                self.judge(node, Err(what));
+                self.report(node, Err(what));
             }
         }
     }
 
     /// Whether corruption was injected at one of these offsets.
     pub(super) fn is_corrupt(&self, node: u32, folder: &str, offsets: Range<Offset>) -> bool {
-        let mut all = self.nodes.get(&node).into_iter().flat_map(|seen| &seen.corruptions);
+        let mut all =
+            self.nodes.get(&node).into_iter().flat_map(|node_state| &node_state.corruptions);
         all.any(|it| {
             it.folder == folder && it.offsets.start < offsets.end && offsets.start < it.offsets.end
         })
     }
 
     /// A full disk has no room for both the old and the new log.
-    pub(super) fn see_replacement_on_full_disk(&mut self, node: u32, view: View<'_>, text: &str) {
+    pub(super) fn on_early_segment_deletion(&mut self, node: u32, view: View<'_>, text: &str) {
         if let Some((folder, _)) = text.split_once(": deleting its replaced segments early") {
             for it in view.partitions().filter(|it| it.folder() == folder) {
-                self.seen(node).replacing.remove(&it.id);
+                self.node_mut(node).replacing.remove(&it.id);
             }
         }
     }
 
     /// A log that cannot be read counts as corrupt too.
-    pub(super) fn see_note(&mut self, node: u32, text: &str) {
+    pub(super) fn check_corruption_report(&mut self, node: u32, text: &str) {
         if reports_corruption(text)
             && !text.contains("injected I/O error")
-            && !self.seen(node).corruptions.iter().any(|it| names_log(text, &it.folder))
+            && !self.node_mut(node).corruptions.iter().any(|it| names_log(text, &it.folder))
         {
-            self.judge(
+            self.report(
                 node,
                 Err(format!("corruption was reported although none was injected [{text}]")),
             );
@@ -186,7 +190,10 @@ mod tests {
         for (node, log, violations) in
             [(1, "t-1", 0), (2, "t-1", 1), (1, "t-10", 1), (1, "the metadata log", 1)]
         {
-            oracle.see_note(node, &format!("{log} is corrupt at offset 3: bad checksum"));
+            oracle.check_corruption_report(
+                node,
+                &format!("{log} is corrupt at offset 3: bad checksum"),
+            );
             assert_eq!(oracle.found().len(), violations, "{log} on node {node}");
         }
         assert_eq!(

@@ -137,15 +137,15 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
     producers.ids().find_map(|id| {
         let producer = producers.get(id)?;
         let is_contradicted = |batch: &&Remembered| {
-            let there = log.iter().find(|there| {
-                (there.base_offset..there.next_offset()).contains(&batch.last_offset)
+            let logged = log.iter().find(|logged| {
+                (logged.base_offset..logged.next_offset()).contains(&batch.last_offset)
             });
-            there.is_some_and(|there| {
+            logged.is_some_and(|logged| {
                 (
-                    there.producer_id,
-                    there.producer_epoch,
-                    there.last_sequence(),
-                    there.last_offset(),
+                    logged.producer_id,
+                    logged.producer_epoch,
+                    logged.last_sequence(),
+                    logged.last_offset(),
                 ) != (id, producer.epoch, batch.last_sequence, batch.last_offset)
             })
         };
@@ -156,11 +156,11 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
             ));
         }
         let newest = producer.batches.back()?.last_offset;
-        let later = log.iter().find(|there| {
-            there.producer_id == id
-                && !there.is_control()
-                && there.base_offset > newest
-                && there.next_offset() <= at
+        let later = log.iter().find(|logged| {
+            logged.producer_id == id
+                && !logged.is_control()
+                && logged.base_offset > newest
+                && logged.next_offset() <= at
         })?;
         Some(format!(
             "is missing the batch of producer {} that the log has at offset {}",
@@ -174,13 +174,13 @@ fn wrong_index(disk: &Disk, path: &str, batches: &[Batch]) -> Option<String> {
     let base: i64 = stem.rsplit('/').next()?.parse().ok()?;
     let (mut positions, mut times) = (SortedSet::new(), SortedSet::new());
     let mut position = 0;
-    let mut youngest = i64::MIN;
+    let mut max_timestamp = i64::MIN;
     for header in batches.iter().map(Batch::header) {
         let last = header.last_offset().0 - base;
         positions.insert((last, position));
-        if header.max_timestamp.0 > youngest {
-            youngest = header.max_timestamp.0;
-            times.insert((last, youngest));
+        if header.max_timestamp.0 > max_timestamp {
+            max_timestamp = header.max_timestamp.0;
+            times.insert((last, max_timestamp));
         }
         position += i64::from(header.bytes);
     }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_must_be_of_the_log_beside_it() {
+    fn a_producer_snapshot_must_match_its_log() {
         let mut producers = Producers::default();
         let (first, second) = (header(0, 7, 0), header(1, 7, 1));
         for header in &[first, second] {

@@ -3,7 +3,7 @@
 
 use super::replica::{Kind, Replica};
 use super::{
-    ELECTION_FILE, Oracle, Seen, broker_reports, copies, corruption, epochs, fetch_responses,
+    ELECTION_FILE, NodeState, Oracle, broker_reports, copies, corruption, epochs, fetch_responses,
     kafka_compat,
 };
 use crate::world::disk::Disk;
@@ -48,14 +48,17 @@ impl Oracle {
     }
 
     /// A node emits an effect.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "of all effects, those that say something of what must hold across nodes"
-    )]
-    pub(crate) fn on_effect(&mut self, node: u32, life: u64, view: View<'_>, effect: &Effect) {
-        self.enter(node, life, view);
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other effects concern no invariant")]
+    pub(crate) fn on_effect(
+        &mut self,
+        node: u32,
+        process_id: u64,
+        view: View<'_>,
+        effect: &Effect,
+    ) {
+        self.track_process(node, process_id, view);
         if let Effect::Reply { conn, correlation, body, .. } = effect {
-            self.access.on_response((node, *conn, *correlation), life, view, body);
+            self.access.on_response((node, *conn, *correlation), process_id, view, body);
             if let Some(rules) = &mut self.rules {
                 rules.on_response((node, *conn, *correlation), view, &self.image, body);
             }
@@ -75,136 +78,141 @@ impl Oracle {
                 }
             }
             Effect::Note { text, .. } => {
-                self.see_note(node, text);
-                self.see_replacement_on_full_disk(node, view, text);
+                self.check_corruption_report(node, text);
+                self.on_early_segment_deletion(node, view, text);
                 self.keeps_producers &=
                     !text.contains("opening the log without producer snapshots");
-                self.see_kept_log(node, view, text);
+                self.on_log_kept(node, view, text);
             }
-            Effect::Store { ticket, op } => self.store(node, view, *ticket, op),
+            Effect::Store { ticket, op } => self.on_store_op(node, view, *ticket, op),
             Effect::Reply { body: Response::Fetch(fetch), .. } => {
-                for verdict in fetch_responses::fetched(view, fetch) {
-                    self.judge(node, verdict);
+                for verdict in fetch_responses::check(view, fetch) {
+                    self.report(node, verdict);
                 }
             }
             Effect::Reply { body: Response::FetchSnapshot(response), .. } => {
-                self.see_producers_sent(view, response)
+                self.on_producer_state_sent(view, response)
             }
             Effect::Reply { body: Response::DeleteRecords(response), .. } => {
                 self.on_records_deleted(node, view, response)
             }
             Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
-                let verdict =
-                    broker_reports::registers(asked.previous_broker_epoch, self.seen(node).died);
-                self.judge(node, verdict);
+                let verdict = broker_reports::check_registration(
+                    asked.previous_broker_epoch,
+                    self.node_mut(node).crashed_epoch,
+                );
+                self.report(node, verdict);
             }
             Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
-                self.judge(node, broker_reports::assigns(view, told))
+                self.report(node, broker_reports::check_assignment(view, told))
             }
             Effect::Call { body: Request::Fetch(fetch), .. } => {
-                self.judge(node, kafka_compat::check_fetch(fetch))
+                self.report(node, kafka_compat::check_fetch(fetch))
             }
             Effect::Call { body: Request::WriteTxnMarkers(request), .. } => {
-                self.see_markers(node, view, request)
+                self.check_markers(node, view, request)
             }
-            Effect::Halt { why: Halt::Stopped } if !self.seen(node).has_failed => {
-                self.seen(node).stopped =
+            Effect::Halt { why: Halt::Stopped } if !self.node_mut(node).has_failed => {
+                self.node_mut(node).stopped =
                     view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
             Effect::Reply { conn, correlation, body: Response::InitProducerId(given), .. } => {
                 let verdict = self.producer_ids.on_response((node, *conn, *correlation), given);
-                self.judge(node, verdict);
+                self.report(node, verdict);
             }
             _ => {}
         }
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "of all operations, those that change what a log holds"
-    )]
-    fn store(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other operations change no log")]
+    fn on_store_op(&mut self, node: u32, view: View<'_>, ticket: Ticket, op: &StoreOp) {
         self.stores.on_issued(node, ticket, op);
-        self.see_replacement(node, view, op);
-        let verdict = self.see_discard(node, view, op);
-        self.judge(node, verdict);
-        let seen = self.seen(node);
+        self.check_replacement(node, view, op);
+        let verdict = self.check_discard(node, view, op);
+        self.report(node, verdict);
+        let node_state = self.node_mut(node);
         match op {
-            StoreOp::Create { log, .. } => seen.on_create(view, ticket, *log),
+            StoreOp::Create { log, .. } => node_state.on_create(view, ticket, *log),
             StoreOp::Append { log, batches, .. } => {
                 if let Some(partition) = view.by_log(*log) {
                     self.on_append(node, view, partition, batches);
                 }
             }
             StoreOp::Clean { log, until, terms, peers_cleaned, .. } => {
-                let verdict =
-                    self.see_cleaning(node, view, (ticket, *log), (*until, *peers_cleaned), terms);
-                self.judge(node, verdict);
+                let verdict = self.check_cleaning(
+                    node,
+                    view,
+                    (ticket, *log),
+                    (*until, *peers_cleaned),
+                    terms,
+                );
+                self.report(node, verdict);
             }
             StoreOp::Truncate { log, to } => {
-                if let Some(replica) =
-                    view.by_log(*log).and_then(|partition| seen.replicas.get_mut(&partition.id))
+                if let Some(replica) = view
+                    .by_log(*log)
+                    .and_then(|partition| node_state.replicas.get_mut(&partition.id))
                 {
-                    replica.cut(*to);
+                    replica.truncate(*to);
                 }
             }
-            StoreOp::Restart { log, at } => seen.on_restart(view, ticket, *log, *at),
-            StoreOp::Delete { log, .. } => seen.on_delete(view, ticket, *log),
+            StoreOp::Restart { log, at } => node_state.on_restart(view, ticket, *log, *at),
+            StoreOp::Delete { log, .. } => node_state.on_delete(view, ticket, *log),
             StoreOp::Save { name, bytes, .. } if name == ELECTION_FILE => {
                 if let Ok(election) = Election::decode(&String::from_utf8_lossy(bytes)) {
-                    seen.saving.insert(ticket, election);
+                    node_state.saving.insert(ticket, election);
                 }
             }
             StoreOp::Save { dir, name, .. } => {
-                seen.last_saves.on_issued(view, ticket, *dir, name);
+                node_state.last_saves.on_issued(view, ticket, *dir, name);
                 if let Some(snapshot) = epochs::Snapshot::of(view, *dir, name) {
-                    seen.snapshots.insert(ticket, snapshot);
+                    node_state.snapshots.insert(ticket, snapshot);
                 }
                 if let Some(switch) = copies::Switch::of(view, *dir, name) {
-                    seen.switches.insert(ticket, switch);
+                    node_state.switches.insert(ticket, switch);
                 }
             }
             _ => {}
         }
-        self.seen(node).switches.retain(|_, switch| !switch.is_abandoned(view));
+        self.node_mut(node).switches.retain(|_, switch| !switch.is_abandoned(view));
     }
 
     fn on_append(&mut self, node: u32, view: View<'_>, partition: &Partition, batches: &[Batch]) {
-        self.see_decisions(node, partition, batches);
+        self.record_decisions(node, partition, batches);
         self.on_tiered_append(partition, batches);
-        self.note_append_times(partition, batches);
+        self.record_append_times(partition, batches);
         let kind = Kind::of(partition);
         if kind == Kind::Compacted {
-            let verdict = self.see_catch_up(node, view, partition, batches);
-            self.judge(node, verdict);
+            let verdict = self.check_catch_up(node, view, partition, batches);
+            self.report(node, verdict);
         }
-        self.seen(node).replicas.entry(partition.id).or_default().append(batches, kind);
+        self.node_mut(node).replicas.entry(partition.id).or_default().append(batches, kind);
         if let Some(first) = batches.first()
             && kind == Kind::Metadata
         {
-            let verdict = self.see_changes(node, partition, first.header().base_offset);
-            self.judge(node, verdict);
+            let verdict = self.check_voter_changes(node, partition, first.header().base_offset);
+            self.report(node, verdict);
         }
     }
 
     /// A node's store has completed an operation.
     pub fn stored(&mut self, node: u32, ticket: Ticket, is_ok: bool) {
-        let seen = self.seen(node);
-        seen.has_failed |= !is_ok;
-        seen.last_saves.on_completed(ticket, is_ok);
+        let node_state = self.node_mut(node);
+        node_state.has_failed |= !is_ok;
+        node_state.last_saves.on_completed(ticket, is_ok);
         if is_ok {
-            seen.deleting.remove(&ticket);
+            node_state.deleting.remove(&ticket);
         }
-        if let Some(id) = seen.restarting.remove(&ticket)
+        if let Some(id) = node_state.restarting.remove(&ticket)
             && is_ok
-            && let Some(replica) = seen.replicas.get_mut(&id)
+            && let Some(replica) = node_state.replicas.get_mut(&id)
         {
             replica.former = None;
         }
-        if let Some(election) = seen.saving.remove(&ticket)
+        if let Some(election) = node_state.saving.remove(&ticket)
             && is_ok
         {
-            self.see_election(node, election);
+            self.check_election(node, election);
         }
     }
 
@@ -214,20 +222,20 @@ impl Oracle {
         if let Some(path) =
             corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path))
         {
-            self.judge(node, Err(format!("started with a corrupt state file [{path}]")));
+            self.report(node, Err(format!("started with a corrupt state file [{path}]")));
         }
         if let Some(Ok(election)) = disk
             .durable_content(ELECTION_FILE)
             .map(|file| Election::decode(&String::from_utf8_lossy(&file)))
         {
-            self.see_election(node, election);
+            self.check_election(node, election);
         }
     }
 
-    pub(super) fn see_election(&mut self, node: u32, election: Election) {
-        let directory = self.seen(node).directory;
+    pub(super) fn check_election(&mut self, node: u32, election: Election) {
+        let directory = self.node_mut(node).directory;
         let risen = self.voter_epochs.reach(directory, election.epoch.0);
-        self.judge(node, risen);
+        self.report(node, risen);
         if let Some(voted) = election.voted {
             let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
                 let first =
@@ -238,12 +246,12 @@ impl Oracle {
                     show::voter(&voted)
                 )
             });
-            self.judge(node, verdict);
+            self.report(node, verdict);
         }
     }
 }
 
-impl Seen {
+impl NodeState {
     fn on_create(&mut self, view: View<'_>, ticket: Ticket, log: LogId) {
         let Some(partition) = view.by_log(log) else { return };
         self.stopped.remove(&partition.id);

@@ -40,35 +40,35 @@ impl Oracle {
     /// A node's store has completed an operation. If it saved a snapshot, checks the leader epoch
     /// checkpoint.
     pub(crate) fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
-        let seen = self.seen(node);
+        let node_state = self.node_mut(node);
         let Some(Snapshot { partition, dir, folder, at }) =
-            seen.snapshots.remove(&ticket).filter(|_| is_ok)
+            node_state.snapshots.remove(&ticket).filter(|_| is_ok)
         else {
             return;
         };
         // Without the file, recovery reads everything.
         let file = disks[usize::from(dir.0)].content(&format!("{folder}/leader-epoch-checkpoint"));
-        let Some((file, replica)) = file.zip(seen.replicas.get(&partition)) else { return };
-        let verdict = reach(
+        let Some((file, replica)) = file.zip(node_state.replicas.get(&partition)) else { return };
+        let verdict = check_coverage(
             &Epochs::decode(&String::from_utf8_lossy(&file)).unwrap_or_default(),
             replica,
             at,
         );
-        self.judge(node, verdict.map_err(|what| format!("{folder}: {what}")));
+        self.report(node, verdict.map_err(|what| format!("{folder}: {what}")));
     }
 }
 
 /// Checks that the epochs include that of the last batch before `at`.
-pub(super) fn reach(epochs: &Epochs, replica: &Replica, at: Offset) -> Verdict {
+pub(super) fn check_coverage(epochs: &Epochs, replica: &Replica, at: Offset) -> Verdict {
     let Some((_, last)) =
         replica.content.range(..at).next_back().filter(|(_, last)| last.next == at)
     else {
         return Ok(());
     };
     match epochs.at(at.plus(-1)) {
-        Some(told) if told != last.epoch => Err(format!(
+        Some(recorded) if recorded != last.epoch => Err(format!(
             "a producer snapshot covers leader epoch {}, but the leader epoch checkpoint has \
-             {told}",
+             {recorded}",
             last.epoch
         )),
         Some(_) | None => Ok(()),

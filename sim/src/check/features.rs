@@ -85,7 +85,7 @@ impl Features {
         self.is_closed = true;
     }
 
-    fn note(&mut self, image: &Image, id: PartitionId, features: &[(Feature, bool)]) {
+    fn record(&mut self, image: &Image, id: PartitionId, features: &[(Feature, bool)]) {
         let set = features
             .iter()
             .fold(0, |set, (feature, is_used)| set | Set::from(*is_used) << *feature as u32);
@@ -98,7 +98,7 @@ impl Features {
     }
 
     /// Requests count on the leader only.
-    fn note_request(
+    fn record_request(
         &mut self,
         (node, image): (u32, &Image),
         id: Option<PartitionId>,
@@ -111,7 +111,7 @@ impl Features {
                 .is_some_and(|it| it.0.cast_unsigned() == node)
         };
         if let Some(id) = id.filter(leads) {
-            self.note(image, id, features);
+            self.record(image, id, features);
         }
     }
 
@@ -129,7 +129,7 @@ impl Features {
                 .iter()
                 .flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)))
             {
-                self.note_request(
+                self.record_request(
                     at,
                     resolve(image, &topic.name, topic.topic_id, data.index),
                     &features,
@@ -148,7 +148,7 @@ impl Features {
                 .iter()
                 .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
             {
-                self.note_request(
+                self.record_request(
                     at,
                     resolve(image, &topic.topic, topic.topic_id, wanted.partition),
                     &features,
@@ -161,7 +161,7 @@ impl Features {
                 .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
             {
                 let id = resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index);
-                self.note_request(at, id, &[(Feature::TimeLookups, wanted.timestamp.0 >= 0)]);
+                self.record_request(at, id, &[(Feature::TimeLookups, wanted.timestamp.0 >= 0)]);
             }
         } else if let Request::DeleteRecords(request) = request {
             for (topic, wanted) in request
@@ -169,7 +169,7 @@ impl Features {
                 .iter()
                 .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
             {
-                self.note_request(
+                self.record_request(
                     at,
                     resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index),
                     &[(Feature::DeleteRecords, true)],
@@ -206,7 +206,7 @@ impl Features {
                 (Feature::Denials, data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED),
                 (Feature::Quotas, response.throttle_time_ms > 0),
             ];
-            self.note(view.image(), id, &features);
+            self.record(view.image(), id, &features);
         }
     }
 
@@ -226,7 +226,7 @@ impl Features {
             _ => return,
         };
         if let Some(partition) = view.by_log(*log) {
-            self.note(view.image(), partition.id, &[(feature, true)]);
+            self.record(view.image(), partition.id, &[(feature, true)]);
         }
     }
 
@@ -241,15 +241,15 @@ impl Features {
             (Feature::Compressed, header.compression() != Some(Compression::None)),
             (Feature::AppendTime, header.is_log_append_time()),
         ];
-        self.note(view.image(), partition.id, &features);
+        self.record(view.image(), partition.id, &features);
     }
 
     pub(super) fn on_retention(&mut self, image: &Image, id: PartitionId) {
-        self.note(image, id, &[(Feature::Retention, true)]);
+        self.record(image, id, &[(Feature::Retention, true)]);
     }
 
     pub(super) fn on_upload(&mut self, image: &Image, id: PartitionId, segments: usize) {
-        self.note(image, id, &[(Feature::Tiering, segments > 0)]);
+        self.record(image, id, &[(Feature::Tiering, segments > 0)]);
     }
 
     pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {
@@ -278,7 +278,7 @@ impl Features {
                 ),
                 (Feature::Elr, !now.elr.is_empty()),
             ];
-            self.note(image, id, &features);
+            self.record(image, id, &features);
         }
     }
 }

@@ -13,7 +13,7 @@ use klamm_protocol::wire::api::fetch::{FetchResponse, PartitionData};
 
 /// Checks each partition of a response that was built in this event. A response that waited for the
 /// store was built earlier, possibly in a different state.
-pub(super) fn fetched<'a>(
+pub(super) fn check<'a>(
     view: View<'a>,
     response: &'a FetchResponse,
 ) -> impl Iterator<Item = Verdict> + use<'a> {
@@ -33,61 +33,61 @@ pub(super) fn fetched<'a>(
     topics.flat_map(move |topic| {
         let named = || view.image().topic(&topic.topic).map(|found| found.id);
         let id = if topic.topic_id == Uuid::ZERO { named() } else { Some(topic.topic_id) };
-        topic.partitions.iter().filter_map(move |answer| {
-            let id = PartitionId { topic: id?, index: answer.partition_index };
+        topic.partitions.iter().filter_map(move |result| {
+            let id = PartitionId { topic: id?, index: result.partition_index };
             let partition = view.partition(id)?;
             Some(
-                judge(view, partition, answer)
+                check_partition(view, partition, result)
                     .map_err(|what| format!("{}: {what}", partition.folder())),
             )
         })
     })
 }
 
-fn is_from_store(answer: &PartitionData) -> bool {
-    let pieces = answer.records.iter().flat_map(|records| &records.0);
-    answer.error_code == ErrorCode::KAFKA_STORAGE_ERROR
+fn is_from_store(result: &PartitionData) -> bool {
+    let pieces = result.records.iter().flat_map(|records| &records.0);
+    result.error_code == ErrorCode::KAFKA_STORAGE_ERROR
         || pieces.into_iter().any(|piece| matches!(piece, Chunk::Region(_)))
 }
 
-fn judge(view: View<'_>, partition: &Partition, answer: &PartitionData) -> Verdict {
+fn check_partition(view: View<'_>, partition: &Partition, result: &PartitionData) -> Verdict {
     let high = partition.high();
     if partition.follower().is_some()
-        && answer.error_code == ErrorCode::NONE
-        && answer.high_watermark > high
+        && result.error_code == ErrorCode::NONE
+        && result.high_watermark > high
     {
         return Err(format!(
             "a follower returned high watermark {} to a client, but its own is {high}",
-            answer.high_watermark
+            result.high_watermark
         ));
     }
-    let is_outdated = |start| (Offset::ZERO..=start).contains(&answer.high_watermark);
+    let is_outdated = |start| (Offset::ZERO..=start).contains(&result.high_watermark);
     if partition.id == View::METADATA
         && partition.leader().is_some_and(|it| {
-            it.epoch == answer.current_leader.leader_epoch && is_outdated(it.epoch_start)
+            it.epoch == result.current_leader.leader_epoch && is_outdated(it.epoch_start)
         })
     {
         return Err(format!(
             "returned high watermark {} before a record of its own epoch was committed",
-            answer.high_watermark
+            result.high_watermark
         ));
     }
-    let nearer = answer.preferred_read_replica;
-    if nearer.0 < 0 {
+    let preferred = result.preferred_read_replica;
+    if preferred.0 < 0 {
         return Ok(());
     }
     let Some(isr) = partition.leader().and_then(|leader| leader.isr()) else {
         return Err(format!(
-            "preferred read replica {nearer} was returned by a replica that is not the leader"
+            "preferred read replica {preferred} was returned by a replica that is not the leader"
         ));
     };
-    let broker = view.image().brokers().get(&nearer);
-    if nearer == view.id()
-        || !isr.confirmed().contains(&nearer)
+    let broker = view.image().brokers().get(&preferred);
+    if preferred == view.id()
+        || !isr.confirmed().contains(&preferred)
         || broker.is_none_or(|broker| broker.is_fenced)
     {
         return Err(format!(
-            "preferred read replica {nearer} is the leader itself, fenced, unregistered or not in \
+            "preferred read replica {preferred} is the leader itself, fenced, unregistered or not in \
              the ISR {}",
             show::list(isr.confirmed())
         ));
@@ -104,25 +104,25 @@ mod tests {
     use klamm_protocol::id::BrokerId;
     use klamm_protocol::time::Instant;
 
-    fn tells(partition: &Partition, high: i64, nearer: i32) -> Verdict {
-        let answer = PartitionData {
+    fn check_response(partition: &Partition, high: i64, preferred: i32) -> Verdict {
+        let result = PartitionData {
             high_watermark: Offset(high),
-            preferred_read_replica: BrokerId(nearer),
+            preferred_read_replica: BrokerId(preferred),
             ..Default::default()
         };
-        judge(broker(5, 5).view(), partition, &answer)
+        check_partition(broker(5, 5).view(), partition, &result)
     }
 
     #[test]
-    fn a_follower_tells_of_no_more_than_it_knows_and_sends_nobody_on() {
-        tells(&following(2, 5), 2, -1).unwrap();
-        says(
+    fn a_follower_returns_no_higher_watermark_and_no_preferred_replica() {
+        check_response(&following(2, 5), 2, -1).unwrap();
+        assert_violation(
             "a follower returned high watermark 3 to a client, but its own is 2",
-            tells(&following(2, 5), 3, -1),
+            check_response(&following(2, 5), 3, -1),
         );
-        says(
+        assert_violation(
             "preferred read replica 2 was returned by a replica that is not the leader",
-            tells(&following(2, 5), 2, 2),
+            check_response(&following(2, 5), 2, 2),
         );
     }
 
@@ -136,12 +136,12 @@ mod tests {
             Instant(0),
         );
         let leader = leading(5, Commit::Isr(isr));
-        tells(&leader, 5, 2).unwrap();
+        check_response(&leader, 5, 2).unwrap();
         // The node itself, a lagging replica, a fenced one, and an unregistered one.
-        for nearer in [1, 3, 4, 5] {
-            says(
-                &format!("preferred read replica {nearer} is the leader itself, fenced"),
-                tells(&leader, 5, nearer),
+        for preferred in [1, 3, 4, 5] {
+            assert_violation(
+                &format!("preferred read replica {preferred} is the leader itself, fenced"),
+                check_response(&leader, 5, preferred),
             );
         }
     }

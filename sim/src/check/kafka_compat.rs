@@ -62,12 +62,12 @@ impl Oracle {
             .filter(|it| it.id != View::METADATA)
             .filter_map(|it| Some((it, it.open_log()?)))
         {
-            let seen = self.seen(node);
-            if !seen.last_saves.refused.contains(&partition.dir) {
-                let is_compacting = seen.cleaning.values().any(|id| *id == log.id());
+            let node_state = self.node_mut(node);
+            if !node_state.last_saves.refused.contains(&partition.dir) {
+                let is_compacting = node_state.cleaning.values().any(|id| *id == log.id());
                 let from = if is_compacting { log.segments().active().base } else { log.start() };
                 let verdict = check_files(log, from, &disks[usize::from(partition.dir.0)]);
-                self.judge(
+                self.report(
                     node,
                     verdict.map_err(|what| {
                         format!("{}: a clean shutdown leaves {what}", partition.folder())

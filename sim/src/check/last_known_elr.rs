@@ -18,8 +18,8 @@ const LOG_END_REPORTS: &str = "klamm.log.end.reports";
 impl Oracle {
     /// A broker closes a log when it is written off, which may be before any node shows that
     /// metadata.
-    pub(super) fn see_open_log(&mut self, node: u32, partition: &Partition) {
-        let open = &mut self.seen(node).open_logs;
+    pub(super) fn track_open_log(&mut self, node: u32, partition: &Partition) {
+        let open = &mut self.node_mut(node).open_logs;
         if partition.open_log().is_some() {
             open.insert(partition.id);
         } else if !matches!(partition.role, Role::Offline { loss: Loss::Given, .. }) {
@@ -30,8 +30,8 @@ impl Oracle {
     /// Whether the process that is registered in `image` has the log open.
     fn has_open_log(&self, image: &Image, broker: BrokerId, id: PartitionId) -> bool {
         let node = self.nodes.get(&broker.0.cast_unsigned()).zip(image.brokers().get(&broker));
-        node.is_some_and(|(seen, registered)| {
-            seen.incarnation == registered.incarnation && seen.open_logs.contains(&id)
+        node.is_some_and(|(node_state, registered)| {
+            node_state.incarnation == registered.incarnation && node_state.open_logs.contains(&id)
         })
     }
 

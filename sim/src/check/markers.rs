@@ -37,7 +37,7 @@ impl Decision {
 
 impl Oracle {
     /// A node appends batches to any log.
-    pub(super) fn see_decisions(&mut self, node: u32, partition: &Partition, batches: &[Batch]) {
+    pub(super) fn record_decisions(&mut self, node: u32, partition: &Partition, batches: &[Batch]) {
         if &*partition.topic != TRANSACTIONS_TOPIC {
             return;
         }
@@ -53,13 +53,13 @@ impl Oracle {
                     producer_epoch: state.producer_epoch,
                     is_commit: state.transaction_status == PREPARE_STATES[0],
                 };
-                self.seen(node).decisions.insert(state.producer_id, decision);
+                self.node_mut(node).decisions.insert(state.producer_id, decision);
             }
         }
     }
 
     /// Only the first markers after a decision are checked, since it stays committed.
-    pub(super) fn see_markers(
+    pub(super) fn check_markers(
         &mut self,
         node: u32,
         view: View<'_>,
@@ -69,14 +69,14 @@ impl Oracle {
             let producer = marker.producer_id;
             let content = (marker.producer_epoch, marker.transaction_result);
             let decision = self
-                .seen(node)
+                .node_mut(node)
                 .decisions
                 .remove(&producer)
                 .filter(|it| (it.producer_epoch, it.is_commit) == content);
             if decision.is_some_and(|it| {
                 view.partition(it.partition).is_some_and(|partition| it.is_uncommitted(partition))
             }) {
-                self.judge(
+                self.report(
                     node,
                     Err(format!(
                         "sent the markers of producer {} before their decision was committed",

@@ -5,7 +5,7 @@ use super::replica::Replica;
 use super::{IMAGES_COMPARED_UP_TO, MIN_ISR, Oracle, is_at_hand, min_isr};
 use klamm_explore::show;
 use klamm_metadata::controller::Image;
-use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::controller::image::Partition as PartitionState;
 use klamm_metadata::controller::image::{Resource, ResourceKind, Topic};
 use klamm_metadata::invariant::{self, Verdict};
 use klamm_protocol::id::PartitionId;
@@ -13,7 +13,7 @@ use klamm_protocol::id::{Offset, PartitionIndex};
 use std::hash::{Hash as _, Hasher as _};
 
 impl Oracle {
-    pub(super) fn see_image(&mut self, node: u32, applied: Offset, image: &Image) -> Verdict {
+    pub(super) fn check_image(&mut self, node: u32, applied: Offset, image: &Image) -> Verdict {
         // A large cluster compares a sample of its images.
         let stride = (image.brokers().len() * image.counts().0 / IMAGES_COMPARED_UP_TO + 1) as i64;
         if stride == 1 || (applied.0 % stride == 0 && node.is_multiple_of(16)) {
@@ -71,9 +71,9 @@ impl Oracle {
     /// Checks the partitions of a topic whose state or `min.insync.replicas` may have changed.
     fn check_topic_change(&self, before: &Image, image: &Image, topic: &Topic) -> Verdict {
         let is_min_unchanged = min_isr(image, &topic.name) == min_isr(before, &topic.name);
-        for (index, decided) in &topic.partitions {
+        for (index, state) in &topic.partitions {
             let id = PartitionId { topic: topic.id, index: *index };
-            if before.partition(id) != Some(decided) || !is_min_unchanged {
+            if before.partition(id) != Some(state) || !is_min_unchanged {
                 self.check_partition_change((before, image), topic, *index, is_min_unchanged)
                     .map_err(|what| format!("{}-{index}: {what}", topic.name))?;
             }
@@ -89,53 +89,54 @@ impl Oracle {
         is_min_unchanged: bool,
     ) -> Verdict {
         let id = PartitionId { topic: topic.id, index };
-        let decided = &topic.partitions[&index];
+        let state = &topic.partitions[&index];
         let former = before.partition(id);
         if let Some(former) = former {
-            invariant::succession(former, decided)?;
-            self.see_recorded_start(&topic.name, id, &former.tiered_start, &decided.tiered_start)?;
+            invariant::succession(former, state)?;
+            self.check_recorded_start(&topic.name, id, &former.tiered_start, &state.tiered_start)?;
         } else {
-            check_new_partition([before, image], id, decided)?;
+            check_new_partition([before, image], id, state)?;
         }
         if is_min_unchanged {
             self.check_written_off((before, image), &topic.name, id)?;
         }
-        let is_confirmed = former.is_some_and(|former| must_be_confirmed(former, decided));
+        let is_confirmed = former.is_some_and(|former| must_be_confirmed(former, state));
         let min = if is_confirmed { min_isr(image, &topic.name) } else { None };
-        invariant::partition(decided, min, |id| image.is_active(id))?;
-        self.see_candidates(id)?;
-        self.see_counted(id)
+        invariant::partition(state, min, |id| image.is_active(id))?;
+        self.check_electable_replicas(id)?;
+        self.check_counted_replicas(id)
     }
 
     /// Every electable replica has all committed records.
-    pub(super) fn see_candidates(&self, id: PartitionId) -> Verdict {
+    pub(super) fn check_electable_replicas(&self, id: PartitionId) -> Verdict {
         let image = &self.image;
-        let Some(decided) = image.partition(id) else { return Ok(()) };
+        let Some(state) = image.partition(id) else { return Ok(()) };
         if self.may_lose(image, id) {
             return Ok(());
         }
-        let Decided { isr, elr, .. } = decided;
-        let Some(truth) = self.truths.get(&id) else { return Ok(()) };
+        let PartitionState { isr, elr, .. } = state;
+        let Some(committed_log) = self.committed_logs.get(&id) else { return Ok(()) };
         let none = Replica::default();
         for member in isr.iter().chain(elr) {
-            let Some(seen) = u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node))
+            let Some(node_state) =
+                u32::try_from(member.0).ok().and_then(|node| self.nodes.get(&node))
             else {
                 continue;
             };
             // A replica in a directory that its broker no longer has cannot be elected.
-            if self.has_lost(*member, seen, id)
-                || (seen.lost.contains(&id) && !is_at_hand(image, decided, *member))
+            if self.has_lost(*member, node_state, id)
+                || (node_state.lost.contains(&id) && !is_at_hand(image, state, *member))
             {
                 continue;
             }
             // It is elected only if no other member has a longer log.
-            if seen.has_old_disks && decided.unverified.contains(member) {
+            if node_state.has_old_disks && state.unverified.contains(member) {
                 continue;
             }
-            let replica = seen.replicas.get(&id).unwrap_or(&none);
-            let held = truth
-                .is_held_by(replica)
-                .and_then(|()| invariant::placed(decided, *member, truth.high));
+            let replica = node_state.replicas.get(&id).unwrap_or(&none);
+            let held = committed_log
+                .check_durable_on(replica)
+                .and_then(|()| invariant::placed(state, *member, committed_log.high));
             held.map_err(|what| {
                 format!(
                     "broker {member} is electable (ISR {}, ELR {}): {what}",
@@ -149,14 +150,14 @@ impl Oracle {
 }
 
 /// A new partition has at least as many replicas as the smallest other one of its topic.
-fn check_new_partition(images: [&Image; 2], id: PartitionId, decided: &Decided) -> Verdict {
+fn check_new_partition(images: [&Image; 2], id: PartitionId, state: &PartitionState) -> Verdict {
     let partitions = images
         .into_iter()
         .filter_map(|image| image.topic_by_id(id.topic))
         .flat_map(|topic| &topic.partitions);
     let others = partitions.filter(|(index, _)| **index != id.index);
     let fewest = others.map(|(_, other)| other.replicas.len()).min();
-    if fewest.is_some_and(|fewest| decided.replicas.len() < fewest) {
+    if fewest.is_some_and(|fewest| state.replicas.len() < fewest) {
         let what =
             "the partition was created with fewer replicas than the topic's other partitions";
         return Err(what.to_owned());
@@ -166,8 +167,8 @@ fn check_new_partition(images: [&Image; 2], id: PartitionId, decided: &Decided) 
 
 /// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or
 /// only `min.insync.replicas` changed. After a change by the controller the ELR stays until the
-/// leader confirms the ISR, and `see_candidates` checks that nothing is committed without it.
-fn must_be_confirmed(before: &Decided, after: &Decided) -> bool {
+/// leader confirms the ISR, and `check_electable_replicas` checks that nothing is committed without it.
+fn must_be_confirmed(before: &PartitionState, after: &PartitionState) -> bool {
     let is_expanded = before.leader == after.leader && before.isr.len() < after.isr.len();
     before == after || (is_expanded && after.partition_epoch == before.partition_epoch + 1)
 }

@@ -13,7 +13,7 @@ use klamm_log::partition::isr::Isr;
 use klamm_metadata::invariant::Verdict;
 
 impl Oracle {
-    pub(super) fn see_min_isr(
+    pub(super) fn check_min_isr(
         &mut self,
         node: u32,
         view: View<'_>,
@@ -21,8 +21,10 @@ impl Oracle {
         isr: &Isr,
         has_committed: bool,
     ) -> Verdict {
-        let Some((known, led)) =
-            view.image().partition(partition.id).zip(self.seen(node).led.get_mut(&partition.id))
+        let Some((known, led)) = view
+            .image()
+            .partition(partition.id)
+            .zip(self.node_mut(node).led.get_mut(&partition.id))
         else {
             return Ok(());
         };

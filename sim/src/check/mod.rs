@@ -47,12 +47,12 @@ mod time;
 
 use crate::model::by_offset::ByOffset;
 use crate::model::reference::{Moment, Reference};
-use committed_log::Truth;
+use committed_log::CommittedLog;
 pub use convergence::Progress;
 use klamm_config::Durability;
 use klamm_core::broker::View;
 use klamm_metadata::controller::Image;
-use klamm_metadata::controller::image::Partition as Decided;
+use klamm_metadata::controller::image::Partition as PartitionState;
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::invariant::{Given, Rising, Verdict};
 use klamm_metadata::quorum::{Election, Replica as Voter};
@@ -88,7 +88,7 @@ struct Fingerprint {
 
 /// A partition that a node leads.
 #[derive(Debug)]
-struct Led {
+struct Leadership {
     epoch: LeaderEpoch,
     since: Moment,
     /// The replicas that count towards its high watermark.
@@ -99,13 +99,13 @@ struct Led {
 
 /// What is known of one node.
 #[derive(Debug, Default)]
-struct Seen {
+struct NodeState {
     directory: Uuid,
-    life: u64,
+    process_id: u64,
     logs: SortedMap<LogId, PartitionId>,
     replicas: SortedMap<PartitionId, Replica>,
     fingerprints: SortedMap<PartitionId, Fingerprint>,
-    led: SortedMap<PartitionId, Led>,
+    led: SortedMap<PartitionId, Leadership>,
     /// Election states that are being saved.
     saving: SortedMap<Ticket, Election>,
     /// Producer snapshots that are being saved.
@@ -133,7 +133,7 @@ struct Seen {
     /// The ids of those disks.
     lost_directories: SortedSet<Uuid>,
     /// Processes that could not open the replacement for one of those disks.
-    mistaken: SortedSet<Uuid>,
+    processes_with_lost_disk: SortedSet<Uuid>,
     /// Those replicas that have no new log yet.
     missing: BTreeSet<PartitionId>,
     /// Its processes since the loss, or all of them if it lost nothing.
@@ -141,7 +141,7 @@ struct Seen {
     /// The start offsets of its logs when it was stopped cleanly.
     stopped: SortedMap<PartitionId, Offset>,
     /// The last registration under which it crashed, in page-cache mode.
-    died: Option<i64>,
+    crashed_epoch: Option<i64>,
     /// The end of the metadata log that it dropped as corrupt, which a leader may still count.
     metadata_floor: Option<Offset>,
     /// A disk operation failed in this incarnation.
@@ -162,13 +162,13 @@ struct Seen {
 /// Observes all nodes and checks the invariants.
 #[derive(Debug)]
 pub struct Oracle {
-    nodes: SortedMap<u32, Seen>,
+    nodes: SortedMap<u32, NodeState>,
     durability: Durability,
     /// The voters of the metadata quorum until its log records a voter set.
     first_voters: Voters,
-    truths: SortedMap<PartitionId, Truth>,
+    committed_logs: SortedMap<PartitionId, CommittedLog>,
     /// Partitions that may lose committed records, because an operator has accepted that.
-    given_up: BTreeSet<PartitionId>,
+    accepted_losses: BTreeSet<PartitionId>,
     leaders: Given<(PartitionId, LeaderEpoch), u32>,
     quorum_leaders: Given<LeaderEpoch, u32>,
     votes: Given<(Uuid, LeaderEpoch), Voter>,
@@ -204,10 +204,10 @@ pub struct Oracle {
     deleted: BTreeSet<String>,
     reference: Reference,
     rules: Option<Box<rules::Rules>>,
-    tiers: Option<Box<bucket::Tiers>>,
+    tiering: Option<Box<bucket::BucketState>>,
     time: Option<time::TrueTime>,
     features: features::Features,
-    found: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Oracle {
@@ -219,8 +219,8 @@ impl Oracle {
             durability,
             nodes: SortedMap::new(),
             first_voters,
-            truths: SortedMap::new(),
-            given_up: BTreeSet::new(),
+            committed_logs: SortedMap::new(),
+            accepted_losses: BTreeSet::new(),
             leaders: Given::new("leadership"),
             quorum_leaders: Given::new("leadership of the metadata quorum"),
             votes: Given::new("the vote"),
@@ -244,10 +244,10 @@ impl Oracle {
             deleted: BTreeSet::new(),
             reference: Reference::default(),
             rules: None,
-            tiers: None,
+            tiering: None,
             time: None,
             features: features::Features::default(),
-            found: Vec::new(),
+            violations: Vec::new(),
         }
     }
 
@@ -255,10 +255,11 @@ impl Oracle {
     pub fn formatted(&mut self, node: u32, directory: Uuid) {
         let has_lost = self.image.brokers().contains_key(&BrokerId(node as i32));
         self.access.on_formatted(node);
-        let before = self.nodes.insert(node, Seen { directory, has_lost, ..Seen::default() });
-        let metadata = before
-            .as_ref()
-            .and_then(|seen| Some((seen.directory, seen.replicas.get(&View::METADATA)?)));
+        let before =
+            self.nodes.insert(node, NodeState { directory, has_lost, ..NodeState::default() });
+        let metadata = before.as_ref().and_then(|node_state| {
+            Some((node_state.directory, node_state.replicas.get(&View::METADATA)?))
+        });
         self.lost_disks.extend(
             metadata.map(|(lost, replica)| ((BrokerId(node as i32), lost), replica.durable)),
         );
@@ -266,11 +267,11 @@ impl Oracle {
 
     /// A node has lost these replicas, along with the disk that held them.
     pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
-        let seen = self.seen(node);
-        seen.lost_directories.insert(directory);
-        seen.missing.extend(&replicas);
-        seen.lost.extend(replicas);
-        seen.incarnations.clear();
+        let node_state = self.node_mut(node);
+        node_state.lost_directories.insert(directory);
+        node_state.missing.extend(&replicas);
+        node_state.lost.extend(replicas);
+        node_state.incarnations.clear();
     }
 
     /// A process crashes in this state.
@@ -281,8 +282,8 @@ impl Oracle {
     /// A process that was registered with this epoch crashes.
     pub(crate) fn on_crash(&mut self, node: u32, broker_epoch: Option<i64>) {
         if self.durability == Durability::PageCache {
-            let seen = self.seen(node);
-            seen.died = seen.died.max(broker_epoch);
+            let node_state = self.node_mut(node);
+            node_state.crashed_epoch = node_state.crashed_epoch.max(broker_epoch);
         }
     }
 
@@ -292,9 +293,9 @@ impl Oracle {
             return;
         }
         let has_lost = self.image.brokers().contains_key(&BrokerId(node as i32));
-        let seen = self.seen(node);
-        seen.has_lost = has_lost;
-        seen.incarnations.clear();
+        let node_state = self.node_mut(node);
+        node_state.has_lost = has_lost;
+        node_state.incarnations.clear();
     }
 
     /// The newest metadata that any node has applied.
@@ -312,26 +313,26 @@ impl Oracle {
     /// The violations found since the last call.
     pub fn found(&mut self) -> Vec<String> {
         if let Some(rules) = &mut self.rules {
-            self.found.append(&mut rules.found);
+            self.violations.append(&mut rules.violations);
         }
-        self.found.extend(self.stores.take_findings());
-        std::mem::take(&mut self.found)
+        self.violations.extend(self.stores.take_findings());
+        std::mem::take(&mut self.violations)
     }
 
-    fn seen(&mut self, node: u32) -> &mut Seen {
+    fn node_mut(&mut self, node: u32) -> &mut NodeState {
         self.nodes.entry(node).or_default()
     }
 
-    fn judge(&mut self, node: u32, verdict: Verdict) {
+    fn report(&mut self, node: u32, verdict: Verdict) {
         if let Err(what) = verdict {
-            self.found.push(format!("invariant: node {node}: {what}"));
+            self.violations.push(format!("invariant: node {node}: {what}"));
         }
     }
 
     /// Whether committed records may be lost with the leader: the topic allows unclean elections,
     /// or an operator has requested one.
     fn may_lose(&self, image: &Image, id: PartitionId) -> bool {
-        if self.given_up.contains(&id) {
+        if self.accepted_losses.contains(&id) {
             return true;
         }
         let topic = image.topic_by_id(id.topic);
@@ -343,9 +344,9 @@ impl Oracle {
 }
 
 /// Whether a replica is in a directory that its broker has, according to the metadata.
-pub(crate) fn is_at_hand(image: &Image, decided: &Decided, member: BrokerId) -> bool {
-    let known = image.brokers().get(&member).zip(decided.directory(member));
-    known.is_none_or(|(broker, told)| broker.has_directory(told))
+pub(crate) fn is_at_hand(image: &Image, state: &PartitionState, member: BrokerId) -> bool {
+    let known = image.brokers().get(&member).zip(state.directory(member));
+    known.is_none_or(|(broker, dir)| broker.has_directory(dir))
 }
 
 /// A topic's own `min.insync.replicas`, if it is set.

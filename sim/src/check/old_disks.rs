@@ -2,7 +2,7 @@
 //! cluster can be expected to survive that.
 
 use super::replica::Replica;
-use super::{Oracle, Seen};
+use super::{NodeState, Oracle};
 use klamm_core::broker::View;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
@@ -14,23 +14,23 @@ pub(crate) struct CopiedReplicas(SortedMap<PartitionId, Replica>);
 
 impl Oracle {
     pub(crate) fn on_disks_copied(&self, node: u32) -> CopiedReplicas {
-        let seen = &self.nodes[&node];
-        let deleting = seen.deleting.values().cloned();
+        let node_state = &self.nodes[&node];
+        let deleting = node_state.deleting.values().cloned();
         CopiedReplicas(
             deleting
-                .chain(seen.replicas.iter().map(|(id, replica)| (*id, replica.clone())))
+                .chain(node_state.replicas.iter().map(|(id, replica)| (*id, replica.clone())))
                 .collect(),
         )
     }
 
     /// The node is down, and keeps its directory ids.
     pub(crate) fn on_disks_put_back(&mut self, node: u32, copied: CopiedReplicas) {
-        let directory = self.seen(node).directory;
+        let directory = self.node_mut(node).directory;
         self.formatted(node, directory);
         self.voter_epochs.forget(&directory);
-        let seen = self.seen(node);
-        seen.replicas = copied.0;
-        seen.has_old_disks = true;
+        let node_state = self.node_mut(node);
+        node_state.replicas = copied.0;
+        node_state.has_old_disks = true;
     }
 
     /// Whether no data depends on these nodes alone: another node is eligible for each of their
@@ -54,7 +54,10 @@ impl Oracle {
         let (victims, others): (Vec<_>, Vec<_>) =
             self.first_voters.iter().map(|(id, _)| *id).partition(is_victim);
         let knows = |other: &BrokerId, victim: &BrokerId| {
-            self.knows_promises_of(&self.nodes[&(other.0 as u32)], &self.nodes[&(victim.0 as u32)])
+            self.knows_quorum_state_of(
+                &self.nodes[&(other.0 as u32)],
+                &self.nodes[&(victim.0 as u32)],
+            )
         };
         are_held
             && victims
@@ -62,10 +65,14 @@ impl Oracle {
                 .all(|victim| !others.is_empty() && others.iter().all(|other| knows(other, victim)))
     }
 
-    fn knows_promises_of(&self, other: &Seen, victim: &Seen) -> bool {
-        let high = self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high);
-        let log = |seen: &Seen| {
-            seen.replicas
+    fn knows_quorum_state_of(&self, other: &NodeState, victim: &NodeState) -> bool {
+        let high = self
+            .committed_logs
+            .get(&View::METADATA)
+            .map_or(Offset::ZERO, |committed_log| committed_log.high);
+        let log = |node_state: &NodeState| {
+            node_state
+                .replicas
                 .get(&View::METADATA)
                 .map_or((Offset::ZERO, Offset::ZERO), |it| (it.compared.min(it.durable), it.end))
         };

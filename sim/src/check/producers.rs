@@ -25,7 +25,11 @@ impl Oracle {
     /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five
     /// batches after the deleted ones, has had its responses to those, even if the later batches
     /// are never committed.
-    pub(super) fn see_producers_sent(&mut self, view: View<'_>, response: &FetchSnapshotResponse) {
+    pub(super) fn on_producer_state_sent(
+        &mut self,
+        view: View<'_>,
+        response: &FetchSnapshotResponse,
+    ) {
         for (name, sent) in response
             .topics
             .iter()
@@ -54,7 +58,7 @@ impl Oracle {
         }
     }
 
-    pub(super) fn see_producers(
+    pub(super) fn check_producers(
         &self,
         partition: &Partition,
         log: &Log,
@@ -63,17 +67,19 @@ impl Oracle {
         if !self.keeps_producers || partition.owner != Owner::Clients {
             return Ok(());
         }
-        let Some(truth) = self.truths.get(&partition.id) else { return Ok(()) };
+        let Some(committed_log) = self.committed_logs.get(&partition.id) else { return Ok(()) };
         // The store's checks cover the batches that the log still has.
-        let deleted = truth
+        let deleted = committed_log
             .content
             .range(..log.start())
-            .filter_map(|(_, held)| Some(held.batch.as_ref()?.header()));
+            .filter_map(|(_, entry)| Some(entry.batch.as_ref()?.header()));
         let mut last: SortedMap<_, _> =
             deleted.filter(|it| it.producer_id.0 >= 0).map(|it| (it.producer_id, it)).collect();
         if !last.is_empty() {
-            let kept =
-                truth.content.range(log.start()..).filter_map(|(_, held)| held.batch.as_ref());
+            let kept = committed_log
+                .content
+                .range(log.start()..)
+                .filter_map(|(_, entry)| entry.batch.as_ref());
             for batch in kept {
                 last.remove(&batch.header().producer_id);
             }

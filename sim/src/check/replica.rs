@@ -17,7 +17,7 @@ use std::ops::RangeBounds;
 
 /// One batch of a log.
 #[derive(Clone)]
-pub(super) struct Held {
+pub(super) struct LogEntry {
     pub(super) next: Offset,
     pub(super) epoch: LeaderEpoch,
     pub(super) crc: u32,
@@ -25,13 +25,13 @@ pub(super) struct Held {
     pub(super) batch: Option<Batch>,
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for LogEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -41,7 +41,7 @@ impl fmt::Display for Held {
     }
 }
 
-impl Held {
+impl LogEntry {
     /// A batch as it was given to a store or found in it.
     pub(super) fn of(batch: &Batch) -> Self {
         let header = batch.header();
@@ -60,7 +60,7 @@ impl Held {
 }
 
 /// Batches, by their first offset.
-pub(super) type Content = ByOffset<Held>;
+pub(super) type Content = ByOffset<LogEntry>;
 
 /// Voters of the metadata quorum.
 pub(super) type Voters = BTreeSet<Voter>;
@@ -68,10 +68,11 @@ pub(super) type Voters = BTreeSet<Voter>;
 /// The voter set in a batch of the metadata log, if any.
 fn voters_of(batch: &Batch) -> Option<Voters> {
     let records = batch.header().is_control().then(|| ControlRecord::all(batch).ok()).flatten()?;
-    let named =
-        |record| if let ControlRecord::KRaftVoters(named) = record { Some(named) } else { None };
-    let named = records.into_iter().find_map(named)?;
-    Some(named.voters.iter().map(|voter| (voter.voter_id, voter.voter_directory_id)).collect())
+    let record_of = |record| {
+        if let ControlRecord::KRaftVoters(record_of) = record { Some(record_of) } else { None }
+    };
+    let record_of = records.into_iter().find_map(record_of)?;
+    Some(record_of.voters.iter().map(|voter| (voter.voter_id, voter.voter_directory_id)).collect())
 }
 
 /// Which parts of a log's batches are checked.
@@ -105,13 +106,13 @@ pub(super) struct Replica {
     pub(super) start: Offset,
     /// Batches below this offset were dropped when the log start offset advanced. After a crash the
     /// log may start earlier again, because a deletion becomes durable only after its response.
-    pub(super) forgotten: Offset,
+    pub(super) dropped_below: Offset,
     /// The start and end offsets of the dropped batches. One that has reappeared may be truncated
     /// in the middle.
-    pub(super) let_go: SortedMap<Offset, Offset>,
+    pub(super) dropped_batches: SortedMap<Offset, Offset>,
     /// It is being truncated within a cleaned range, so it ends with whichever batch the cleaner
     /// has left.
-    pub(super) is_cut_in_cleaned: bool,
+    pub(super) is_truncated_in_cleaned: bool,
     pub(super) end: Offset,
     pub(super) durable: Offset,
     /// Its high watermark in this incarnation.
@@ -131,7 +132,7 @@ impl Replica {
             let header = batch.header();
             // Batches after the end were lost in a crash.
             self.content.truncate(header.base_offset);
-            self.content.insert(header.base_offset, Held::of(batch));
+            self.content.insert(header.base_offset, LogEntry::of(batch));
             if kind == Kind::Compacted {
                 self.tombstones.append(batch);
             }
@@ -143,37 +144,37 @@ impl Replica {
     }
 
     /// A truncation is issued. From now on, the records above `to` are not guaranteed.
-    pub(super) fn cut(&mut self, to: Offset) {
+    pub(super) fn truncate(&mut self, to: Offset) {
         // A batch that contains the truncation offset is removed completely.
         let last = self.content.range(..to).next_back().map(|(base, last)| (base, &last.next));
-        let last = last.or_else(|| self.let_go.range(..to).next_back());
+        let last = last.or_else(|| self.dropped_batches.range(..to).next_back());
         let to = last.filter(|(_, next)| **next > to).map_or(to, |(base, _)| *base);
-        self.forget_no_further(to);
+        self.truncate_dropped(to);
         // That range is committed, so only a replica that is not electable is truncated there.
-        self.is_cut_in_cleaned |= to < self.tombstones.cleaned;
+        self.is_truncated_in_cleaned |= to < self.tombstones.cleaned;
         let to = if to < self.tombstones.cleaned { self.start } else { to };
         self.durable = self.durable.min(to);
         self.compared = self.compared.min(to);
     }
 
     /// Dropped batches from `end` on will not reappear.
-    fn forget_no_further(&mut self, end: Offset) {
-        if end < self.forgotten {
-            self.forgotten = end;
-            self.let_go.split_off(&end);
+    fn truncate_dropped(&mut self, end: Offset) {
+        if end < self.dropped_below {
+            self.dropped_below = end;
+            self.dropped_batches.split_off(&end);
         }
     }
 
     /// The log is about to restart empty, so its records are no longer guaranteed. If an earlier
     /// restart failed, the content from before that one still exists.
     pub(super) fn restart(&mut self, at: Offset) {
-        let there = self.former.take().map_or_else(|| std::mem::take(self), |former| *former);
+        let existing = self.former.take().map_or_else(|| std::mem::take(self), |former| *former);
         let former = Self {
             durable: Offset::ZERO,
             high: Offset::ZERO,
             compared: Offset::ZERO,
             former: None,
-            ..there
+            ..existing
         };
         *self = Self {
             start: at,
@@ -188,7 +189,7 @@ impl Replica {
     ///
     /// # Errors
     /// The log differs from what was appended to it, or has lost durable records.
-    pub(super) fn see(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
+    pub(super) fn check_log(&mut self, log: &Log, may_lose: bool) -> Result<(), String> {
         let (start, end) = (log.start(), log.end());
         if let Some(former) = self.former.take()
             && (start, end) != (self.start, self.end)
@@ -196,15 +197,15 @@ impl Replica {
             *self = *former;
             // The crash came after it was emptied, and before its new start was saved.
             if start == end {
-                self.forget_no_further(end);
+                self.truncate_dropped(end);
             }
         }
-        let is_cut_in_cleaned = std::mem::take(&mut self.is_cut_in_cleaned);
+        let is_truncated_in_cleaned = std::mem::take(&mut self.is_truncated_in_cleaned);
         if may_lose
-            || (is_cut_in_cleaned
-                && (end == start || self.let_go.values().any(|next| *next == end)))
+            || (is_truncated_in_cleaned
+                && (end == start || self.dropped_batches.values().any(|next| *next == end)))
         {
-            self.forget_no_further(end);
+            self.truncate_dropped(end);
         }
         while let Some((base, last)) =
             self.content.last_key_value().filter(|(_, last)| last.next > end)
@@ -221,15 +222,17 @@ impl Replica {
             }
             self.content.truncate(base);
         }
-        while let Some((base, held)) = self.content.pop_first_if(|first| first.next <= start) {
-            self.let_go.insert(base, held.next);
-            self.forgotten = self.forgotten.max(held.next);
+        while let Some((base, entry)) = self.content.pop_first_if(|first| first.next <= start) {
+            self.dropped_batches.insert(base, entry.next);
+            self.dropped_below = self.dropped_below.max(entry.next);
         }
-        let reach =
-            self.content.last_key_value().map_or(self.forgotten.max(start), |(_, last)| last.next);
-        if reach != end {
+        let appended_end = self
+            .content
+            .last_key_value()
+            .map_or(self.dropped_below.max(start), |(_, last)| last.next);
+        if appended_end != end {
             return Err(format!(
-                "{} ends at offset {end}, but the appended batches end at {reach}",
+                "{} ends at offset {end}, but the appended batches end at {appended_end}",
                 log.name()
             ));
         }
@@ -253,7 +256,7 @@ impl Replica {
     ///
     /// # Errors
     /// The high watermark was higher before, in the same incarnation and the same log.
-    pub(super) fn reach(&mut self, high: Offset) -> Result<(), String> {
+    pub(super) fn advance_high_watermark(&mut self, high: Offset) -> Result<(), String> {
         if high < self.high.min(self.end) {
             return Err(format!("the high watermark went back from {} to {high}", self.high));
         }
@@ -274,11 +277,11 @@ impl Replica {
 
     /// The offset from which the oracle knows its content.
     pub(super) fn known_from(&self) -> Offset {
-        self.start.max(self.forgotten)
+        self.start.max(self.dropped_below)
     }
 
     /// Whether it holds this batch.
-    pub(super) fn holds(&self, base: Offset, other: &Held) -> bool {
-        base < self.known_from() || self.content.get(&base).is_some_and(|held| held.is(other))
+    pub(super) fn holds(&self, base: Offset, other: &LogEntry) -> bool {
+        base < self.known_from() || self.content.get(&base).is_some_and(|entry| entry.is(other))
     }
 }

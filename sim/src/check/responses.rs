@@ -1,7 +1,7 @@
 //! Passes client requests and responses to the reference model, along with the responding node.
 
 use super::Oracle;
-use crate::model::reference::{Answerer, Moment, Question};
+use crate::model::reference::{Moment, Question, Responder};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::{Request, Response};
@@ -9,20 +9,20 @@ use klamm_protocol::{Request, Response};
 impl Oracle {
     /// A client sends a request.
     pub(crate) fn asked(&mut self, request: &Request) -> Option<Question> {
-        self.reference.ask(request)
+        self.reference.on_request(request)
     }
 
     /// A client receives a node's response.
-    pub(crate) fn answered(&mut self, node: u32, question: &Question, response: &Response) {
+    pub(crate) fn answered(&mut self, node: u32, pending: &Question, response: &Response) {
         let mut reference = std::mem::take(&mut self.reference);
-        let verdict = reference.judge(
-            question,
+        let verdict = reference.check_response(
+            pending,
             response,
-            &Node { oracle: self, node, asked: question.asked },
+            &Node { oracle: self, node, sent_at: pending.sent_at },
         );
         self.reference = reference;
         if let Err(what) = verdict {
-            self.found.push(format!("model: node {node}: {what}"));
+            self.violations.push(format!("model: node {node}: {what}"));
         }
     }
 }
@@ -30,10 +30,10 @@ impl Oracle {
 struct Node<'a> {
     oracle: &'a Oracle,
     node: u32,
-    asked: Moment,
+    sent_at: Moment,
 }
 
-impl Answerer for Node<'_> {
+impl Responder for Node<'_> {
     fn node(&self) -> u32 {
         self.node
     }
@@ -55,7 +55,7 @@ impl Answerer for Node<'_> {
 
     fn leads(&self, id: PartitionId) -> Option<LeaderEpoch> {
         let led = self.oracle.nodes.get(&self.node)?.led.get(&id)?;
-        (led.since < self.asked && led.epoch == self.oracle.image().partition(id)?.leader_epoch)
+        (led.since < self.sent_at && led.epoch == self.oracle.image().partition(id)?.leader_epoch)
             .then_some(led.epoch)
     }
 

@@ -36,7 +36,8 @@ impl Oracle {
     /// The bucket at that moment, and its partitions. `None` if the run restores nothing, or the
     /// bucket had no catalog yet.
     pub(crate) fn take_lost_bucket(&mut self) -> Result<Option<(Objects, Vec<Expected>)>, String> {
-        let Some(mut objects) = self.tiers.as_mut().and_then(|tiers| tiers.take_copy()) else {
+        let Some(mut objects) = self.tiering.as_mut().and_then(|tiering| tiering.take_copy())
+        else {
             return Ok(None);
         };
         let Some(catalog) = objects
@@ -61,13 +62,17 @@ impl Oracle {
                     groups.iter().filter(|row| (row.topic, row.partition) == (remote, index));
                 let groups =
                     groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();
-                let id = self.tiers.as_ref().and_then(|tiers| tiers.partition((remote, index)));
-                let truth = id
+                let id =
+                    self.tiering.as_ref().and_then(|tiering| tiering.partition((remote, index)));
+                let committed_log = id
                     .filter(|id| !self.may_lose(&self.image, *id))
-                    .and_then(|id| self.truths.get(&id));
-                let visible = truth.map(|truth| {
+                    .and_then(|id| self.committed_logs.get(&id));
+                let visible = committed_log.map(|committed_log| {
                     let from = |offset| {
-                        truth.content.range(offset..).filter_map(|(_, held)| held.batch.as_ref())
+                        committed_log
+                            .content
+                            .range(offset..)
+                            .filter_map(|(_, entry)| entry.batch.as_ref())
                     };
                     let is_committed = |it: &BatchHeader| {
                         let marker = from(it.base_offset)

@@ -21,7 +21,7 @@ use std::ops::Range;
 /// In a DeleteRecords request.
 const HIGH_WATERMARK: Offset = Offset(-1);
 /// Stands for that until the response, because the request may wait while the log grows.
-const UNTIL_ANSWERED: Offset = Offset(i64::MAX);
+const UNTIL_RESPONSE: Offset = Offset(i64::MAX);
 
 impl Oracle {
     pub(super) fn on_delete_records(&mut self, node: u32, request: &DeleteRecordsRequest) {
@@ -31,9 +31,9 @@ impl Oracle {
             .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
         {
             let below =
-                if partition.offset == HIGH_WATERMARK { UNTIL_ANSWERED } else { partition.offset };
+                if partition.offset == HIGH_WATERMARK { UNTIL_RESPONSE } else { partition.offset };
             let known = self
-                .seen(node)
+                .node_mut(node)
                 .deletions
                 .entry((topic.name.clone(), partition.partition_index))
                 .or_default();
@@ -62,7 +62,7 @@ impl Oracle {
                 .filter(|_| is_alone)
                 .and_then(|it| self.stores.durable_start(node, it.dir, &it.folder()));
             if let Some(durable) = durable.filter(|durable| *durable < low) {
-                self.judge(
+                self.report(
                     node,
                     Err(format!(
                         "{name}-{index}: DeleteRecords was acknowledged up to {low}, but the \
@@ -71,10 +71,10 @@ impl Oracle {
                 );
             }
             if let Some(below) = self
-                .seen(node)
+                .node_mut(node)
                 .deletions
                 .get_mut(&(name.clone(), index))
-                .filter(|below| **below == UNTIL_ANSWERED)
+                .filter(|below| **below == UNTIL_RESPONSE)
             {
                 *below = replica.and_then(|it| view.log(it)).map_or(Offset::ZERO, |log| log.end());
             }
@@ -82,21 +82,21 @@ impl Oracle {
     }
 
     /// A replica that was leader before this event now starts at `start`.
-    pub(super) fn see_log_start(
+    pub(super) fn check_log_start(
         &mut self,
         node: u32,
         view: View<'_>,
         partition: &Partition,
         start: Offset,
     ) -> Verdict {
-        let seen = &self.nodes[&node];
+        let node_state = &self.nodes[&node];
         let id = partition.id;
         let Some(replica) =
-            seen.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA)
+            node_state.replicas.get(&id).filter(|it| it.start < start && id != View::METADATA)
         else {
             return Ok(());
         };
-        let requested = seen
+        let requested = node_state
             .deletions
             .get(&(partition.topic.to_string(), id.index))
             .copied()
@@ -112,11 +112,12 @@ impl Oracle {
         if &*partition.topic == SHARE_STATE {
             return check_pruned(replica, start..partition.leader().map_or(start, Leader::high));
         }
-        let keys = self.truths.get(&id).and_then(|truth| truth.keys.as_ref());
+        let keys =
+            self.committed_logs.get(&id).and_then(|committed_log| committed_log.keys.as_ref());
         let config = self.intended_config(view, partition);
         let is_older = |batch: &Batch, time, keep| {
             self.expiry_time(view).0.saturating_sub(self.true_timestamp(id, batch, time).0) > keep
-                && self.has_stayed(id, batch, &config)
+                && self.has_aged(id, batch, &config)
         };
         if is_expired(replica, keys, requested.max(replica.start)..start, &config, &is_older) {
             self.features.on_retention(view.image(), id);
@@ -135,7 +136,7 @@ impl Oracle {
 fn check_pruned(replica: &Replica, kept: Range<Offset>) -> Verdict {
     let mut needed = SortedMap::new();
     for record in
-        replica.content.values().filter_map(|held| held.batch.as_ref()).flat_map(records_of)
+        replica.content.values().filter_map(|entry| entry.batch.as_ref()).flat_map(records_of)
     {
         let key = record.payload.key.unwrap_or_default();
         let (is_snapshot, share_partition) = (key.starts_with(&[0, 0]), key.slice(2..));
@@ -159,14 +160,14 @@ fn is_expired(
     config: &TopicConfig,
     is_older: &dyn Fn(&Batch, Timestamp, i64) -> bool,
 ) -> bool {
-    let batches = || replica.content.values().filter_map(|held| held.batch.as_ref());
+    let batches = || replica.content.values().filter_map(|entry| entry.batch.as_ref());
     let remaining: u64 = batches()
         .map(Batch::header)
         .filter(|it| it.next_offset() > offsets.end)
         .map(|it| u64::from(it.bytes))
         .sum();
     let newest = |batch: &Batch| {
-        keys.map_or(Some(batch.header().max_timestamp), |keys| keys.newest_kept(batch))
+        keys.map_or(Some(batch.header().max_timestamp), |keys| keys.max_retained_timestamp(batch))
     };
     let mut deleted = batches().filter(|it| {
         it.header().next_offset() > offsets.start && it.header().base_offset < offsets.end

@@ -37,7 +37,7 @@ impl Oracle {
 
     /// A node's process has ended.
     pub(crate) fn on_exit(&mut self, node: u32) {
-        self.seen(node).has_exited = true;
+        self.node_mut(node).has_exited = true;
         self.access.on_exit(node);
         if let Some(rules) = &mut self.rules {
             rules.on_exit(node);
@@ -45,7 +45,7 @@ impl Oracle {
     }
 
     pub(crate) fn is_running(&self, node: u32) -> bool {
-        self.nodes.get(&node).is_some_and(|seen| !seen.has_exited)
+        self.nodes.get(&node).is_some_and(|node_state| !node_state.has_exited)
     }
 
     /// What a recovered cluster still lacks: an active controller, nodes that have the metadata up
@@ -59,7 +59,9 @@ impl Oracle {
             return Some("there is no active controller".to_owned());
         }
         let behind = plan.nodes().find(|node| {
-            self.nodes.get(node).is_none_or(|seen| seen.has_exited || seen.applied < applied)
+            self.nodes
+                .get(node)
+                .is_none_or(|node_state| node_state.has_exited || node_state.applied < applied)
         });
         let incomplete = || self.incomplete(&plan.brokers().collect::<Vec<_>>()).into_iter().next();
         behind

@@ -9,17 +9,18 @@ use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::Offset;
 
 impl Oracle {
-    pub(super) fn see_synced(&mut self, node: u32, partition: &Partition) {
+    pub(super) fn track_synced(&mut self, node: u32, partition: &Partition) {
         if let Some(log) = partition.open_log()
             && self.loses_page_cache
         {
-            self.seen(node).synced.insert(partition.id, log.synced());
+            self.node_mut(node).synced.insert(partition.id, log.synced());
         }
     }
 
-    pub(super) fn see_discard(&self, node: u32, view: View<'_>, op: &StoreOp) -> Verdict {
+    pub(super) fn check_discard(&self, node: u32, view: View<'_>, op: &StoreOp) -> Verdict {
         let StoreOp::Restart { log, at } = op else { return Ok(()) };
-        let is_loss_ahead = self.loses_page_cache && !self.nodes.values().any(|seen| seen.has_lost);
+        let is_loss_ahead =
+            self.loses_page_cache && !self.nodes.values().any(|node_state| node_state.has_lost);
         let Some(partition) =
             view.by_log(*log).filter(|it| is_loss_ahead && it.id != View::METADATA)
         else {
@@ -29,8 +30,9 @@ impl Oracle {
         let durable = |of: &u32| {
             self.nodes[of].replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable)
         };
-        let needed =
-            durable(&node).min(self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high));
+        let needed = durable(&node).min(
+            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high),
+        );
         let holders: Vec<u32> = self
             .nodes
             .keys()

@@ -75,8 +75,14 @@ impl Creation {
 
 impl Oracle {
     /// A node's store has completed an operation, which may have created a log.
-    pub(super) fn see_creation(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
-        let Some(creation) = self.seen(node).creations.complete(ticket, is_ok) else { return };
+    pub(super) fn check_creation(
+        &mut self,
+        node: u32,
+        ticket: Ticket,
+        is_ok: bool,
+        disks: &[Disk],
+    ) {
+        let Some(creation) = self.node_mut(node).creations.complete(ticket, is_ok) else { return };
         // While the file is being replaced, a power loss can leave either version.
         let versions = disks[0].synced_versions(FILE);
         let unlisted = versions.into_iter().find_map(|file| {
@@ -88,7 +94,7 @@ impl Oracle {
                 creation.folder
             )
         };
-        self.judge(node, unlisted.map(describe).map_or(Ok(()), Err));
+        self.report(node, unlisted.map(describe).map_or(Ok(()), Err));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks a node's state after each event: its logs, its high watermarks and its leaderships.
 
 use super::replica::Kind;
-use super::{Fingerprint, Led, Oracle, Seen, kafka_compat, stale_logs};
+use super::{Fingerprint, Leadership, NodeState, Oracle, kafka_compat, stale_logs};
 use crate::plan::transactions::SHARE_STATE;
 use klamm_core::broker::View;
 use klamm_explore::show;
@@ -19,36 +19,40 @@ use std::collections::BTreeSet;
 
 impl Oracle {
     /// A new process assigns new log ids, and emits effects before it is first inspected.
-    pub(super) fn enter(&mut self, node: u32, life: u64, view: View<'_>) {
-        let seen = self.seen(node);
-        seen.metadata_floor = view.metadata_floor();
-        if std::mem::replace(&mut seen.life, life) != life {
-            seen.incarnations.insert(view.incarnation());
-            if view.offline_directories().iter().any(|dir| seen.lost_directories.contains(dir)) {
-                seen.mistaken.insert(view.incarnation());
+    pub(super) fn track_process(&mut self, node: u32, process_id: u64, view: View<'_>) {
+        let node_state = self.node_mut(node);
+        node_state.metadata_floor = view.metadata_floor();
+        if std::mem::replace(&mut node_state.process_id, process_id) != process_id {
+            node_state.incarnations.insert(view.incarnation());
+            if view
+                .offline_directories()
+                .iter()
+                .any(|dir| node_state.lost_directories.contains(dir))
+            {
+                node_state.processes_with_lost_disk.insert(view.incarnation());
             }
-            seen.incarnation = view.incarnation();
-            seen.open_logs.clear();
-            seen.logs.clear();
-            seen.fingerprints.clear();
-            seen.led.clear();
-            seen.saving.clear();
-            seen.snapshots.clear();
-            seen.switches.clear();
-            seen.creations = stale_logs::Creations::default();
-            seen.decisions.clear();
-            seen.restarting.clear();
-            seen.cleaning.clear();
-            seen.applied = Offset(-1);
-            seen.has_failed = false;
-            seen.has_exited = false;
-            seen.last_saves = kafka_compat::LastSaves::default();
+            node_state.incarnation = view.incarnation();
+            node_state.open_logs.clear();
+            node_state.logs.clear();
+            node_state.fingerprints.clear();
+            node_state.led.clear();
+            node_state.saving.clear();
+            node_state.snapshots.clear();
+            node_state.switches.clear();
+            node_state.creations = stale_logs::Creations::default();
+            node_state.decisions.clear();
+            node_state.restarting.clear();
+            node_state.cleaning.clear();
+            node_state.applied = Offset(-1);
+            node_state.has_failed = false;
+            node_state.has_exited = false;
+            node_state.last_saves = kafka_compat::LastSaves::default();
             // It crashed before they were deleted. It finds and opens them, until it has replayed
             // their deletion.
-            for (id, replica) in std::mem::take(&mut seen.deleting).into_values() {
-                seen.replicas.entry(id).or_insert(replica);
+            for (id, replica) in std::mem::take(&mut node_state.deleting).into_values() {
+                node_state.replicas.entry(id).or_insert(replica);
             }
-            for replica in seen.replicas.values_mut() {
+            for replica in node_state.replicas.values_mut() {
                 replica.high = Offset::ZERO;
             }
             if let Some(rules) = &mut self.rules {
@@ -63,45 +67,49 @@ impl Oracle {
     /// Whether this response may report a higher high watermark than any leader was seen to have.
     /// The leader's log may go offline before the event is over.
     #[must_use]
-    pub(crate) fn tells_news(&self, answer: &Response) -> bool {
-        let Response::Fetch(answer) = answer else { return true };
+    pub(crate) fn tells_news(&self, response: &Response) -> bool {
+        let Response::Fetch(response) = response else { return true };
         let is_more = |topic: Uuid, data: &PartitionData| {
-            let known = self.truths.get(&PartitionId { topic, index: data.partition_index });
+            let known =
+                self.committed_logs.get(&PartitionId { topic, index: data.partition_index });
             known.is_some_and(|known| data.high_watermark > known.high)
         };
-        answer
+        response
             .responses
             .iter()
             .any(|topic| topic.partitions.iter().any(|data| is_more(topic.topic_id, data)))
     }
 
     /// Checks a node's state after an event, for the replicas that may have changed.
-    pub fn look(&mut self, node: u32, life: u64, view: View<'_>) {
-        self.enter(node, life, view);
-        self.on_wall(self.expiry_time(view));
-        self.judge(node, self.see_time(view));
-        if !self.seen(node).has_exited {
+    pub fn look(&mut self, node: u32, process_id: u64, view: View<'_>) {
+        self.track_process(node, process_id, view);
+        self.advance_wall_clock(self.expiry_time(view));
+        self.report(node, self.check_time(view));
+        if !self.node_mut(node).has_exited {
             if let Some(rules) = &mut self.rules {
                 rules.on_view(node, view, &self.image);
             }
         }
         // Its leaderships may come from metadata that it has just applied.
         let applied = view.applied();
-        if std::mem::replace(&mut self.seen(node).applied, applied) != applied {
+        if std::mem::replace(&mut self.node_mut(node).applied, applied) != applied {
             self.access.on_applied(node, applied);
             let verdict = self
-                .see_image(node, applied, view.image())
-                .and_then(|()| self.see_configs(node, view));
-            self.judge(node, verdict);
+                .check_image(node, applied, view.image())
+                .and_then(|()| self.check_configs(node, view));
+            self.report(node, verdict);
         }
         for partition in view.touched() {
             self.check_touched(node, view, partition);
         }
-        self.found.extend(
-            self.access
-                .judge(self.truths.get(&View::METADATA).map_or(Offset::ZERO, |truth| truth.high)),
+        self.violations.extend(
+            self.access.take_violations(
+                self.committed_logs
+                    .get(&View::METADATA)
+                    .map_or(Offset::ZERO, |committed_log| committed_log.high),
+            ),
         );
-        self.check_coordinators(node, |it, oracle| it.on_settled(oracle, node, view));
+        self.check_coordinators(node, |it, oracle| it.after_event(oracle, node, view));
         if let Some(epoch) = view.quorum_led() {
             self.check_quorum_leader(node, epoch);
         }
@@ -109,18 +117,18 @@ impl Oracle {
 
     /// Checks a replica that an event has touched, if its state has changed.
     fn check_touched<'a>(&mut self, node: u32, view: View<'a>, partition: &'a Partition) {
-        self.see_open_log(node, partition);
+        self.track_open_log(node, partition);
         if partition.leader().is_none() {
-            self.seen(node).led.remove(&partition.id);
+            self.node_mut(node).led.remove(&partition.id);
         }
         let Some(now) = fingerprint(view, partition) else { return };
-        self.see_synced(node, partition);
-        let seen = self.seen(node);
-        let before = seen.fingerprints.insert(partition.id, now);
+        self.track_synced(node, partition);
+        let node_state = self.node_mut(node);
+        let before = node_state.fingerprints.insert(partition.id, now);
         if before == Some(now) {
             return;
         }
-        seen.logs.insert(partition.log, partition.id);
+        node_state.logs.insert(partition.log, partition.id);
         if let Some(start) = now.log_start
             && before.is_none_or(|before| before.log_start != now.log_start)
         {
@@ -136,14 +144,14 @@ impl Oracle {
         let kept_leading =
             led_before.zip(now.leadership).is_some_and(|((before, ..), (now, ..))| before == now);
         let verdict = if kept_leading {
-            self.see_log_start(node, view, partition, now.local_start)
+            self.check_log_start(node, view, partition, now.local_start)
         } else {
             Ok(())
         };
         let verdict = verdict
-            .and(self.see_local_start(view, partition, now.local_start))
-            .and(self.see(node, view, partition, led));
-        self.judge(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
+            .and(self.check_local_start(view, partition, now.local_start))
+            .and(self.check_replica(node, view, partition, led));
+        self.report(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
     }
 
     fn check_quorum_leader(&mut self, node: u32, epoch: LeaderEpoch) {
@@ -154,14 +162,14 @@ impl Oracle {
                 show::or_none(self.quorum_leaders.get(&epoch))
             )
         });
-        self.judge(node, verdict);
+        self.report(node, verdict);
         if is_new {
-            let verdict = self.see_elected(node, epoch);
-            self.judge(node, verdict);
+            let verdict = self.check_new_quorum_leader(node, epoch);
+            self.report(node, verdict);
         }
     }
 
-    pub(super) fn see<'a>(
+    pub(super) fn check_replica<'a>(
         &mut self,
         node: u32,
         view: View<'a>,
@@ -169,30 +177,31 @@ impl Oracle {
         led: bool,
     ) -> Verdict {
         let (id, high) = (partition.id, partition.high());
-        let log = view.log(partition).expect("looked at above");
-        let committed = self.truths.get(&id).map_or(Offset::ZERO, |truth| truth.high);
+        let log = view.log(partition).expect("a replica with a fingerprint has a log");
+        let committed =
+            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high);
         if led && log.start() > committed && !self.may_lose(view.image(), id) {
             // It was committed and deleted within one event.
-            self.see_committed(node, partition, log.start().min(high), led)?;
+            self.check_committed(node, partition, log.start().min(high), led)?;
         }
-        let seen = self.seen(node);
-        seen.missing.remove(&id);
-        let has_lost = seen.has_lost;
-        if let Some(start) = seen
+        let node_state = self.node_mut(node);
+        node_state.missing.remove(&id);
+        let has_lost = node_state.has_lost;
+        if let Some(start) = node_state
             .stopped
             .remove(&id)
-            .filter(|start| log.start() < *start && !has_lost && !seen.lost.contains(&id))
+            .filter(|start| log.start() < *start && !has_lost && !node_state.lost.contains(&id))
         {
             return Err(format!(
                 "the log start offset is {}, but was {start} at the clean shutdown",
                 log.start()
             ));
         }
-        let replica = seen.replicas.entry(id).or_default();
+        let replica = node_state.replicas.entry(id).or_default();
         let before = replica.durable;
         let known = replica.end;
         let high_before = replica.high;
-        replica.see(log, has_lost)?;
+        replica.check_log(log, has_lost)?;
         self.check_durable_batches(node, id, before)?;
         let is_metadata = id == View::METADATA;
         if !is_metadata && self.may_lose(view.image(), id) {
@@ -201,47 +210,50 @@ impl Oracle {
             }
             return Ok(());
         }
-        self.seen(node).replicas.get_mut(&id).expect("just seen").reach(high)?;
-        self.see_committed(node, partition, high, led)?;
+        self.node_mut(node)
+            .replicas
+            .get_mut(&id)
+            .expect("it was just inserted")
+            .advance_high_watermark(high)?;
+        self.check_committed(node, partition, high, led)?;
         if let Some(leader) = partition.leader() {
             match leader.isr() {
-                None => self.see_quorum_high(node, leader, known, high > high_before)?,
+                None => self.check_quorum_commit(node, leader, known, high > high_before)?,
                 Some(isr) => {
                     if self.nodes[&node].led.get(&id).is_none_or(|led| led.epoch != leader.epoch) {
-                        self.see_producers(partition, log, self.expiry_time(view))?;
+                        self.check_producers(partition, log, self.expiry_time(view))?;
                     }
-                    self.see_leader(node, partition, leader, isr)?;
-                    self.see_min_isr(node, view, partition, isr, high > high_before)?;
+                    self.check_leader(node, partition, leader, isr)?;
+                    self.check_min_isr(node, view, partition, isr, high > high_before)?;
                 }
             }
         }
         if is_metadata {
-            self.see_voters(node, view)?;
+            self.check_voters(node, view)?;
         }
-        if high > committed && !is_metadata { self.see_candidates(id) } else { Ok(()) }
+        if high > committed && !is_metadata { self.check_electable_replicas(id) } else { Ok(()) }
     }
 
     /// A batch that has become durable from `before` on must equal that of every other replica in its
     /// epoch. An append that failed is rolled back, and its offsets are reassigned.
     fn check_durable_batches(&mut self, node: u32, id: PartitionId, before: Offset) -> Verdict {
         let replica = &self.nodes[&node].replicas[&id];
-        for (base, held) in
-            replica.content.range(before..).take_while(|(_, held)| held.next <= replica.durable)
+        for (base, entry) in
+            replica.content.range(before..).take_while(|(_, entry)| entry.next <= replica.durable)
         {
-            let given = self.batches.entry((id, held.epoch)).or_default();
-            match given.get(base) {
-                None => given.insert(*base, held.crc),
+            let checksums = self.batches.entry((id, entry.epoch)).or_default();
+            match checksums.get(base) {
+                None => checksums.insert(*base, entry.crc),
                 // A batch fetched from a compacted log may be a remainder that a cleaner has left.
                 Some(crc)
-                    if *crc == held.crc
-                        || self
-                            .truths
-                            .get(&id)
-                            .is_some_and(|truth| truth.has_whole(*base, held)) => {}
+                    if *crc == entry.crc
+                        || self.committed_logs.get(&id).is_some_and(|committed_log| {
+                            committed_log.is_valid_remainder(*base, entry)
+                        }) => {}
                 Some(crc) => {
                     return Err(format!(
                         "offset {base} was durable as a batch with checksum {crc}, but now holds \
-                         [{held}]"
+                         [{entry}]"
                     ));
                 }
             }
@@ -251,7 +263,7 @@ impl Oracle {
 
     /// A replica considers everything below `high` committed. Passes the newly committed batches to
     /// the reference model.
-    fn see_committed(
+    fn check_committed(
         &mut self,
         node: u32,
         partition: &Partition,
@@ -259,15 +271,15 @@ impl Oracle {
         led: bool,
     ) -> Verdict {
         let replica = self.nodes.entry(node).or_default().replicas.entry(partition.id).or_default();
-        let truth = self.truths.entry(partition.id).or_default();
+        let committed_log = self.committed_logs.entry(partition.id).or_default();
         if Kind::of(partition) == Kind::Compacted {
-            truth.keys.get_or_insert_default();
+            committed_log.keys.get_or_insert_default();
         }
-        let before = truth.high;
-        truth.compare(replica, high, led)?;
+        let before = committed_log.high;
+        committed_log.compare(replica, high, led)?;
         replica.catch_up.on_replicated(high.min(replica.durable));
         let committed =
-            || truth.content.range(before..).filter_map(|(_, held)| held.batch.as_ref());
+            || committed_log.content.range(before..).filter_map(|(_, entry)| entry.batch.as_ref());
         if partition.id == View::METADATA {
             for batch in committed() {
                 self.access.on_committed(batch);
@@ -285,7 +297,7 @@ impl Oracle {
         committed().try_for_each(|batch| self.reference.commit(partition.id, owner, batch))
     }
 
-    fn see_leader(
+    fn check_leader(
         &mut self,
         node: u32,
         partition: &Partition,
@@ -302,35 +314,36 @@ impl Oracle {
         })?;
         let epoch = leader.epoch;
         let now = self.reference.now();
-        let anew = || Led { epoch, since: now, counted: BTreeSet::new(), is_below_min: false };
-        let led = self.seen(node).led.entry(id).or_insert_with(anew);
+        let new_leadership =
+            || Leadership { epoch, since: now, counted: BTreeSet::new(), is_below_min: false };
+        let led = self.node_mut(node).led.entry(id).or_insert_with(new_leadership);
         if led.epoch != epoch {
-            *led = anew();
+            *led = new_leadership();
         }
         if !led.counted.iter().eq(isr.counting()) {
             led.counted = isr.counting().copied().collect();
         }
-        self.see_counted(id)?;
+        self.check_counted_replicas(id)?;
         // A replica that the controller has removed meanwhile no longer counts.
-        let decided = self.image.partition(id);
+        let state = self.image.partition(id);
         let members = isr
             .confirmed()
             .iter()
-            .filter(|member| decided.is_some_and(|decided| decided.isr.contains(member)));
+            .filter(|member| state.is_some_and(|state| state.isr.contains(member)));
         // Neither does a replica that has given up its log with the controller's approval. The
         // controller now rejects the leader's earlier proposals.
-        let gives_up = |member: &&BrokerId| {
-            decided.and_then(|decided| decided.directory(**member)) == Some(directory::LOST)
+        let is_written_off = |member: &&BrokerId| {
+            state.and_then(|state| state.directory(**member)) == Some(directory::LOST)
         };
         // Proposals of a deposed leader are rejected too.
         let proposed = isr
             .proposed()
-            .filter(|_| decided.is_some_and(|decided| decided.leader_epoch == leader.epoch));
+            .filter(|_| state.is_some_and(|state| state.leader_epoch == leader.epoch));
         // A leader also cannot know immediately that a proposed replica has restarted with a
         // shorter log. The controller rejects a proposal with a stale broker epoch (KIP-903).
-        let is_void = |member: &BrokerId| names_former_life(&self.image, isr, *member);
+        let is_stale = |member: &BrokerId| has_stale_broker_epoch(&self.image, isr, *member);
         let is_out = |member: &BrokerId| {
-            isr.confirmed().contains(member) || gives_up(&member) || is_void(member)
+            isr.confirmed().contains(member) || is_written_off(&member) || is_stale(member)
         };
         let joining = proposed.into_iter().flatten().filter(|member| !is_out(member));
         let all = members.chain(joining).copied();
@@ -341,13 +354,12 @@ impl Oracle {
     }
 
     /// The leader must count every member of the ISR in the newest known metadata.
-    pub(super) fn see_counted(&self, id: PartitionId) -> Verdict {
-        let Some(decided) = self.image.partition(id) else { return Ok(()) };
-        let leader =
-            decided.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
-        match leader.and_then(|seen| seen.led.get(&id)) {
-            Some(led) if led.epoch == decided.leader_epoch => {
-                invariant::counts_for_leader(&decided.isr, &led.counted)
+    pub(super) fn check_counted_replicas(&self, id: PartitionId) -> Verdict {
+        let Some(state) = self.image.partition(id) else { return Ok(()) };
+        let leader = state.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
+        match leader.and_then(|node_state| node_state.led.get(&id)) {
+            Some(led) if led.epoch == state.leader_epoch => {
+                invariant::counts_for_leader(&state.isr, &led.counted)
             }
             Some(_) | None => Ok(()),
         }
@@ -356,42 +368,47 @@ impl Oracle {
     /// The durable end offset of a replica that is expected to have its data.
     fn end_of(&self, member: BrokerId, id: PartitionId) -> Option<Offset> {
         let is_replica =
-            self.image.partition(id).is_some_and(|decided| decided.replicas.contains(&member));
-        let seen = self.nodes.get(&u32::try_from(member.0).ok()?)?;
-        if !is_replica || self.has_lost(member, seen, id) {
+            self.image.partition(id).is_some_and(|state| state.replicas.contains(&member));
+        let node_state = self.nodes.get(&u32::try_from(member.0).ok()?)?;
+        if !is_replica || self.has_lost(member, node_state, id) {
             return None;
         }
-        Some(seen.replicas.get(&id)?.durable)
+        Some(node_state.replicas.get(&id)?.durable)
     }
 
     /// Whether it has lost data that its next registration will report.
-    pub(super) fn has_lost(&self, member: BrokerId, seen: &Seen, id: PartitionId) -> bool {
-        let lay_on_lost_disk = seen.lost.contains(&id);
-        ((seen.has_lost || lay_on_lost_disk) && self.is_yet_to_tell(member, seen))
-            || (lay_on_lost_disk && self.names_lost_disk(member, seen))
+    pub(super) fn has_lost(
+        &self,
+        member: BrokerId,
+        node_state: &NodeState,
+        id: PartitionId,
+    ) -> bool {
+        let was_on_lost_disk = node_state.lost.contains(&id);
+        ((node_state.has_lost || was_on_lost_disk) && self.awaits_registration(member, node_state))
+            || (was_on_lost_disk && self.registered_lost_disk(member, node_state))
     }
 
     /// Whether the registered process lists a lost disk, because it could not open the new disk and
     /// mistook it for the lost one (adr/0006).
-    fn names_lost_disk(&self, member: BrokerId, seen: &Seen) -> bool {
+    fn registered_lost_disk(&self, member: BrokerId, node_state: &NodeState) -> bool {
         let registered = self
             .image
             .brokers()
             .get(&member)
-            .filter(|broker| seen.mistaken.contains(&broker.incarnation));
+            .filter(|broker| node_state.processes_with_lost_disk.contains(&broker.incarnation));
         registered.is_some_and(|broker| {
-            broker.directories.iter().any(|dir| seen.lost_directories.contains(dir))
+            broker.directories.iter().any(|dir| node_state.lost_directories.contains(dir))
         })
     }
 
-    pub(super) fn is_yet_to_tell(&self, member: BrokerId, seen: &Seen) -> bool {
+    pub(super) fn awaits_registration(&self, member: BrokerId, node_state: &NodeState) -> bool {
         let registered = self.image.brokers().get(&member);
-        registered.is_none_or(|broker| !seen.incarnations.contains(&broker.incarnation))
+        registered.is_none_or(|broker| !node_state.incarnations.contains(&broker.incarnation))
     }
 }
 
 /// Whether a leader proposes a broker with a stale broker epoch.
-pub(super) fn names_former_life(image: &Image, isr: &Isr, member: BrokerId) -> bool {
+pub(super) fn has_stale_broker_epoch(image: &Image, isr: &Isr, member: BrokerId) -> bool {
     image
         .brokers()
         .get(&member)
@@ -402,10 +419,10 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
     let log = view.log(partition)?;
     let leadership = partition.leader().map(|leader| {
         let with = |all: u64, member: &BrokerId| all | 1 << (member.0 % 32);
-        let asks = |isr: &Isr| {
+        let mask = |isr: &Isr| {
             isr.counting().fold(0, with) << 32 | isr.proposed().into_iter().flatten().fold(0, with)
         };
-        let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), asks(isr)));
+        let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), mask(isr)));
         (leader.epoch, isr.0, isr.1)
     });
     Some(Fingerprint {

@@ -79,7 +79,7 @@ impl Oracle {
         })
     }
 
-    pub(super) fn see_time(&self, view: View<'_>) -> Verdict {
+    pub(super) fn check_time(&self, view: View<'_>) -> Verdict {
         let Some(time) = &self.time else { return Ok(()) };
         if !view.is_serving() {
             return Ok(());
@@ -100,7 +100,7 @@ impl Oracle {
         Ok(())
     }
 
-    pub(super) fn note_append_times(&mut self, partition: &Partition, batches: &[Batch]) {
+    pub(super) fn record_append_times(&mut self, partition: &Partition, batches: &[Batch]) {
         let config = &partition.config;
         let Some(time) = &mut self.time else { return };
         if !config.cleanup.delete || config.retention_ms.is_none() {
@@ -133,7 +133,7 @@ impl Oracle {
     }
 
     /// Whether the batch was appended long enough ago to expire, whatever its timestamp.
-    pub(super) fn has_stayed(&self, id: PartitionId, batch: &Batch, config: &TopicConfig) -> bool {
+    pub(super) fn has_aged(&self, id: PartitionId, batch: &Batch, config: &TopicConfig) -> bool {
         let (Some(time), Some(keep)) = (&self.time, config.retention_ms) else { return true };
         let appended =
             time.appended.get(&(id, batch.header().base_offset, batch.header().leader_epoch));

@@ -61,14 +61,17 @@ impl<V> ByOffset<V> {
     pub(crate) fn insert(&mut self, offset: Offset, value: V) {
         let at = self.below(offset);
         match self.0.get_mut(at) {
-            Some((there, old)) if *there == offset => *old = value,
+            Some((stored, old)) if *stored == offset => *old = value,
             Some(_) => self.0.insert(at, (offset, value)),
             None => self.0.push_back((offset, value)),
         }
     }
 
     pub(crate) fn get(&self, offset: &Offset) -> Option<&V> {
-        self.0.get(self.below(*offset)).filter(|(there, _)| there == offset).map(|(_, value)| value)
+        self.0
+            .get(self.below(*offset))
+            .filter(|(stored, _)| stored == offset)
+            .map(|(_, value)| value)
     }
 
     pub(crate) fn contains_key(&self, offset: &Offset) -> bool {
@@ -109,8 +112,11 @@ impl<V> ByOffset<V> {
         self.iter().next_back()
     }
 
-    pub(crate) fn pop_first_if(&mut self, goes: impl FnOnce(&V) -> bool) -> Option<(Offset, V)> {
-        self.0.pop_front_if(|(_, value)| goes(value))
+    pub(crate) fn pop_first_if(
+        &mut self,
+        predicate: impl FnOnce(&V) -> bool,
+    ) -> Option<(Offset, V)> {
+        self.0.pop_front_if(|(_, value)| predicate(value))
     }
 
     /// Removes all entries from `offset` on.
@@ -126,7 +132,7 @@ mod tests {
     use rand::RngExt as _;
 
     #[test]
-    fn it_counts_as_a_binary_search_does() {
+    fn count_before_matches_a_binary_search() {
         for len in 0..70 {
             for count in 0..=len {
                 assert_eq!(count_before(len, |at| at < count), count, "of {len}");
@@ -135,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_a_tree_holds() {
+    fn by_offset_matches_a_sorted_map() {
         let mut rng = klamm_protocol::rng::stream(0, "by offset");
         let mut map = ByOffset::default();
         let mut tree = SortedMap::new();

@@ -33,25 +33,25 @@ pub struct NewTopic {
 pub struct AdminActor {
     at: Vec<Address>,
     topics: Vec<NewTopic>,
-    book: Book,
+    shared: Book,
     conn: ConnId,
     calls: u64,
     /// When to retry on a new connection.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
     out: VecDeque<FromClient>,
 }
 
 impl AdminActor {
     /// Creates a client that will create `topics`.
     #[must_use]
-    pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, book: Book) -> Self {
+    pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, shared: Book) -> Self {
         Self {
             at,
             topics,
-            book,
+            shared,
             conn: ConnId(0),
             calls: 0,
-            again: Some(Instant::default()),
+            retry_at: Some(Instant::default()),
             out: VecDeque::new(),
         }
     }
@@ -84,12 +84,12 @@ impl AdminActor {
         });
     }
 
-    fn answered(&mut self, now: Now, response: &Response) {
+    fn on_response(&mut self, now: Now, response: &Response) {
         let Response::CreateTopics(response) = response else { return };
         for topic in &response.topics {
             match topic.error_code {
                 ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS => {
-                    self.topics.retain(|made| made.name != topic.name)
+                    self.topics.retain(|pending| pending.name != topic.name)
                 }
                 ErrorCode::REQUEST_TIMED_OUT
                 | ErrorCode::NOT_CONTROLLER
@@ -103,16 +103,16 @@ impl AdminActor {
                         .as_ref()
                         .is_some_and(|it| it.starts_with("Tiered Storage")) => {}
                 other => self
-                    .book
+                    .shared
                     .borrow_mut()
                     .violations
                     .push(format!("creating topic {} failed with {other}", topic.name)),
             }
         }
-        self.again = if self.topics.is_empty() { None } else { Some(now.at.after(RETRY)) };
+        self.retry_at = if self.topics.is_empty() { None } else { Some(now.at.after(RETRY)) };
         if self.topics.is_empty() {
             self.out.push_back(FromClient::Close { conn: self.conn });
-            self.book.borrow_mut().topics_made = true;
+            self.shared.borrow_mut().topics_created = true;
         }
     }
 }
@@ -120,10 +120,10 @@ impl AdminActor {
 impl Actor for AdminActor {
     fn handle(&mut self, now: Now, input: ToClient) {
         match input {
-            ToClient::Tick if self.again.is_some_and(|at| at <= now.at) => {
+            ToClient::Tick if self.retry_at.is_some_and(|at| at <= now.at) => {
                 self.out.push_back(FromClient::Close { conn: self.conn });
                 self.conn = ConnId(self.conn.0 + 1);
-                self.again = Some(now.at.after(TIMEOUT));
+                self.retry_at = Some(now.at.after(TIMEOUT));
                 self.out.push_back(FromClient::Connect {
                     conn: self.conn,
                     to: self.at[self.conn.0 as usize % self.at.len()].clone(),
@@ -132,10 +132,10 @@ impl Actor for AdminActor {
             ToClient::Tick => {}
             ToClient::Connected { .. } => self.send_request(),
             ToClient::Closed { conn } if conn == self.conn && !self.topics.is_empty() => {
-                self.again = Some(now.at.after(RETRY))
+                self.retry_at = Some(now.at.after(RETRY))
             }
             ToClient::Closed { .. } => {}
-            ToClient::Answer { response, .. } => self.answered(now, &response),
+            ToClient::Answer { response, .. } => self.on_response(now, &response),
         }
     }
 
@@ -144,6 +144,6 @@ impl Actor for AdminActor {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.again
+        self.retry_at
     }
 }

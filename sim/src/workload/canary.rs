@@ -54,7 +54,7 @@ impl Plan {
 }
 
 /// The canaries with ids from `first` on. Those of the load stop with it.
-pub(crate) fn clients(plan: &Plan, book: &Book, first: u32) -> Vec<(ClientId, Box<dyn Actor>)> {
+pub(crate) fn clients(plan: &Plan, shared: &Book, first: u32) -> Vec<(ClientId, Box<dyn Actor>)> {
     let client = |(id, number): (u32, usize)| -> (ClientId, Box<dyn Actor>) {
         let brokers: Vec<u32> = plan.brokers().collect();
         let pause = Duration::from_millis(if first == DURING_LOAD { 600 } else { 200 });
@@ -70,7 +70,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book, first: u32) -> Vec<(ClientId, Bo
             }
             .run(number, pause, first)
         };
-        (ClientId(id), Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, main)))
+        (ClientId(id), Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, main)))
     };
     (first..).zip(0..KINDS.len()).map(client).collect()
 }
@@ -99,9 +99,9 @@ struct State {
 impl Canary {
     async fn run(mut self, number: usize, pause: Duration, first: u32) {
         let (name, needs, partitions, requests) = KINDS[number];
-        let book = self.script.book().clone();
-        let operations = book.borrow().operations.clone();
-        let is_over = || first == DURING_LOAD && book.borrow().draining;
+        let shared = self.script.book().clone();
+        let operations = shared.borrow().operations.clone();
+        let is_over = || first == DURING_LOAD && shared.borrow().draining;
         let update = |change: &dyn Fn(&mut Operation)| {
             operations.lock().get_mut(name).and_then(|all| all.last_mut()).map(change)
         };

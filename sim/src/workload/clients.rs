@@ -8,23 +8,23 @@ use crate::random::Random as _;
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
 use crate::workload::dir_moves::DirMoves;
-use crate::workload::end_offsets::Ends;
+use crate::workload::end_offsets::EndOffsetChecker;
 use crate::workload::gone::{Gone, Retention};
 use crate::workload::group::member::{MemberActor, Options as MemberOptions};
 use crate::workload::group::offset_monitor::OffsetMonitor;
-use crate::workload::group::ownership::Holdings;
-use crate::workload::min_isr::Minimum;
-use crate::workload::mixed_client::Visitor;
+use crate::workload::group::ownership::Ownership;
+use crate::workload::min_isr::MinIsrOperator;
+use crate::workload::mixed_client::MixedClient;
 use crate::workload::operator::Operator;
 use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
 use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
-use crate::workload::reassignments::Moves;
+use crate::workload::reassignments::Reassigner;
 use crate::workload::replica_selection::Racks;
 use crate::workload::sequence::{self, Sequences};
 use crate::workload::sessions::SessionReader;
 use crate::workload::task::{Task, TaskClient};
 use crate::workload::throttle::Throttle;
-use crate::workload::time_lookups::Times;
+use crate::workload::time_lookups::TimeLookups;
 use crate::workload::topic_churn::TopicChurn;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
@@ -63,61 +63,64 @@ const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 pub(crate) fn initial(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
-    side: &Book,
+    shared: &Book,
+    non_idempotent: &Book,
     chance: &Chance,
 ) -> Vec<(ClientId, BoxedActor)> {
-    for book in [book, side] {
-        let book = &mut *book.borrow_mut();
-        book.gone = gone(plan);
-        book.may_reject_timestamps = may_reject_timestamps(plan);
+    for shared in [shared, non_idempotent] {
+        let shared = &mut *shared.borrow_mut();
+        shared.gone = deleted_records(plan);
+        shared.may_reject_timestamps = may_reject_timestamps(plan);
     }
-    side.borrow_mut().uploaded = book.borrow().uploaded.clone();
+    non_idempotent.borrow_mut().uploaded = shared.borrow().uploaded.clone();
     let at = at.to_vec();
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     all.push((
         ClientId(ADMIN),
-        Box::new(AdminActor::new(at.clone(), new_topics(plan), book.clone())),
+        Box::new(AdminActor::new(at.clone(), new_topics(plan), shared.clone())),
     ));
     for (number, knobs) in plan.producers.iter().enumerate() {
-        let (keys, book) =
-            if knobs.idempotent { (keys(plan), book) } else { (side_keys(plan), side) };
+        let (keys, shared) = if knobs.idempotent {
+            (keys(plan), shared)
+        } else {
+            (non_idempotent_keys(plan), non_idempotent)
+        };
         let options = producer_options(plan, knobs, at.clone(), keys);
-        let actor = ProducerActor::new(options, book.clone(), plan.seed ^ (number as u64 + 1));
+        let actor = ProducerActor::new(options, shared.clone(), plan.seed ^ (number as u64 + 1));
         all.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
     }
-    all.extend(readers(plan, &at, book, side, chance));
-    all.extend(near_readers(
+    all.extend(readers(plan, &at, shared, non_idempotent, chance));
+    all.extend(rack_readers(
         plan,
         &at,
-        book,
+        shared,
         (Duration::from_millis(100), Duration::from_millis(700)),
         false,
         340,
     ));
-    all.extend(task_clients(plan, &at, book));
-    all.extend(dir_movers(plan, &at, book));
-    all.extend(compacted_clients(plan, &at, book));
-    all.extend(transactions::clients(plan, &at, book));
-    all.extend(share::clients(plan, book));
-    all.extend(streams::clients(plan, book));
-    all.extend(security::clients(plan, &at, book));
+    all.extend(task_clients(plan, &at, shared));
+    all.extend(dir_movers(plan, &at, shared));
+    all.extend(compacted_clients(plan, &at, shared));
+    all.extend(transactions::clients(plan, &at, shared));
+    all.extend(share::clients(plan, shared));
+    all.extend(streams::clients(plan, shared));
+    all.extend(security::clients(plan, &at, shared));
     let tiered =
         new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();
     all.extend(tiering::clients(
         plan,
         &at,
-        book,
+        shared,
         tiered,
-        may_lose_side(plan).then(|| format!("t{}", plan.topics.len() - 1)),
+        may_lose_non_idempotent(plan).then(|| format!("t{}", plan.topics.len() - 1)),
     ));
     if plan.has_canaries() {
-        all.extend(canary::clients(plan, book, canary::DURING_LOAD));
+        all.extend(canary::clients(plan, shared, canary::DURING_LOAD));
     }
     if plan.nodes > 1 {
-        all.extend(end_offset_checkers(plan, &at, book));
+        all.extend(end_offset_checkers(plan, &at, shared));
     }
-    all.extend(group_members(plan, &at, book));
+    all.extend(group_members(plan, &at, shared));
     all.retain(|(id, _)| !plan.absent.contains(&id.0));
     all
 }
@@ -126,8 +129,8 @@ pub(crate) fn initial(
 fn readers(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
-    side: &Book,
+    shared: &Book,
+    non_idempotent: &Book,
     chance: &Chance,
 ) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
@@ -135,7 +138,7 @@ fn readers(
         let mut rng = chance.rng(Matter::Reader { number });
         let max_wait = Duration::from_millis(rng.random_range(0..1_000));
         let think = Duration::from_millis(rng.random_range(1..300));
-        for (part, keys) in reading(plan, keys(plan)).into_iter().enumerate() {
+        for (part, keys) in keys_per_reader(plan, keys(plan)).into_iter().enumerate() {
             let retention = plan.trim.is_some();
             let from_followers = number % 2 == 1;
             let options = ReaderOptions {
@@ -150,11 +153,11 @@ fn readers(
             };
             all.push((
                 ClientId(300 + number + 10 * part as u32),
-                Box::new(ReaderActor::new(options, book.clone())),
+                Box::new(ReaderActor::new(options, shared.clone())),
             ));
         }
     }
-    for (part, keys) in side_reading(plan).into_iter().enumerate() {
+    for (part, keys) in non_idempotent_reader_keys(plan).into_iter().enumerate() {
         let (think, max_wait) = (Duration::from_millis(50), Duration::from_millis(300));
         let options = ReaderOptions {
             from: at.to_vec(),
@@ -166,13 +169,16 @@ fn readers(
             from_followers: false,
             racks: None,
         };
-        all.push((ClientId(380 + part as u32), Box::new(ReaderActor::new(options, side.clone()))));
+        all.push((
+            ClientId(380 + part as u32),
+            Box::new(ReaderActor::new(options, non_idempotent.clone())),
+        ));
     }
     all
 }
 
 /// The members of all groups. Also sets up each group's ledger.
-fn group_members(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn group_members(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in groups_with_members(plan) {
         let knobs = &plan.groups[number];
@@ -182,28 +188,28 @@ fn group_members(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box
             let options = member_options(plan, knobs, number, member, at.to_vec());
             all.push((
                 ClientId(id),
-                Box::new(MemberActor::new(options, book.clone(), plan.seed ^ u64::from(id))),
+                Box::new(MemberActor::new(options, shared.clone(), plan.seed ^ u64::from(id))),
             ));
         }
-        let mut book = book.borrow_mut();
-        let ledger = book.groups.entry(group_name(number)).or_default();
-        ledger.may_be_behind = plan.nodes > 1;
+        let mut shared = shared.borrow_mut();
+        let ledger = shared.groups.entry(group_name(number)).or_default();
+        ledger.may_be_stale = plan.nodes > 1;
         // A node's clock may be a little fast.
         let session = plan
             .consumer_session()
             .filter(|_| knobs.consumer.is_some())
             .map(|session| session.as_nanos() as u64 / 10 * 9);
-        ledger.holdings = session.map(Holdings::of);
+        ledger.ownership = session.map(Ownership::of);
     }
     all
 }
 
 /// The ids of the clients that a plan starts with, and of the idle phases.
 pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
-    let (book, side) = (Book::default(), Book::default());
+    let (shared, non_idempotent) = (Book::default(), Book::default());
     let at: Vec<Address> = plan.brokers().map(node_address).collect();
     let idle_phases = Some(IDLE_PHASES).filter(|id| !plan.absent.contains(id));
-    initial(plan, &at, &book, &side, &Chance::of_seed(plan.seed))
+    initial(plan, &at, &shared, &non_idempotent, &Chance::of_seed(plan.seed))
         .into_iter()
         .map(|(id, _)| id.0)
         .chain(idle_phases)
@@ -211,10 +217,10 @@ pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
 }
 
 /// Creates a reader for each key that fetches from the nearest replica, if the plan has racks.
-pub(super) fn near_readers(
+pub(super) fn rack_readers(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
+    shared: &Book,
     (think, max_wait): (Duration, Duration),
     until_end: bool,
     first: u32,
@@ -238,7 +244,7 @@ pub(super) fn near_readers(
             from_followers: false,
             racks,
         };
-        Some((ClientId(first + key.0), Box::new(ReaderActor::new(options, book.clone()))))
+        Some((ClientId(first + key.0), Box::new(ReaderActor::new(options, shared.clone()))))
     };
     keys(plan).into_iter().filter_map(reader).collect()
 }
@@ -309,12 +315,16 @@ fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
             configs,
         }
     };
-    let kept = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
+    let unlimited = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
     let segment_bytes =
         plan.compaction.map_or(plan.segment_bytes, |compaction| compaction.segment_bytes);
     let keyed = topic_configs(&Plan { segment_bytes, ..plan.clone() }, knobs);
     let policy = if plan.compaction.is_some() { "compact,delete" } else { "delete" };
-    [topic(INPUT, kept(), "delete"), topic(OUTPUT, kept(), "delete"), topic(KEYED, keyed, policy)]
+    [
+        topic(INPUT, guaranteed_retention(), "delete"),
+        topic(OUTPUT, guaranteed_retention(), "delete"),
+        topic(KEYED, keyed, policy),
+    ]
 }
 
 fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs) -> NewTopic {
@@ -368,23 +378,26 @@ fn may_reject_timestamps(plan: &Plan) -> bool {
 }
 
 /// The error in ms of a clock that has had the maximum drift throughout the load.
-fn drifted(plan: &Plan) -> i64 {
+fn max_drift_ms(plan: &Plan) -> i64 {
     (plan.load / 1_000_000) as i64 * DRIFT_MAX / 1_000_000
 }
 
-fn gone(plan: &Plan) -> Gone {
+fn deleted_records(plan: &Plan) -> Gone {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(by) if *by > 0));
-    let drifted = if drifts { drifted(plan) } else { 0 };
+    let drifted = if drifts { max_drift_ms(plan) } else { 0 };
     let skew_ms = plan.believed_clock_error_ms() + plan.dated_ahead_ms() + drifted;
     Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
 /// The guaranteed retention of the compacted topic. One node may set a tombstone's delete horizon
 /// and another one apply it, so the drift counts twice.
-pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::GuaranteedRetention {
+pub(super) fn guaranteed_retention(
+    plan: &Plan,
+    knobs: &CompactionKnobs,
+) -> compacted::GuaranteedRetention {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(_)));
-    let drifted = if drifts { 2 * drifted(plan) } else { 0 };
-    let kept = compacted::GuaranteedRetention::new(
+    let drifted = if drifts { 2 * max_drift_ms(plan) } else { 0 };
+    let retention = compacted::GuaranteedRetention::new(
         knobs,
         plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted,
     );
@@ -392,14 +405,14 @@ pub(super) fn kept(plan: &Plan, knobs: &CompactionKnobs) -> compacted::Guarantee
     // another replica has removed the tombstone.
     let has_kafka = plan.brokers().count() > 1 && plan.has_kafka_without_extensions();
     if has_kafka && knobs.has_short_retention() {
-        compacted::GuaranteedRetention { tombstones_ms: 0, ..kept }
+        compacted::GuaranteedRetention { tombstones_ms: 0, ..retention }
     } else {
-        kept
+        retention
     }
 }
 
 /// The writers and continuous readers of the compacted topic.
-fn compacted_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn compacted_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
     let (knobs, slower) = if plan.is_light {
         (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8)
@@ -409,8 +422,9 @@ fn compacted_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId,
     let clients = |partition: u32| -> [(ClientId, BoxedActor); 2] {
         let index = partition as i32;
         let think = slower * Duration::from_millis(if partition == 0 { 10 } else { 50 });
-        let writer = KeyWriter::new(index, knobs, book.clone(), plan.seed);
-        let reader = KeyReader::new(index, think, kept(plan, &knobs), false, book.clone());
+        let writer = KeyWriter::new(index, knobs, shared.clone(), plan.seed);
+        let reader =
+            KeyReader::new(index, think, guaranteed_retention(plan, &knobs), false, shared.clone());
         [
             (ClientId(610 + partition), Box::new(TaskClient::new(at.to_vec(), writer))),
             (ClientId(620 + partition), Box::new(TaskClient::new(at.to_vec(), reader))),
@@ -420,7 +434,7 @@ fn compacted_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId,
 }
 
 /// One client per broker that checks its end offsets.
-fn end_offset_checkers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn end_offset_checkers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
@@ -429,7 +443,7 @@ fn end_offset_checkers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientI
             ClientId(700 + node),
             Box::new(TaskClient::new(
                 vec![at.clone()],
-                Ends::new(keys(plan), think, book.clone(), rng),
+                EndOffsetChecker::new(keys(plan), think, shared.clone(), rng),
             )),
         ));
     }
@@ -437,14 +451,14 @@ fn end_offset_checkers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientI
 }
 
 /// Clients that move replicas between the disks of each broker.
-fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn dir_movers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
     let mover = |(node, at): (u32, &Address)| -> (ClientId, BoxedActor) {
         (
             ClientId(720 + node),
             Box::new(TaskClient::new(
                 vec![at.clone()],
-                DirMoves::of_plan(plan, node, every, book.clone()),
+                DirMoves::of_plan(plan, node, every, shared.clone()),
             )),
         )
     };
@@ -452,24 +466,25 @@ fn dir_movers(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedA
 }
 
 /// The clients that send one request at a time.
-fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn task_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
         Box::new(TaskClient::new(at.to_vec(), task))
     }
     let think = Duration::from_millis(400);
     let mut all = vec![
-        (ClientId(600), client(at, Times::new(keys(plan), think, book.clone(), plan.seed))),
-        (ClientId(604), client(at, Sequences::new(think, book.clone(), plan.seed))),
+        (ClientId(600), client(at, TimeLookups::new(keys(plan), think, shared.clone(), plan.seed))),
+        (ClientId(604), client(at, Sequences::new(think, shared.clone(), plan.seed))),
     ];
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if !groups.is_empty() {
         all.push((
             ClientId(609),
-            client(at, OffsetMonitor::new(groups, keys(plan), think, book.clone(), plan.seed)),
+            client(at, OffsetMonitor::new(groups, keys(plan), think, shared.clone(), plan.seed)),
         ));
     }
     if let Some(every) = plan.trim.and_then(|trim| trim.every) {
-        let unclean = if may_lose_side(plan) { side_keys(plan) } else { Vec::new() };
+        let unclean =
+            if may_lose_non_idempotent(plan) { non_idempotent_keys(plan) } else { Vec::new() };
         all.push((
             ClientId(601),
             client(
@@ -478,30 +493,33 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
                     keys(plan),
                     unclean,
                     Duration::from_nanos(every),
-                    book.clone(),
+                    shared.clone(),
                     plan.seed,
                 ),
             ),
         ));
     }
     if let Some(every) = plan.reassign.map(Duration::from_nanos) {
-        all.push((ClientId(605), client(at, Moves::of_plan(plan, every, book.clone()))));
+        all.push((ClientId(605), client(at, Reassigner::of_plan(plan, every, shared.clone()))));
     }
     if let Some(every) = plan.minimum.map(Duration::from_nanos) {
-        all.push((ClientId(608), client(at, Minimum::of_plan(plan, every, book.clone()))));
+        all.push((ClientId(608), client(at, MinIsrOperator::of_plan(plan, every, shared.clone()))));
     }
     all.extend(
         plan.throttle
-            .map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, book.clone())))),
+            .map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, shared.clone())))),
     );
     if let Some(knobs) = plan.quorum {
         let operators = if knobs.rival { 2 } else { 1 };
         all.extend((0..operators).map(|number| {
-            (ClientId(606 + number), client(at, Voters::of_plan(plan, knobs, number, book.clone())))
+            (
+                ClientId(606 + number),
+                client(at, Voters::of_plan(plan, knobs, number, shared.clone())),
+            )
         }));
     }
     if plan.shares_topics {
-        all.push((ClientId(631), client(at, Visitor::new(plan, book.clone()))));
+        all.push((ClientId(631), client(at, MixedClient::new(plan, shared.clone()))));
     }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
         let topics = (0..plan.keys.div_ceil(PARTITIONS))
@@ -509,15 +527,15 @@ fn task_clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Boxe
             .chain(plan.shared_topic().map(str::to_owned))
             .collect();
         all.extend(
-            SessionReader::of_seed(plan.seed, book.clone())
+            SessionReader::of_seed(plan.seed, shared.clone())
                 .map(|reader| (ClientId(630), client(at, reader))),
         );
         all.push((
             ClientId(602),
-            client(at, Operator::new(topics, every, book.clone(), plan.seed)),
+            client(at, Operator::new(topics, every, shared.clone(), plan.seed)),
         ));
         let least = if plan.loses_a_copy() { 2 } else { 1 };
-        let churn = TopicChurn::new(every, least..=plan.replication, book.clone(), plan.seed);
+        let churn = TopicChurn::new(every, least..=plan.replication, shared.clone(), plan.seed);
         all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
     }
     all
@@ -582,10 +600,10 @@ fn member_options(
             .collect(),
         max_records: knobs.max_records,
         think: knobs.think,
-        mood: knobs.mood,
+        disruption_interval: knobs.mood,
         is_mixed: knobs.consumer.as_ref().is_some_and(|knobs| knobs.is_mixed),
         claims_old: knobs.claims_old,
-        begins: Instant(if is_rival { 8 * SECOND } else { u64::from(member) * SECOND }),
+        starts_at: Instant(if is_rival { 8 * SECOND } else { u64::from(member) * SECOND }),
     }
 }
 
@@ -620,10 +638,10 @@ fn producer_options(
         processes: knobs.processes,
         keys,
         think: knobs.think,
-        beat: plan.is_light.then(|| LIGHT_RECORD_EVERY * knobs.processes as u32),
+        burst_interval: plan.is_light.then(|| LIGHT_RECORD_EVERY * knobs.processes as u32),
         record_bytes: knobs.record_bytes,
         time_spread_ms: knobs.time_spread_ms,
-        doubts: knobs.doubts,
+        injected_error_percent: knobs.doubts,
         records: knobs.records,
     }
 }
@@ -633,7 +651,7 @@ pub(super) fn keys(plan: &Plan) -> Vec<Key> {
 }
 
 /// The keys of non-idempotent producers.
-fn side_keys(plan: &Plan) -> Vec<Key> {
+fn non_idempotent_keys(plan: &Plan) -> Vec<Key> {
     let first = plan.keys.next_multiple_of(PARTITIONS);
     (first..first + PARTITIONS).map(Key).collect()
 }
@@ -654,20 +672,24 @@ pub(super) fn groups_with_members(plan: &Plan) -> Vec<usize> {
 
 /// Divides `keys` among readers. A reader connects to one node at a time, so in a cluster it reads
 /// a single key from that key's leader.
-pub(super) fn reading(plan: &Plan, keys: Vec<Key>) -> Vec<Vec<Key>> {
+pub(super) fn keys_per_reader(plan: &Plan, keys: Vec<Key>) -> Vec<Vec<Key>> {
     if plan.nodes == 1 { vec![keys] } else { keys.into_iter().map(|key| vec![key]).collect() }
 }
 
 /// Whether an unclean election may lose the records of non-idempotent producers.
-fn may_lose_side(plan: &Plan) -> bool {
+fn may_lose_non_idempotent(plan: &Plan) -> bool {
     plan.topics.last().is_some_and(|knobs| knobs.unclean)
 }
 
 /// Divides the keys of non-idempotent producers among readers.
-pub(super) fn side_reading(plan: &Plan) -> Vec<Vec<Key>> {
+pub(super) fn non_idempotent_reader_keys(plan: &Plan) -> Vec<Vec<Key>> {
     // An unclean election may remove records that were already read, so such keys get no readers.
     let is_written = plan.producers.iter().any(|knobs| !knobs.idempotent);
-    if is_written && !may_lose_side(plan) { reading(plan, side_keys(plan)) } else { Vec::new() }
+    if is_written && !may_lose_non_idempotent(plan) {
+        keys_per_reader(plan, non_idempotent_keys(plan))
+    } else {
+        Vec::new()
+    }
 }
 
 /// Picks a random producer, reader or group member.

@@ -48,9 +48,9 @@ pub(crate) enum ConnectionEvent {
     /// The connection is ready for a request.
     Ready,
     /// A response. The connection is ready for the next request.
-    Answer(Box<Response>),
+    Response(Box<Response>),
     /// The request in flight will get no response.
-    Broken,
+    RequestLost,
 }
 
 /// A connection to one of several nodes.
@@ -87,7 +87,7 @@ impl Connection {
 
     /// Sends a request. The connection must be ready.
     pub(crate) fn send_request(&mut self, now: Now, version: i16, request: Request) {
-        assert!(self.is_ready(), "one question at a time");
+        assert!(self.is_ready(), "only one request may be in flight");
         self.calls += 1;
         let call = CallId(self.calls);
         self.state = State::InFlight { call, since: now.at };
@@ -150,7 +150,7 @@ impl Connection {
                 if call == answered =>
             {
                 self.state = State::Ready;
-                ConnectionEvent::Answer(response)
+                ConnectionEvent::Response(response)
             }
             (
                 State::Idle { .. }
@@ -167,7 +167,7 @@ impl Connection {
         let had_request = matches!(self.state, State::InFlight { .. });
         self.state = State::Idle { until: now.at.after(BACKOFF) };
         self.at = (self.at + 1) % self.nodes.len();
-        if had_request { ConnectionEvent::Broken } else { ConnectionEvent::Nothing }
+        if had_request { ConnectionEvent::RequestLost } else { ConnectionEvent::Nothing }
     }
 
     /// Takes the next output.

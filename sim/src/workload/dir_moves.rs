@@ -35,7 +35,7 @@ pub struct DirMoves {
     /// too short to overlap with a compaction.
     burst: usize,
     every: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
 }
@@ -43,7 +43,7 @@ pub struct DirMoves {
 impl DirMoves {
     /// Sends a request to broker `node` at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, shared: Book) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));
@@ -57,7 +57,7 @@ impl DirMoves {
             companion_rng,
             burst: 0,
             every,
-            book,
+            shared,
             rng,
             next: Instant::default().after(every),
         }
@@ -82,11 +82,11 @@ impl DirMoves {
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 
     /// Checks that each replica is in one directory, with at most one future replica.
-    fn look(&self, response: &DescribeLogDirsResponse) {
+    fn check_placement(&self, response: &DescribeLogDirsResponse) {
         let mut seen = SortedSet::new();
         for topic in response.results.iter().flat_map(|dir| &dir.topics) {
             for partition in &topic.partitions {
@@ -103,13 +103,13 @@ impl DirMoves {
 
 impl Task for DirMoves {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
-        let is_late = self.book.borrow().calm_from.is_some();
-        if !self.book.borrow().topics_made || is_late {
+        let is_late = self.shared.borrow().calm_from.is_some();
+        if !self.shared.borrow().topics_created || is_late {
             return;
         }
         if self.burst == 0 && !self.companions.is_empty() && self.companion_rng.random_ratio(1, 5) {
@@ -146,10 +146,10 @@ impl Task for DirMoves {
 
     fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         if let Response::DescribeLogDirs(response) = response {
-            self.look(response);
+            self.check_placement(response);
         }
         if let Response::AlterReplicaLogDirs(response) = response {
-            let right = [
+            let expected = [
                 ErrorCode::NONE,
                 ErrorCode::REPLICA_NOT_AVAILABLE,
                 ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -160,7 +160,7 @@ impl Task for DirMoves {
                 .iter()
                 .flat_map(|topic| &topic.partitions)
                 .map(|partition| partition.error_code);
-            if let Some(code) = codes.find(|code| !right.contains(code)) {
+            if let Some(code) = codes.find(|code| !expected.contains(code)) {
                 self.violation(format!("AlterReplicaLogDirs returned the unexpected error {code}"));
             }
         }

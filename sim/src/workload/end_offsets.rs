@@ -43,10 +43,10 @@ struct InFlight {
 }
 
 /// Requests and checks end offsets.
-pub struct Ends {
+pub struct EndOffsetChecker {
     keys: Vec<Key>,
     think: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     /// The leader epochs in this node's metadata.
@@ -54,14 +54,14 @@ pub struct Ends {
     in_flight: Option<InFlight>,
 }
 
-impl Ends {
+impl EndOffsetChecker {
     /// Queries one node about `keys`, with pauses of up to `think`.
     #[must_use]
-    pub fn new(keys: Vec<Key>, think: Duration, book: Book, rng: Rng) -> Self {
+    pub fn new(keys: Vec<Key>, think: Duration, shared: Book, rng: Rng) -> Self {
         Self {
             keys,
             think,
-            book,
+            shared,
             rng,
             next: Instant::default(),
             epochs: SortedMap::new(),
@@ -70,9 +70,9 @@ impl Ends {
     }
 
     /// Picks no epoch, the newest one that any node has reported, or this node's.
-    fn some_epoch(&mut self, key: Key) -> LeaderEpoch {
+    fn choose_epoch(&mut self, key: Key) -> LeaderEpoch {
         let newest = self
-            .book
+            .shared
             .borrow()
             .ends
             .get(&key)
@@ -86,7 +86,7 @@ impl Ends {
         .unwrap_or(LeaderEpoch(-1))
     }
 
-    fn learn(&mut self, response: &MetadataResponse) {
+    fn on_metadata(&mut self, response: &MetadataResponse) {
         for topic in &response.topics {
             let Some(name) = &topic.name else { continue };
             for partition in
@@ -101,17 +101,17 @@ impl Ends {
         }
     }
 
-    fn answered(
+    fn check_end_offset(
         &self,
         in_flight: &InFlight,
-        answer: &ListOffsetsPartitionResponse,
+        response: &ListOffsetsPartitionResponse,
     ) -> Result<(), String> {
-        if answer.error_code != ErrorCode::NONE {
+        if response.error_code != ErrorCode::NONE {
             return Ok(());
         }
         let key = in_flight.key;
-        let epoch = answer.leader_epoch;
-        let end = answer.offset.0;
+        let epoch = response.leader_epoch;
+        let end = response.offset.0;
         if in_flight.current_epoch.0 >= 0 && in_flight.current_epoch != epoch {
             return Err(format!(
                 "{}: ListOffsets for leader epoch {} was answered in epoch {epoch}",
@@ -119,23 +119,23 @@ impl Ends {
                 in_flight.current_epoch
             ));
         }
-        if let Some((before, told)) =
+        if let Some((before, earlier)) =
             in_flight.reported.range(..=epoch).find(|(_, reported)| **reported > end)
         {
             return Err(format!(
-                "{}: the end offset went back to {end} in epoch {epoch} from {told} in epoch \
+                "{}: the end offset went back to {end} in epoch {epoch} from {earlier} in epoch \
                  {before}",
                 partition_name(key)
             ));
         }
-        let mut book = self.book.borrow_mut();
-        let reported = book.ends.entry(key).or_default().entry(epoch).or_insert(end);
+        let mut shared = self.shared.borrow_mut();
+        let reported = shared.ends.entry(key).or_default().entry(epoch).or_insert(end);
         *reported = end.max(*reported);
         Ok(())
     }
 }
 
-impl Task for Ends {
+impl Task for EndOffsetChecker {
     fn next(&self) -> Option<Instant> {
         Some(self.next)
     }
@@ -143,7 +143,7 @@ impl Task for Ends {
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
         let key = self.keys[self.rng.random_range(0..self.keys.len())];
-        let (name, partition) = place(key);
+        let (name, partition) = topic_partition_of(key);
         if self.rng.random_ratio(1, 4) {
             let topic = MetadataRequestTopic { name: Some(name), ..Default::default() };
             let request = MetadataRequest {
@@ -153,8 +153,8 @@ impl Task for Ends {
             };
             return connection.send_request(now, 9, Request::Metadata(request));
         }
-        let current_epoch = self.some_epoch(key);
-        let reported = self.book.borrow().ends.get(&key).cloned().unwrap_or_default();
+        let current_epoch = self.choose_epoch(key);
+        let reported = self.shared.borrow().ends.get(&key).cloned().unwrap_or_default();
         // The leader of the newest epoch looks up the end of an older one in its log.
         let newest = reported.keys().next_back().copied();
         let past =
@@ -199,11 +199,11 @@ impl Task for Ends {
     fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let in_flight = self.in_flight.take();
         match (response, in_flight) {
-            (Response::Metadata(response), None) => self.learn(response),
+            (Response::Metadata(response), None) => self.on_metadata(response),
             (Response::ListOffsets(response), Some(in_flight)) => {
-                for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                    if let Err(what) = self.answered(&in_flight, answer) {
-                        self.book.borrow_mut().violations.push(what);
+                for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+                    if let Err(what) = self.check_end_offset(&in_flight, result) {
+                        self.shared.borrow_mut().violations.push(what);
                     }
                 }
             }
@@ -212,20 +212,20 @@ impl Task for Ends {
                 Some(InFlight { key, past: Some(past), reported, .. }),
             ) => {
                 let least = reported.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
-                for answer in response
+                for result in response
                     .topics
                     .iter()
                     .flat_map(|topic| &topic.partitions)
-                    .filter(|answer| answer.error_code.is_none())
+                    .filter(|result| result.error_code.is_none())
                 {
-                    if answer.end_offset.0 < least {
-                        let end = answer.end_offset;
+                    if result.end_offset.0 < least {
+                        let end = result.end_offset;
                         let what = format!(
                             "{}: OffsetForLeaderEpoch returned end offset {end} for epoch {past}, \
                              below the high watermark {least} of that epoch",
                             partition_name(key)
                         );
-                        self.book.borrow_mut().violations.push(what);
+                        self.shared.borrow_mut().violations.push(what);
                     }
                 }
             }

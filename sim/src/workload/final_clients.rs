@@ -1,12 +1,12 @@
 //! The clients that start after the faults have ended, and what they must have seen.
 
 use super::clients::{
-    group_name, groups_with_members, kept, keys, near_readers, reading, side_reading,
+    group_name, groups_with_members, kept, keys, non_idempotent_reader_keys, rack_readers, reading,
 };
 use super::compacted::reader::Reader as KeyReader;
-use super::group::stability::Watch;
+use super::group::stability::StabilityMonitor;
 use super::reader::{Options as ReaderOptions, ReaderActor};
-use super::recovery::Whole;
+use super::recovery::RecoveryMonitor;
 use super::task::TaskClient;
 use super::{Book, PARTITIONS, partition_name, place, transactions};
 use crate::plan::CompactionKnobs;
@@ -23,24 +23,27 @@ pub(crate) fn watch(
     plan: &Plan,
     round: u32,
     at: &[Address],
-    book: &Book,
+    shared: &Book,
 ) -> Option<(ClientId, BoxedActor)> {
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if groups.is_empty() {
         return None;
     }
     let keys = (0..plan.keys.next_multiple_of(PARTITIONS)).map(Key).collect();
-    book.borrow_mut().groups_settled = false;
-    Some((ClientId(450 + round), Box::new(Watch::new(at.to_vec(), groups, keys, book.clone()))))
+    shared.borrow_mut().groups_settled = false;
+    Some((
+        ClientId(450 + round),
+        Box::new(StabilityMonitor::new(at.to_vec(), groups, keys, shared.clone())),
+    ))
 }
 
 /// The client that waits until all brokers and replicas are back. A single node has none.
-pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientId, BoxedActor)> {
+pub(crate) fn whole(plan: &Plan, at: &[Address], shared: &Book) -> Option<(ClientId, BoxedActor)> {
     if plan.nodes == 1 {
         return None;
     }
-    book.borrow_mut().missing = vec!["no node returns cluster metadata".to_owned()];
-    let task = Whole::new(plan.brokers().count(), book.clone());
+    shared.borrow_mut().missing = vec!["no node returns cluster metadata".to_owned()];
+    let task = RecoveryMonitor::new(plan.brokers().count(), shared.clone());
     Some((ClientId(460), Box::new(TaskClient::new(at.to_vec(), task))))
 }
 
@@ -48,11 +51,11 @@ pub(crate) fn whole(plan: &Plan, at: &[Address], book: &Book) -> Option<(ClientI
 pub(crate) fn last_readers(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
-    side: &Book,
+    shared: &Book,
+    non_idempotent: &Book,
 ) -> Vec<(ClientId, BoxedActor)> {
     let (think, max_wait) = (Duration::from_millis(1), Duration::from_millis(100));
-    let reader = |(part, (keys, book)): (usize, (Vec<Key>, &Book))| {
+    let reader = |(part, (keys, shared)): (usize, (Vec<Key>, &Book))| {
         let retention = plan.trim.is_some();
         let from_followers = false;
         let options = ReaderOptions {
@@ -65,35 +68,40 @@ pub(crate) fn last_readers(
             from_followers,
             racks: None,
         };
-        let actor: BoxedActor = Box::new(ReaderActor::new(options, book.clone()));
+        let actor: BoxedActor = Box::new(ReaderActor::new(options, shared.clone()));
         (ClientId(400 + part as u32), actor)
     };
-    let main = reading(plan, keys(plan)).into_iter().map(|keys| (keys, book));
+    let main = keys_per_reader(plan, keys(plan)).into_iter().map(|keys| (keys, shared));
     let mut last: Vec<(ClientId, BoxedActor)> = main
-        .chain(side_reading(plan).into_iter().map(|keys| (keys, side)))
+        .chain(non_idempotent_reader_keys(plan).into_iter().map(|keys| (keys, non_idempotent)))
         .enumerate()
         .map(reader)
         .collect();
-    last.extend(near_readers(plan, at, book, (think, max_wait), true, 420));
+    last.extend(rack_readers(plan, at, shared, (think, max_wait), true, 420));
     let reader = |(partition, knobs): (u32, CompactionKnobs)| -> (ClientId, BoxedActor) {
-        let reader =
-            KeyReader::new(partition as i32, think, kept(plan, &knobs), true, book.clone());
+        let reader = KeyReader::new(
+            partition as i32,
+            think,
+            guaranteed_retention(plan, &knobs),
+            true,
+            shared.clone(),
+        );
         (ClientId(470 + partition), Box::new(TaskClient::new(at.to_vec(), reader)))
     };
     last.extend(
         (0..PARTITIONS).filter_map(|partition| Some((partition, plan.compaction?))).map(reader),
     );
-    last.extend(transactions::last_reader(plan, at, book));
+    last.extend(transactions::last_reader(plan, at, shared));
     last
 }
 
 /// Describes where the readers are stuck.
-pub(crate) fn unshown(book: &Book, side: &Book) -> String {
-    if let Some(missing) = &book.borrow().transactions.missing {
+pub(crate) fn unshown(shared: &Book, non_idempotent: &Book) -> String {
+    if let Some(missing) = &shared.borrow().transactions.missing {
         return format!("liveness: a minute after all faults ended, {missing}");
     }
-    let seen = book.borrow().last_seen.clone();
-    let of_side = side.borrow().last_seen.clone();
+    let seen = shared.borrow().last_responses.clone();
+    let of_side = non_idempotent.borrow().last_responses.clone();
     format!(
         "liveness: consumers made no progress for a minute after all faults ended {}",
         show::list(
@@ -105,26 +113,30 @@ pub(crate) fn unshown(book: &Book, side: &Book) -> String {
 }
 
 /// The number of records that the final readers have received.
-pub(crate) fn shown(book: &Book, side: &Book) -> usize {
-    let records = |book: &Book| book.borrow().final_offsets.values().map(Vec::len).sum::<usize>();
-    records(book) + records(side) + book.borrow().transactions.read
+pub(crate) fn shown(shared: &Book, non_idempotent: &Book) -> usize {
+    let records =
+        |shared: &Book| shared.borrow().final_offsets.values().map(Vec::len).sum::<usize>();
+    records(shared) + records(non_idempotent) + shared.borrow().transactions.read
 }
 
 /// Reports the groups that did not stabilize or that skipped records.
-pub(crate) fn unsettled(book: &Book) -> Vec<String> {
-    let book = book.borrow();
-    if !book.groups_settled {
+pub(crate) fn unsettled(shared: &Book) -> Vec<String> {
+    let shared = shared.borrow();
+    if !shared.groups_settled {
         return vec![format!(
             "liveness: groups did not stabilize and commit all offsets after all faults ended {}",
-            show::list(book.group_statuses.iter().map(|(group, last)| format!("{group}: {last}")))
+            show::list(
+                shared.group_statuses.iter().map(|(group, last)| format!("{group}: {last}"))
+            )
         )];
     }
     let mut found = Vec::new();
-    for (group, ledger) in &book.groups {
-        for (key, offsets) in &book.final_offsets {
-            let (topic, partition) = place(*key);
+    for (group, ledger) in &shared.groups {
+        for (key, offsets) in &shared.final_offsets {
+            let (topic, partition) = topic_partition_of(*key);
             let part = TopicPartition::new(topic, partition);
-            let must = offsets.iter().copied().filter(|offset| !book.may_be_deleted(*key, *offset));
+            let must =
+                offsets.iter().copied().filter(|offset| !shared.may_be_deleted(*key, *offset));
             if let Some(offset) = ledger.unprocessed(&part, must) {
                 found.push(format!(
                     "group {group}: offset {offset} of {part} is below the committed offset, but \

@@ -39,7 +39,7 @@ impl Gone {
     }
 
     /// Advances the clients' wall clock.
-    pub fn at(&mut self, wall: Timestamp) {
+    pub fn advance(&mut self, wall: Timestamp) {
         self.wall = self.wall.max(wall);
     }
 
@@ -50,13 +50,13 @@ impl Gone {
     }
 
     /// Records that a record of this size was sent.
-    pub fn sent(&mut self, key: Key, bytes: usize) {
+    pub fn on_sent(&mut self, key: Key, bytes: usize) {
         *self.sent.entry(key).or_default() += bytes as u64 + OVERHEAD;
     }
 
     /// Whether the record at `offset` may have been deleted. `time` is its timestamp, if known.
     #[must_use]
-    pub fn may(&self, key: Key, offset: i64, time: Option<i64>) -> bool {
+    pub fn may_be_deleted(&self, key: Key, offset: i64, time: Option<i64>) -> bool {
         let by_retention = match self.retention {
             None => false,
             Some(Retention::Ms(keep)) => {
@@ -73,9 +73,9 @@ impl Gone {
     }
 
     /// Records the log start offset that the final reader saw.
-    pub fn begins(&mut self, key: Key, start: i64) {
-        let begins = self.starts.entry(key).or_default();
-        *begins = start.max(*begins);
+    pub fn set_start(&mut self, key: Key, start: i64) {
+        let log_start = self.starts.entry(key).or_default();
+        *log_start = start.max(*log_start);
     }
 
     /// The final log start offset.
@@ -94,15 +94,19 @@ mod tests {
         let mut gone = Gone::default();
         gone.on_delete_records(Key(0), 5);
         assert!(
-            gone.may(Key(0), 4, None) && !gone.may(Key(0), 5, None) && !gone.may(Key(1), 0, None)
+            gone.may_be_deleted(Key(0), 4, None)
+                && !gone.may_be_deleted(Key(0), 5, None)
+                && !gone.may_be_deleted(Key(1), 0, None)
         );
         let mut gone = Gone::new(Some(Retention::Ms(100)), 10);
-        gone.at(Timestamp(1_000));
-        assert!(gone.may(Key(0), 0, Some(910)) && !gone.may(Key(0), 0, Some(911)));
+        gone.advance(Timestamp(1_000));
+        assert!(
+            gone.may_be_deleted(Key(0), 0, Some(910)) && !gone.may_be_deleted(Key(0), 0, Some(911))
+        );
         let mut gone = Gone::new(Some(Retention::Bytes(1_000)), 0);
-        gone.sent(Key(0), 800);
-        assert!(!gone.may(Key(0), 0, None));
-        gone.sent(Key(0), 100);
-        assert!(gone.may(Key(0), 0, None));
+        gone.on_sent(Key(0), 800);
+        assert!(!gone.may_be_deleted(Key(0), 0, None));
+        gone.on_sent(Key(0), 100);
+        assert!(gone.may_be_deleted(Key(0), 0, None));
     }
 }

@@ -25,18 +25,18 @@ fn name(number: u32) -> String {
 
 /// Creates the topics `new` through the broker `entry`, and then writes to all topics up to their
 /// end with acks=all.
-pub(crate) fn client(book: &Book, entry: u32, new: Range<u32>) -> Box<dyn Actor> {
-    book.borrow_mut().scenarios += 1;
-    Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
+pub(crate) fn client(shared: &Book, entry: u32, new: Range<u32>) -> Box<dyn Actor> {
+    shared.borrow_mut().scenarios += 1;
+    Box::new(ScriptActor::new(shared, TIMEOUT, move |script| async move {
         let outcome = async {
             create(&script, entry, new.clone()).await.and(write(&script, entry, new.end).await)
         }
         .await;
-        let book = &mut *script.book().borrow_mut();
+        let shared = &mut *script.book().borrow_mut();
         if let Err(what) = outcome {
-            book.violations.push(format!("many-topics: {what}"));
+            shared.violations.push(format!("many-topics: {what}"));
         }
-        book.scenarios -= 1;
+        shared.scenarios -= 1;
     }))
 }
 

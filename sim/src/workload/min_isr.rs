@@ -26,11 +26,11 @@ use std::time::Duration;
 const TOPIC: i8 = 2;
 
 /// Changes `min.insync.replicas`.
-pub struct Minimum {
+pub struct MinIsrOperator {
     /// The topics, each with its range of allowed values.
     topics: Vec<(String, RangeInclusive<i16>)>,
     every: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     /// When to set all topics at once, and how far below the replication factor. The next change is
@@ -38,10 +38,10 @@ pub struct Minimum {
     scheduled_changes: Vec<(Instant, i16)>,
 }
 
-impl Minimum {
+impl MinIsrOperator {
     /// Changes one topic at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: Book) -> Self {
         // If a node may lose acknowledged records, they must also be on another one.
         let least = |knobs: &TopicKnobs| {
             if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) {
@@ -76,13 +76,13 @@ impl Minimum {
             .chain(plan.faults.iter().filter_map(fall))
             .collect();
         scheduled_changes.shared_sort_by(|one, other| other.cmp(one));
-        Self { topics, every, book, rng, next, scheduled_changes }
+        Self { topics, every, shared, rng, next, scheduled_changes }
     }
 }
 
-impl Task for Minimum {
+impl Task for MinIsrOperator {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(
+        (!self.shared.borrow().draining).then_some(
             self.scheduled_changes.last().map_or(self.next, |(at, _)| self.next.min(*at)),
         )
     }
@@ -92,7 +92,7 @@ impl Task for Minimum {
         if scheduled.is_none() {
             self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         }
-        if !self.book.borrow().topics_made {
+        if !self.shared.borrow().topics_created {
             return;
         }
         let set = |topic: &String, value: i16| {
@@ -124,19 +124,19 @@ impl Task for Minimum {
 
     fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
-        let refused = response.responses.iter().find(|answer| {
+        let refused = response.responses.iter().find(|result| {
             matches!(
-                answer.error_code,
+                result.error_code,
                 ErrorCode::INVALID_CONFIG
                     | ErrorCode::INVALID_REQUEST
                     | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             )
         });
-        if let Some(answer) = refused {
-            self.book.borrow_mut().violations.push(format!(
+        if let Some(result) = refused {
+            self.shared.borrow_mut().violations.push(format!(
                 "setting min.insync.replicas failed with {} [{}]",
-                answer.error_code,
-                answer.error_message.as_deref().unwrap_or_default()
+                result.error_code,
+                result.error_message.as_deref().unwrap_or_default()
             ));
         }
     }

@@ -35,8 +35,8 @@ const THINK_MAX: Duration = Duration::from_millis(400);
 /// The first versions of Produce and Fetch with topic ids.
 const WITH_TOPIC_IDS: i16 = 13;
 
-pub(super) struct Visitor {
-    book: Book,
+pub(super) struct MixedClient {
+    shared: Book,
     rng: Rng,
     next: Instant,
     shared_topic: Option<&'static str>,
@@ -48,15 +48,15 @@ pub(super) struct Visitor {
     remaining: u32,
 }
 
-impl Visitor {
-    pub(super) fn new(plan: &Plan, book: Book) -> Self {
+impl MixedClient {
+    pub(super) fn new(plan: &Plan, shared: Book) -> Self {
         let shared_topic = plan.shared_topic();
         let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
         let rng = rng::stream(plan.seed, "visitor");
         let topics = SortedMap::new();
         let offsets = SortedMap::new();
         Self {
-            book,
+            shared,
             rng,
             next: Instant::default(),
             shared_topic,
@@ -182,7 +182,7 @@ impl Visitor {
     fn delete_records(&mut self, topic: &str) -> (i16, Request) {
         let wanted = |partition_index| {
             let offset = *self.offsets.get(&(topic.to_owned(), partition_index))?;
-            self.book.borrow_mut().transactions.on_delete_records(partition_index, offset.0);
+            self.shared.borrow_mut().transactions.on_delete_records(partition_index, offset.0);
             Some(DeleteRecordsPartition { partition_index, offset })
         };
         let topics = vec![DeleteRecordsTopic {
@@ -202,9 +202,9 @@ fn named(version: i16, name: &str, id: Uuid) -> (String, Uuid) {
     if version >= WITH_TOPIC_IDS { (String::new(), id) } else { (name.to_owned(), Uuid::ZERO) }
 }
 
-impl Task for Visitor {
+impl Task for MixedClient {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {

@@ -69,7 +69,7 @@ pub struct Shared {
     /// The invariant violations that clients have observed.
     pub violations: Vec<String>,
     /// Whether the topics have been created.
-    pub topics_made: bool,
+    pub topics_created: bool,
     /// The number of sends in flight.
     pub open: u32,
     /// Batches of the compacted topic that are not acknowledged. Their writers never give up.
@@ -77,7 +77,7 @@ pub struct Shared {
     /// Whether clients have stopped starting new sends.
     pub draining: bool,
     /// The final reader's last response for each key, reported if the reader is stuck.
-    pub last_seen: BTreeMap<Key, String>,
+    pub last_responses: BTreeMap<Key, String>,
     /// The number of readers that have reached the end of all their logs.
     pub finished: u32,
     /// Which records may have been deleted.
@@ -161,12 +161,12 @@ impl Shared {
     #[must_use]
     pub(crate) fn may_be_deleted(&self, key: Key, offset: i64) -> bool {
         let time = self.times.get(&key).and_then(|times| times.get(&offset)).copied();
-        self.gone.may(key, offset, time)
+        self.gone.may_be_deleted(key, offset, time)
     }
 
     /// Whether the cluster has been healed for a while at time `at`.
     #[must_use]
-    pub(crate) fn is_calm(&self, at: Instant) -> bool {
+    pub(crate) fn is_healed(&self, at: Instant) -> bool {
         self.calm_from.is_some_and(|from| at.0 >= from)
     }
 
@@ -178,7 +178,7 @@ impl Shared {
         connection: &connection::Connection,
         now: Instant,
     ) -> bool {
-        connection.nodes() > 1 && !self.is_calm(now)
+        connection.nodes() > 1 && !self.is_healed(now)
     }
 
     /// The keys for which values have been allocated.
@@ -189,21 +189,21 @@ impl Shared {
 }
 
 /// Lets processes start once the topics exist.
-pub(crate) fn topics_made(book: &Book) -> crate::world::process::Gate {
-    let book = book.clone();
-    Box::new(move || book.borrow().topics_made)
+pub(crate) fn topics_made(shared: &Book) -> crate::world::process::Gate {
+    let shared = shared.clone();
+    Box::new(move || shared.borrow().topics_created)
 }
 
 /// The topic and partition of a key.
 #[must_use]
-pub fn place(key: Key) -> (String, i32) {
+pub fn topic_partition_of(key: Key) -> (String, i32) {
     let (topic, partition) = key.topic_partition(PARTITIONS);
     (format!("t{topic}"), i32::try_from(partition).expect("few partitions"))
 }
 
 /// The name of the partition that a key stands for, such as `t0-1`.
 pub(crate) fn partition_name(key: Key) -> String {
-    let (topic, partition) = place(key);
+    let (topic, partition) = topic_partition_of(key);
     format!("{topic}-{partition}")
 }
 

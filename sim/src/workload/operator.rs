@@ -38,7 +38,7 @@ const SETTINGS: &[(&str, &[&str])] = &[
 #[derive(Clone, Debug)]
 enum InFlight {
     Change { topic: String, name: &'static str, value: &'static str },
-    Look { name: &'static str, value: &'static str },
+    Describe { name: &'static str, value: &'static str },
     Grow { count: i32 },
 }
 
@@ -46,7 +46,7 @@ enum InFlight {
 pub struct Operator {
     topics: Vec<String>,
     every: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     in_flight: Option<InFlight>,
@@ -57,10 +57,10 @@ pub struct Operator {
 impl Operator {
     /// Makes a change at intervals of about `every`.
     #[must_use]
-    pub fn new(topics: Vec<String>, every: Duration, book: Book, seed: u64) -> Self {
+    pub fn new(topics: Vec<String>, every: Duration, shared: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, "operator actor");
         let next = Instant::default().after(every);
-        Self { topics, every, book, rng, next, in_flight: None, count: PARTITIONS as i32 }
+        Self { topics, every, shared, rng, next, in_flight: None, count: PARTITIONS as i32 }
     }
 
     fn grow(&mut self, now: Now, connection: &mut Connection) {
@@ -87,7 +87,7 @@ impl Operator {
 
     /// Reads back a config that was just set. Only a single node must show it immediately, because
     /// in a cluster the broker may lag.
-    fn look(
+    fn describe_config(
         &mut self,
         now: Now,
         connection: &mut Connection,
@@ -101,7 +101,7 @@ impl Operator {
             resource_name: topic,
             configuration_keys,
         }];
-        self.in_flight = Some(InFlight::Look { name, value });
+        self.in_flight = Some(InFlight::Describe { name, value });
         connection.send_request(
             now,
             4,
@@ -109,7 +109,7 @@ impl Operator {
         );
     }
 
-    fn looked(&self, name: &str, value: &str, response: &DescribeConfigsResponse) {
+    fn check_config(&self, name: &str, value: &str, response: &DescribeConfigsResponse) {
         let shown = response
             .results
             .iter()
@@ -127,7 +127,7 @@ impl Operator {
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 }
 
@@ -145,12 +145,12 @@ fn alter((resource_type, resource): (i8, &str), name: &str, value: Option<&str>)
 
 impl Task for Operator {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.5..1.5)));
-        if !self.book.borrow().topics_made {
+        if !self.shared.borrow().topics_created {
             return;
         }
         if self.rng.random_ratio(1, 5) && self.count < PARTITIONS_MAX {
@@ -174,10 +174,10 @@ impl Task for Operator {
                 Response::IncrementalAlterConfigs(response),
             ) => {
                 let code =
-                    response.responses.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
+                    response.responses.first().map_or(ErrorCode::NONE, |result| result.error_code);
                 match code {
                     ErrorCode::NONE if connection.nodes() == 1 => {
-                        self.look(now, connection, topic, name, value)
+                        self.describe_config(now, connection, topic, name, value)
                     }
                     ErrorCode::INVALID_CONFIG
                     | ErrorCode::INVALID_REQUEST
@@ -189,12 +189,12 @@ impl Task for Operator {
                     _ => {}
                 }
             }
-            (Some(InFlight::Look { name, value }), Response::DescribeConfigs(response)) => {
-                self.looked(name, value, response)
+            (Some(InFlight::Describe { name, value }), Response::DescribeConfigs(response)) => {
+                self.check_config(name, value, response)
             }
             (Some(InFlight::Grow { count }), Response::CreatePartitions(response)) => {
                 let code =
-                    response.results.first().map_or(ErrorCode::NONE, |answer| answer.error_code);
+                    response.results.first().map_or(ErrorCode::NONE, |result| result.error_code);
                 // A request whose response was lost may have created them.
                 if matches!(code, ErrorCode::NONE | ErrorCode::INVALID_PARTITIONS) {
                     self.count = count;

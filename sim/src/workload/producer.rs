@@ -35,14 +35,14 @@ pub struct Options {
     pub think: Duration,
     /// If set, pauses start at the next multiple of this interval, so that the processes send in
     /// bursts.
-    pub beat: Option<Duration>,
+    pub burst_interval: Option<Duration>,
     /// Records are padded up to this size.
     pub record_bytes: usize,
     /// Timestamps differ from the current time by up to this many ms. If 0, the producer sets them.
     pub time_spread_ms: i64,
     /// The percentage of successful responses that are replaced with
     /// NOT_ENOUGH_REPLICAS_AFTER_APPEND.
-    pub doubts: u32,
+    pub injected_error_percent: u32,
     /// The maximum number of records to send.
     pub records: Option<u64>,
 }
@@ -59,9 +59,9 @@ struct Sending {
 pub struct ProducerActor {
     machine: Producer,
     options: Options,
-    book: Book,
+    shared: Book,
     rng: Rng,
-    doubts: Rng,
+    error_rng: Rng,
     idle: Vec<(Instant, Process)>,
     sending: SortedMap<Token, Sending>,
     next_token: u64,
@@ -71,16 +71,16 @@ pub struct ProducerActor {
 impl ProducerActor {
     /// Creates a producer client.
     #[must_use]
-    pub fn new(options: Options, book: Book, seed: u64) -> Self {
+    pub fn new(options: Options, shared: Book, seed: u64) -> Self {
         let idle = (0..options.processes)
-            .map(|_| (Instant::default(), book.borrow_mut().process()))
+            .map(|_| (Instant::default(), shared.borrow_mut().process()))
             .collect();
         Self {
             machine: Producer::new(options.config.clone(), seed),
             rng: rng::stream(seed, "producer actor"),
-            doubts: rng::stream(seed, "doubts"),
+            error_rng: rng::stream(seed, "doubts"),
             options,
-            book,
+            shared,
             idle,
             sending: SortedMap::new(),
             next_token: 0,
@@ -90,7 +90,7 @@ impl ProducerActor {
 
     /// Sends for every process whose pause is over.
     fn send(&mut self, now: Now) {
-        if self.book.borrow().draining {
+        if self.shared.borrow().draining {
             return;
         }
         let (due, rest) =
@@ -102,22 +102,25 @@ impl ProducerActor {
                 return;
             }
             let key = self.options.keys[self.rng.random_range(0..self.options.keys.len())];
-            let value = self.book.borrow_mut().value(key);
+            let value = self.shared.borrow_mut().value(key);
             {
-                let mut book = self.book.borrow_mut();
-                book.open += 1;
-                book.recorder.invoke(now.at.0, process, Action::send(key, value));
+                let mut shared = self.shared.borrow_mut();
+                shared.open += 1;
+                shared.recorder.invoke(now.at.0, process, Action::send(key, value));
             }
             let token = Token(self.next_token);
             self.next_token += 1;
             self.sending.insert(token, Sending { process, key, value, begun: now.at.0 });
             let size = self.rng.random_range(0..=self.options.record_bytes);
             let value = encode(value, size);
-            let (topic, partition) = place(key);
+            let (topic, partition) = topic_partition_of(key);
             // With two partitions, Kafka's partitioner maps these keys to partitions 0 and 1. The
             // first topic may gain partitions, so it cannot use them.
             let by_key = if topic == "t0" { None } else { ["21", "abc"].get(partition as usize) };
-            self.book.borrow_mut().gone.sent(key, value.len() + by_key.map_or(0, |key| key.len()));
+            self.shared
+                .borrow_mut()
+                .gone
+                .on_sent(key, value.len() + by_key.map_or(0, |key| key.len()));
             let record = NewRecord {
                 token,
                 topic: topic.into(),
@@ -155,7 +158,7 @@ impl ProducerActor {
                 Effect::Close { conn, .. } => self.out.push_back(FromClient::Close { conn }),
                 Effect::Event(event) => match event {
                     Event::Settled { part, records, outcome } => {
-                        self.settled(now, &part, &records, outcome)
+                        self.on_settled(now, &part, &records, outcome)
                     }
                     Event::Rejected { record, why } => {
                         self.end(now, record, Completion::fail(show::send_error(why)))
@@ -168,23 +171,23 @@ impl ProducerActor {
 
     /// Injects NOT_ENOUGH_REPLICAS_AFTER_APPEND. Apache Kafka may return it for a batch that it has
     /// written, whereas klamm waits for enough replicas.
-    fn doubt(&mut self, response: &mut Response) {
+    fn inject_error(&mut self, response: &mut Response) {
         let Response::Produce(response) = response else { return };
-        if self.options.doubts == 0 || self.book.borrow().calm_from.is_some() {
+        if self.options.injected_error_percent == 0 || self.shared.borrow().calm_from.is_some() {
             return;
         }
-        for answer in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses)
+        for result in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses)
         {
-            if answer.error_code == ErrorCode::NONE
-                && self.doubts.random_ratio(self.options.doubts, 100)
+            if result.error_code == ErrorCode::NONE
+                && self.error_rng.random_ratio(self.options.injected_error_percent, 100)
             {
-                answer.error_code = ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND;
-                answer.base_offset = klamm_protocol::id::Offset(-1);
+                result.error_code = ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND;
+                result.base_offset = klamm_protocol::id::Offset(-1);
             }
         }
     }
 
-    fn settled(
+    fn on_settled(
         &mut self,
         now: Now,
         part: &TopicPartition,
@@ -193,18 +196,18 @@ impl ProducerActor {
     ) {
         for (at, token) in records.iter().enumerate() {
             let Some(sending) = self.sending.get(token).copied() else { continue };
-            if (part.topic.to_string(), part.partition.0) != place(sending.key) {
-                self.book.borrow_mut().violations.push(format!(
+            if (part.topic.to_string(), part.partition.0) != topic_partition_of(sending.key) {
+                self.shared.borrow_mut().violations.push(format!(
                     "a record for {} was written to {part}",
                     partition_name(sending.key)
                 ));
             }
             if let Err(failure) = &outcome {
-                self.must_not_fail(sending, failure);
+                self.check_failure(sending, failure);
             }
             let completion = match outcome {
                 Ok(Written { base, .. }) => {
-                    self.written(sending, base.map(|base| Offset(base.0 + at as i64)))
+                    self.on_written(sending, base.map(|base| Offset(base.0 + at as i64)))
                 }
                 Err(Failure { why, maybe_written: true }) => {
                     Completion::info(show::send_error(why))
@@ -218,13 +221,14 @@ impl ProducerActor {
     }
 
     /// Reports a violation if a send with acks=all began after the cluster was healed.
-    fn must_not_fail(&self, sending: Sending, failure: &Failure) {
-        let mut book = self.book.borrow_mut();
-        if book.may_reject_timestamps && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP) {
+    fn check_failure(&self, sending: Sending, failure: &Failure) {
+        let mut shared = self.shared.borrow_mut();
+        if shared.may_reject_timestamps && failure.why == Why::Refused(ErrorCode::INVALID_TIMESTAMP)
+        {
             return;
         }
         if self.options.config.acks == Acks::All
-            && book.calm_from.is_some_and(|from| sending.begun >= from)
+            && shared.calm_from.is_some_and(|from| sending.begun >= from)
         {
             let Sending { key, value, begun, .. } = sending;
             let what = format!(
@@ -234,11 +238,11 @@ impl ProducerActor {
                 show::send_error(failure.why),
                 value.0
             );
-            book.violations.push(what);
+            shared.violations.push(what);
         }
     }
 
-    fn written(&mut self, sending: Sending, offset: Option<Offset>) -> Completion {
+    fn on_written(&mut self, sending: Sending, offset: Option<Offset>) -> Completion {
         let seen = offset.map_or_else(
             || Action::send(sending.key, sending.value),
             |at| Action::sent(sending.key, at, sending.value),
@@ -247,10 +251,10 @@ impl ProducerActor {
             // There is no guarantee: the record may be lost with the leader.
             return Completion::info("acknowledged without acks=all").seeing(seen);
         }
-        let mut book = self.book.borrow_mut();
-        book.acknowledged += 1;
+        let mut shared = self.shared.borrow_mut();
+        shared.acknowledged += 1;
         if let Some(offset) = offset {
-            let reached = book.reached.entry(sending.key).or_insert(offset);
+            let reached = shared.reached.entry(sending.key).or_insert(offset);
             *reached = offset.max(*reached);
         }
         Completion::ok(seen)
@@ -258,21 +262,20 @@ impl ProducerActor {
 
     fn end(&mut self, now: Now, token: Token, completion: Completion) {
         let Some(sending) = self.sending.remove(&token) else { return };
-        let mut book = self.book.borrow_mut();
-        book.open -= 1;
-        book.recorder.complete(now.at.0, sending.process, completion);
+        let mut shared = self.shared.borrow_mut();
+        shared.open -= 1;
+        shared.recorder.complete(now.at.0, sending.process, completion);
         // A process number is not reused after an unknown outcome.
-        let process = if book.recorder.is_retired(sending.process) {
-            book.process()
+        let process = if shared.recorder.is_retired(sending.process) {
+            shared.process()
         } else {
             sending.process
         };
         let think = self.options.think.mul_f64(self.rng.random_range(0.0..1.0));
-        let from = self
-            .options
-            .beat
-            .map_or(now.at, |beat| Instant(now.at.0.next_multiple_of(beat.as_nanos() as u64)));
-        self.idle.push((from.after(think + book.rest), process));
+        let from = self.options.burst_interval.map_or(now.at, |burst_interval| {
+            Instant(now.at.0.next_multiple_of(burst_interval.as_nanos() as u64))
+        });
+        self.idle.push((from.after(think + shared.rest), process));
     }
 }
 
@@ -283,7 +286,7 @@ impl Actor for ProducerActor {
             ToClient::Connected { conn } => Input::Connected { conn },
             ToClient::Closed { conn } => Input::Closed { conn },
             ToClient::Answer { call, mut response } => {
-                self.doubt(&mut response);
+                self.inject_error(&mut response);
                 Input::Answer { call, response }
             }
         };
@@ -298,7 +301,7 @@ impl Actor for ProducerActor {
 
     fn deadline(&self) -> Option<Instant> {
         let machine = self.machine.deadline().map(|(at, _)| at);
-        let idle = if self.book.borrow().draining {
+        let idle = if self.shared.borrow().draining {
             None
         } else {
             self.idle.iter().map(|(at, _)| *at).min()

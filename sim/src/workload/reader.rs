@@ -2,7 +2,7 @@
 //! state machines. Each reads its keys in order from the beginning, and validates every response.
 
 use super::partition_name;
-use super::replica_selection::{Nearby, Racks, leader_in, leader_request};
+use super::replica_selection::{Racks, ReplicaSelection, leader_in, leader_request};
 use super::{Book, decode, place};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{self, Action, Completion, Key, Polled, Process, Record};
@@ -75,7 +75,7 @@ struct Position {
 /// A reader.
 pub struct ReaderActor {
     options: Options,
-    book: Book,
+    shared: Book,
     process: Process,
     state: State,
     conn: ConnId,
@@ -83,10 +83,10 @@ pub struct ReaderActor {
     /// The index of the current address.
     at: usize,
     /// The replica selection, if it has a rack.
-    nearby: Option<Nearby>,
+    selection: Option<ReplicaSelection>,
     positions: SortedMap<Key, Position>,
     /// Keys whose position is out of range, so that their log start offset must be requested.
-    lost: SortedSet<Key>,
+    out_of_range: SortedSet<Key>,
     /// The newest known leader epoch of its key, if it [sends one](Self::sends_epoch).
     newest: Option<LeaderEpoch>,
     /// Whether the epoch has yet to be requested from the current node.
@@ -100,22 +100,23 @@ pub struct ReaderActor {
 impl ReaderActor {
     /// Creates a reader at offset 0.
     #[must_use]
-    pub fn new(options: Options, book: Book) -> Self {
+    pub fn new(options: Options, shared: Book) -> Self {
         let positions = options.keys.iter().map(|key| (*key, Position::default())).collect();
-        let process = book.borrow_mut().process();
+        let process = shared.borrow_mut().process();
         let state = State::Idle { until: Instant::default() };
-        let nearby = options.racks.clone().map(|racks| Nearby::new(racks, options.keys[0]));
+        let selection =
+            options.racks.clone().map(|racks| ReplicaSelection::new(racks, options.keys[0]));
         Self {
             options,
-            book,
+            shared,
             process,
             state,
             conn: ConnId(0),
             calls: 0,
             at: 0,
-            nearby,
+            selection,
             positions,
-            lost: SortedSet::new(),
+            out_of_range: SortedSet::new(),
             newest: None,
             needs_epoch: false,
             started: false,
@@ -145,7 +146,7 @@ impl ReaderActor {
         } else {
             // The log start offset may decrease after a crash. A position that is still out of
             // range is reported again.
-            self.lost.clear();
+            self.out_of_range.clear();
         }
         self.needs_epoch = self.sends_epoch();
         self.state = State::Connecting { since: now.at };
@@ -156,22 +157,22 @@ impl ReaderActor {
     }
 
     fn send_request(&mut self, now: Now) {
-        if self.nearby.as_mut().is_some_and(|nearby| nearby.ends_lease(now.at)) {
+        if self.selection.as_mut().is_some_and(|selection| selection.expire_lease(now.at)) {
             return self.go_to_selected_replica(now);
         }
         self.calls += 1;
         let call = CallId(self.calls);
         self.state = State::InFlight { call, since: now.at };
         let needs_metadata = std::mem::take(&mut self.needs_epoch)
-            || self.nearby.as_ref().is_some_and(Nearby::is_lost);
-        self.is_polling = !needs_metadata && self.lost.is_empty();
+            || self.selection.as_ref().is_some_and(ReplicaSelection::needs_leader);
+        self.is_polling = !needs_metadata && self.out_of_range.is_empty();
         let (version, request) = if needs_metadata {
             (9, Request::Metadata(leader_request(self.options.keys[0])))
-        } else if !self.lost.is_empty() {
-            (7, Request::ListOffsets(starts_wanted(&self.lost)))
+        } else if !self.out_of_range.is_empty() {
+            (7, Request::ListOffsets(log_starts_request(&self.out_of_range)))
         } else {
-            self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
-            let may_use_followers = self.options.from_followers || self.nearby.is_some();
+            self.shared.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
+            let may_use_followers = self.options.from_followers || self.selection.is_some();
             let version = if may_use_followers { VERSION } else { LEADER_ONLY_VERSION };
             (version, Request::Fetch(self.fetch_request()))
         };
@@ -190,7 +191,7 @@ impl ReaderActor {
             self.options.keys.len() == 1 && !self.options.until_end && self.calls.is_multiple_of(4);
         let mut topics: Vec<FetchTopic> = Vec::new();
         for (key, position) in &self.positions {
-            let (topic, partition) = place(*key);
+            let (topic, partition) = topic_partition_of(*key);
             if topics.last().is_none_or(|last| last.topic != topic) {
                 topics.push(FetchTopic { topic, ..Default::default() });
             }
@@ -210,24 +211,28 @@ impl ReaderActor {
             session_epoch: -1,
             topics,
             rack_id: self
-                .nearby
+                .selection
                 .as_ref()
-                .map(|nearby| nearby.rack().to_owned())
+                .map(|selection| selection.rack().to_owned())
                 .unwrap_or_default(),
             ..Default::default()
         }
     }
 
-    fn give_up(&mut self, now: Now, why: &str) {
+    fn disconnect(&mut self, now: Now, why: &str) {
         if matches!(self.state, State::InFlight { .. }) && self.is_polling {
-            self.book.borrow_mut().recorder.complete(now.at.0, self.process, Completion::fail(why));
+            self.shared.borrow_mut().recorder.complete(
+                now.at.0,
+                self.process,
+                Completion::fail(why),
+            );
         }
         self.out.push_back(FromClient::Close { conn: self.conn });
         let next = (self.at + 1) % self.options.from.len();
-        self.at = match &mut self.nearby {
-            Some(nearby) => {
-                nearby.failed();
-                nearby.address().unwrap_or(next)
+        self.at = match &mut self.selection {
+            Some(selection) => {
+                selection.on_failure();
+                selection.address().unwrap_or(next)
             }
             None => next,
         };
@@ -236,27 +241,31 @@ impl ReaderActor {
 
     /// Continues at the selected replica, and reconnects if that is another node.
     fn go_to_selected_replica(&mut self, now: Now) {
-        match self.nearby.as_ref().and_then(Nearby::address) {
+        match self.selection.as_ref().and_then(ReplicaSelection::address) {
             Some(at) if at == self.at => self.state = State::Ready { from: now.at },
             Some(at) => {
                 self.out.push_back(FromClient::Close { conn: self.conn });
                 self.at = at;
                 self.state = State::Idle { until: now.at };
             }
-            None => self.give_up(now, "no leader"),
+            None => self.disconnect(now, "no leader"),
         }
     }
 
     /// Handles a metadata response.
-    fn found_leader(&mut self, now: Now, response: &MetadataResponse) {
+    fn on_metadata_response(&mut self, now: Now, response: &MetadataResponse) {
         self.state = State::Ready { from: now.at };
-        if let Some(nearby) = &mut self.nearby {
-            nearby.on_metadata(response);
+        if let Some(selection) = &mut self.selection {
+            selection.on_metadata(response);
             return self.go_to_selected_replica(now);
         }
         self.newest =
             self.newest.max(leader_in(response, self.options.keys[0]).map(|(_, epoch)| epoch));
-        if self.newest.is_some() { self.send_request(now) } else { self.give_up(now, "no leader") }
+        if self.newest.is_some() {
+            self.send_request(now)
+        } else {
+            self.disconnect(now, "no leader")
+        }
     }
 
     /// Whether the reader sends the newest known leader epoch in its fetches (KIP-320). This
@@ -270,18 +279,22 @@ impl ReaderActor {
 
     /// The leader epoch to send in a fetch.
     fn epoch(&self) -> LeaderEpoch {
-        self.nearby.as_ref().map(Nearby::epoch).or(self.newest).unwrap_or(LeaderEpoch(-1))
+        self.selection
+            .as_ref()
+            .map(ReplicaSelection::epoch)
+            .or(self.newest)
+            .unwrap_or(LeaderEpoch(-1))
     }
 
     fn is_at_replica(&self) -> bool {
-        self.nearby.as_ref().is_some_and(Nearby::is_at_replica)
+        self.selection.as_ref().is_some_and(ReplicaSelection::is_at_replica)
     }
 
     /// Handles a preferred read replica.
-    fn sent_to(&mut self, now: Now, replica: BrokerId) {
-        let sent = self.nearby.as_mut().map_or(
+    fn on_preferred_replica(&mut self, now: Now, replica: BrokerId) {
+        let sent = self.selection.as_mut().map_or(
             Err("a client without a rack received a preferred read replica".to_owned()),
-            |nearby| nearby.sent_to(now.at, replica),
+            |selection| selection.on_preferred_replica(now.at, replica),
         );
         match sent {
             Ok(()) => self.go_to_selected_replica(now),
@@ -292,7 +305,7 @@ impl ReaderActor {
         }
     }
 
-    fn answered(&mut self, now: Now, response: FetchResponse) {
+    fn on_fetch_response(&mut self, now: Now, response: FetchResponse) {
         let mut polled = Polled::new();
         let mut ends = BTreeMap::new();
         let mut has_error = false;
@@ -315,7 +328,7 @@ impl ReaderActor {
                 }
             }
         }
-        self.book.borrow_mut().recorder.complete(
+        self.shared.borrow_mut().recorder.complete(
             now.at.0,
             self.process,
             Completion::ok(Action::polled(polled)).ends(ends),
@@ -323,11 +336,11 @@ impl ReaderActor {
         if has_error {
             // The poll has ended already.
             self.state = State::Ready { from: now.at };
-            return self.give_up(now, "not the leader");
+            return self.disconnect(now, "not the leader");
         }
         if let Some(replica) = preferred {
             self.state = State::Ready { from: now.at };
-            return self.sent_to(now, replica);
+            return self.on_preferred_replica(now, replica);
         }
         let ended = self.positions.values().all(|position| position.ended);
         self.state = if self.options.until_end && ended {
@@ -339,23 +352,23 @@ impl ReaderActor {
 
     /// Resets positions to the log start offsets. The history records this as unassigning and
     /// reassigning those keys.
-    fn found_starts(&mut self, now: Now, response: &ListOffsetsResponse) {
+    fn on_log_starts(&mut self, now: Now, response: &ListOffsetsResponse) {
         let mut found = SortedSet::new();
         for topic in &response.topics {
-            for answer in
-                topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE)
+            for result in
+                topic.partitions.iter().filter(|result| result.error_code == ErrorCode::NONE)
             {
-                let Some(key) = self.key_of(&topic.name, answer.partition_index) else { continue };
+                let Some(key) = self.key_of(&topic.name, result.partition_index) else { continue };
                 let position = self.positions.get_mut(&key).expect("one of its keys");
-                if self.options.from.len() > 1 && answer.offset.0 <= position.next {
+                if self.options.from.len() > 1 && result.offset.0 <= position.next {
                     // Deletions are not replicated immediately, so a new leader may have a lower
                     // log start offset.
-                    self.lost.remove(&key);
+                    self.out_of_range.remove(&key);
                     continue;
                 }
-                let from = std::mem::replace(&mut position.next, answer.offset.0);
-                let start = answer.offset.0;
-                if start < from || !self.book.borrow().may_be_deleted(key, start - 1) {
+                let from = std::mem::replace(&mut position.next, result.offset.0);
+                let start = result.offset.0;
+                if start < from || !self.shared.borrow().may_be_deleted(key, start - 1) {
                     self.violation(format!(
                         "{}: offset {from} was reported out of range, but the log starts at \
                          {start}",
@@ -372,32 +385,36 @@ impl ReaderActor {
                 self.assign(now, Action::Assign { keys, seek_to_beginning: false });
             }
         }
-        self.lost.retain(|key| !found.contains(key));
-        if !self.lost.is_empty() && self.options.from.len() > 1 {
-            return self.give_up(now, "not the leader");
+        self.out_of_range.retain(|key| !found.contains(key));
+        if !self.out_of_range.is_empty() && self.options.from.len() > 1 {
+            return self.disconnect(now, "not the leader");
         }
         self.state = State::Ready { from: now.at.after(self.options.think) };
     }
 
     fn assign(&self, now: Now, action: Action) {
-        let mut book = self.book.borrow_mut();
-        book.recorder.invoke(now.at.0, self.process, action.clone());
-        book.recorder.complete(now.at.0, self.process, Completion::ok(action));
+        let mut shared = self.shared.borrow_mut();
+        shared.recorder.invoke(now.at.0, self.process, action.clone());
+        shared.recorder.complete(now.at.0, self.process, Completion::ok(action));
     }
 
     fn key_of(&self, topic: &str, partition: PartitionIndex) -> Option<Key> {
-        self.options.keys.iter().copied().find(|key| place(*key) == (topic.to_owned(), partition.0))
+        self.options
+            .keys
+            .iter()
+            .copied()
+            .find(|key| topic_partition_of(*key) == (topic.to_owned(), partition.0))
     }
 
     /// Processes and checks the response for one partition.
-    fn read(&mut self, key: Key, answer: &PartitionData) -> Vec<Record> {
+    fn read(&mut self, key: Key, response: &PartitionData) -> Vec<Record> {
         let mut position = self.positions[&key];
-        let records = match answer.error_code {
-            ErrorCode::NONE => self.decode_records(key, position.next, answer),
+        let records = match response.error_code {
+            ErrorCode::NONE => self.decode_records(key, position.next, response),
             // The follower lags or is re-replicating. The reader falls back to the leader.
             ErrorCode::OFFSET_OUT_OF_RANGE if self.is_at_replica() => Vec::new(),
             ErrorCode::OFFSET_OUT_OF_RANGE if self.options.retention => {
-                self.lost.insert(key);
+                self.out_of_range.insert(key);
                 Vec::new()
             }
             ErrorCode::OFFSET_OUT_OF_RANGE
@@ -410,8 +427,8 @@ impl ReaderActor {
                     "{}: offset {} was reported out of range, but the log is {}..{}",
                     partition_name(key),
                     position.next,
-                    answer.log_start_offset,
-                    answer.high_watermark
+                    response.log_start_offset,
+                    response.high_watermark
                 ));
                 Vec::new()
             }
@@ -420,14 +437,17 @@ impl ReaderActor {
         if self.options.until_end {
             let text = format!(
                 "position {}, log {}..{}, {}",
-                position.next, answer.log_start_offset, answer.high_watermark, answer.error_code
+                position.next,
+                response.log_start_offset,
+                response.high_watermark,
+                response.error_code
             );
-            let mut book = self.book.borrow_mut();
-            book.last_seen.insert(key, text);
-            book.final_offsets.entry(key).or_default().extend(records.iter().map(offset_of));
+            let mut shared = self.shared.borrow_mut();
+            shared.last_responses.insert(key, text);
+            shared.final_offsets.entry(key).or_default().extend(records.iter().map(offset_of));
         }
-        if answer.error_code == ErrorCode::NONE {
-            self.check_records(key, &mut position, answer, &records);
+        if response.error_code == ErrorCode::NONE {
+            self.check_records(key, &mut position, response, &records);
         }
         self.positions.insert(key, position);
         records
@@ -438,12 +458,12 @@ impl ReaderActor {
         &self,
         key: Key,
         position: &mut Position,
-        answer: &PartitionData,
+        response: &PartitionData,
         records: &[Record],
     ) {
-        let is_unknown = self.is_start_unknown(answer);
-        let high = answer.high_watermark.0;
-        let start = if is_unknown { position.start } else { answer.log_start_offset.0 };
+        let is_unknown = self.is_start_unknown(response);
+        let high = response.high_watermark.0;
+        let start = if is_unknown { position.start } else { response.log_start_offset.0 };
         // The log start offset may decrease: retention takes effect before it is durable, and a
         // new leader may have missed a deletion. A follower may have discarded its replica and
         // be re-replicating it.
@@ -460,7 +480,7 @@ impl ReaderActor {
                 position.high
             ));
         }
-        self.check_continuity(key, position, answer, records);
+        self.check_continuity(key, position, response, records);
         // A follower that reports no start may still have records that its leader has deleted.
         if let Some(first) = records.first()
             && offset_of(first) < start
@@ -472,7 +492,7 @@ impl ReaderActor {
                 offset_of(first)
             ));
         }
-        if start > position.start && !self.book.borrow().may_be_deleted(key, start - 1) {
+        if start > position.start && !self.shared.borrow().may_be_deleted(key, start - 1) {
             self.violation(format!(
                 "{}: the log starts at {start}, but neither retention nor DeleteRecords \
                      allows deleting the previous record",
@@ -480,14 +500,14 @@ impl ReaderActor {
             ));
         }
         // A follower's log start offset may lag behind the leader's.
-        if self.options.until_end && self.nearby.is_none() {
-            self.book.borrow_mut().gone.begins(key, start);
+        if self.options.until_end && self.selection.is_none() {
+            self.shared.borrow_mut().gone.set_start(key, start);
         }
         position.high = high;
         position.start = start;
-        let book = self.book.borrow();
-        let reached = book.reached.get(&key).map_or(0, |offset| offset.0 + 1);
-        position.ended = book.draining && position.next >= high.max(reached);
+        let shared = self.shared.borrow();
+        let reached = shared.reached.get(&key).map_or(0, |offset| offset.0 + 1);
+        position.ended = shared.draining && position.next >= high.max(reached);
     }
 
     /// Checks that the records continue at the position without a gap, and advances it.
@@ -495,23 +515,28 @@ impl ReaderActor {
         &self,
         key: Key,
         position: &mut Position,
-        answer: &PartitionData,
+        response: &PartitionData,
         records: &[Record],
     ) {
-        let high = answer.high_watermark.0;
-        let uploaded = self.book.borrow().uploaded.end(&place(key).0, answer.partition_index).0;
+        let high = response.high_watermark.0;
+        let uploaded = self
+            .shared
+            .borrow()
+            .uploaded
+            .end(&topic_partition_of(key).0, response.partition_index)
+            .0;
         // Until a leader has loaded its manifest, it cannot distinguish records that were deleted
         // before the topic was tiered from uploaded ones.
         let may_be_deleted =
-            self.is_start_unknown(answer) && uploaded == 0 && self.options.retention;
-        let is_redirected = answer.preferred_read_replica.0 >= 0;
+            self.is_start_unknown(response) && uploaded == 0 && self.options.retention;
+        let is_redirected = response.preferred_read_replica.0 >= 0;
         // There is no compaction and there are no transaction markers, so offsets have no gaps.
-        if let Some((_, hole)) = (position.next..)
+        if let Some((_, gap)) = (position.next..)
             .zip(records.iter().map(offset_of))
             .find(|(next, offset)| next != offset)
         {
             self.violation(format!(
-                "{}: a fetch from offset {} has a gap before offset {hole}",
+                "{}: a fetch from offset {} has a gap before offset {gap}",
                 partition_name(key),
                 position.next
             ));
@@ -528,7 +553,7 @@ impl ReaderActor {
         } else if (uploaded..high).contains(&position.next)
             && !may_be_deleted
             && !is_redirected
-            && answer.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
+            && response.records.as_ref().is_none_or(klamm_protocol::wire::Records::is_empty)
         {
             self.violation(format!(
                 "{}: empty fetch response at offset {}, below its high watermark {high}",
@@ -539,12 +564,12 @@ impl ReaderActor {
     }
 
     /// Only a leader that has loaded its manifest knows where a tiered log starts.
-    fn is_start_unknown(&self, answer: &PartitionData) -> bool {
-        self.book.borrow().uploaded.has_bucket() && answer.log_start_offset == Offset::UNKNOWN
+    fn is_start_unknown(&self, response: &PartitionData) -> bool {
+        self.shared.borrow().uploaded.has_bucket() && response.log_start_offset == Offset::UNKNOWN
     }
 
-    fn decode_records(&self, key: Key, from: i64, answer: &PartitionData) -> Vec<Record> {
-        let Some(bytes) = answer.records.as_ref().and_then(|records| records.bytes()) else {
+    fn decode_records(&self, key: Key, from: i64, response: &PartitionData) -> Vec<Record> {
+        let Some(bytes) = response.records.as_ref().and_then(|records| records.bytes()) else {
             return Vec::new();
         };
         let batches = match Batch::all(&bytes) {
@@ -591,19 +616,19 @@ impl ReaderActor {
                     .violation(format!("{}: cannot decode a record [{bad}]", partition_name(key))),
             }
         }
-        self.book.borrow_mut().times.entry(key).or_default().extend(times);
+        self.shared.borrow_mut().times.entry(key).or_default().extend(times);
         found
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 }
 
-fn starts_wanted(keys: &SortedSet<Key>) -> ListOffsetsRequest {
+fn log_starts_request(keys: &SortedSet<Key>) -> ListOffsetsRequest {
     let mut topics: Vec<ListOffsetsTopic> = Vec::new();
     for key in keys {
-        let (name, partition) = place(*key);
+        let (name, partition) = topic_partition_of(*key);
         if topics.last().is_none_or(|last| last.name != name) {
             topics.push(ListOffsetsTopic { name, ..Default::default() });
         }
@@ -623,7 +648,7 @@ fn offset_of(record: &Record) -> i64 {
 
 impl Actor for ReaderActor {
     fn handle(&mut self, now: Now, input: ToClient) {
-        self.book.borrow_mut().gone.at(now.wall);
+        self.shared.borrow_mut().gone.advance(now.wall);
         self.begin(now);
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => self.connect(now),
@@ -635,27 +660,27 @@ impl Actor for ReaderActor {
                 State::Connecting { .. } | State::Ready { .. } | State::InFlight { .. },
                 ToClient::Closed { conn },
             ) if conn == self.conn => {
-                self.give_up(now, "the connection was lost");
+                self.disconnect(now, "the connection was lost");
             }
             (State::Connecting { since } | State::InFlight { since, .. }, ToClient::Tick)
                 if since.after(TIMEOUT) <= now.at =>
             {
-                self.give_up(now, "timed out");
+                self.disconnect(now, "timed out");
             }
             (State::InFlight { call, .. }, ToClient::Answer { call: answered, response })
                 if call == answered =>
             {
                 if let Response::ListOffsets(response) = *response {
-                    self.found_starts(now, &response);
+                    self.on_log_starts(now, &response);
                 } else if let Response::Metadata(response) = *response {
-                    self.found_leader(now, &response);
+                    self.on_metadata_response(now, &response);
                 } else if let Response::Fetch(response) = *response {
-                    self.answered(now, response);
+                    self.on_fetch_response(now, response);
                 } else {
-                    self.give_up(now, "unexpected response type");
+                    self.disconnect(now, "unexpected response type");
                 }
                 if self.state == State::Finished {
-                    self.book.borrow_mut().finished += 1;
+                    self.shared.borrow_mut().finished += 1;
                     self.out.push_back(FromClient::Close { conn: self.conn });
                 }
             }
@@ -686,7 +711,7 @@ mod tests {
     use klamm_protocol::wire::api::fetch::FetchableTopicResponse;
     use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
-    fn reader(nodes: u32, book: &Book) -> ReaderActor {
+    fn reader(nodes: u32, shared: &Book) -> ReaderActor {
         let options = Options {
             from: (1..=nodes).map(Mesh::address).collect(),
             keys: vec![Key(0)],
@@ -697,7 +722,7 @@ mod tests {
             from_followers: false,
             racks: None,
         };
-        ReaderActor::new(options, book.clone())
+        ReaderActor::new(options, shared.clone())
     }
 
     /// Connects the reader to the next node at the given second.
@@ -709,7 +734,7 @@ mod tests {
         now
     }
 
-    fn answer(reader: &mut ReaderActor, now: Now, response: Response) {
+    fn respond(reader: &mut ReaderActor, now: Now, response: Response) {
         reader.handle(
             now,
             ToClient::Answer { call: CallId(reader.calls), response: Box::new(response) },
@@ -723,7 +748,7 @@ mod tests {
             ..Default::default()
         };
         let topic = MetadataResponseTopic {
-            name: Some(place(Key(0)).0),
+            name: Some(topic_partition_of(Key(0)).0),
             partitions: vec![partition],
             ..Default::default()
         };
@@ -733,7 +758,7 @@ mod tests {
     fn refused(error_code: ErrorCode) -> Response {
         let partitions = vec![PartitionData { error_code, ..Default::default() }];
         let responses = vec![FetchableTopicResponse {
-            topic: place(Key(0)).0,
+            topic: topic_partition_of(Key(0)).0,
             partitions,
             ..Default::default()
         }];
@@ -752,8 +777,8 @@ mod tests {
 
     #[test]
     fn fetches_carry_the_newest_epoch_and_its_leader_must_have_the_records_read() {
-        let book = Book::default();
-        let mut reader = reader(3, &book);
+        let shared = Book::default();
+        let mut reader = reader(3, &shared);
         let visits = [
             (11, ErrorCode::NOT_LEADER_OR_FOLLOWER, 11, 0),
             (10, ErrorCode::UNKNOWN_LEADER_EPOCH, 11, 0),
@@ -761,10 +786,10 @@ mod tests {
         ];
         for (second, (reported, error_code, epoch, violations)) in (0..).zip(visits) {
             let now = arrive(&mut reader, second);
-            answer(&mut reader, now, led_in(reported));
+            respond(&mut reader, now, led_in(reported));
             assert_eq!(named(&mut reader), [epoch]);
-            answer(&mut reader, now, refused(error_code));
-            assert_eq!(book.borrow().violations.len(), violations, "{error_code:?}");
+            respond(&mut reader, now, refused(error_code));
+            assert_eq!(shared.borrow().violations.len(), violations, "{error_code:?}");
         }
     }
 
@@ -772,17 +797,17 @@ mod tests {
     fn in_a_cluster_it_does_not_fetch_before_it_knows_an_epoch() {
         let mut reader = reader(3, &Book::default());
         let now = arrive(&mut reader, 0);
-        answer(&mut reader, now, Response::Metadata(MetadataResponse::default()));
+        respond(&mut reader, now, Response::Metadata(MetadataResponse::default()));
         assert_eq!((named(&mut reader), reader.at), (vec![], 1));
     }
 
     #[test]
     fn a_single_node_must_have_the_records_read() {
-        let book = Book::default();
-        let mut reader = reader(1, &book);
+        let shared = Book::default();
+        let mut reader = reader(1, &shared);
         let now = arrive(&mut reader, 0);
         assert_eq!(named(&mut reader), [-1]);
-        answer(&mut reader, now, refused(ErrorCode::OFFSET_OUT_OF_RANGE));
-        assert_eq!(book.borrow().violations.len(), 1);
+        respond(&mut reader, now, refused(ErrorCode::OFFSET_OUT_OF_RANGE));
+        assert_eq!(shared.borrow().violations.len(), 1);
     }
 }

@@ -23,24 +23,24 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::time::Duration;
 
 /// Moves replicas.
-pub struct Moves {
+pub struct Reassigner {
     /// The topics and their original replication factors.
     topics: Vec<(String, usize)>,
     nodes: Vec<BrokerId>,
     /// The minimum number of replicas in a reassignment.
     least: usize,
     every: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     /// A reassignment that was listed as in progress. The next request cancels or replaces it.
     ongoing: Option<(String, PartitionIndex)>,
 }
 
-impl Moves {
+impl Reassigner {
     /// Sends a request at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, every: Duration, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: Book) -> Self {
         let sized = |at: &dyn std::fmt::Display, replication: i16| {
             (at.to_string(), usize::try_from(replication).expect("positive"))
         };
@@ -63,7 +63,7 @@ impl Moves {
             nodes,
             least,
             every,
-            book,
+            shared,
             rng: rng::stream(plan.seed, "moves"),
             next: Instant::default().after(every),
             ongoing: None,
@@ -71,11 +71,11 @@ impl Moves {
     }
 
     /// Picks new replicas: usually as many as the topic was created with, sometimes more or fewer.
-    fn replicas(&mut self, made: usize) -> Vec<BrokerId> {
+    fn replicas(&mut self, original: usize) -> Vec<BrokerId> {
         let count = if self.rng.random_ratio(1, 5) {
             self.rng.random_range(self.least..=self.nodes.len())
         } else {
-            made.max(self.least)
+            original.max(self.least)
         };
         let mut all = self.nodes.clone();
         all.shuffle(&mut self.rng);
@@ -84,11 +84,11 @@ impl Moves {
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 
     /// Checks that a listed reassignment is consistent.
-    fn look(&self, topic: &str, moving: &OngoingPartitionReassignment) {
+    fn check_reassignment(&self, topic: &str, moving: &OngoingPartitionReassignment) {
         let holds = |all: &[BrokerId]| all.iter().all(|id| moving.replicas.contains(id));
         let is_moving = !moving.adding_replicas.is_empty() || !moving.removing_replicas.is_empty();
         let is_both = moving.adding_replicas.iter().any(|id| moving.removing_replicas.contains(id));
@@ -109,36 +109,40 @@ impl Moves {
 }
 
 /// Whether these requests must never fail with `error`.
-fn is_wrong(error: ErrorCode) -> bool {
+fn is_unexpected(error: ErrorCode) -> bool {
     [ErrorCode::UNKNOWN_SERVER_ERROR, ErrorCode::INVALID_REQUEST, ErrorCode::UNSUPPORTED_VERSION]
         .contains(&error)
 }
 
-impl Task for Moves {
+impl Task for Reassigner {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         // Once the cluster is healed, let the ongoing reassignments finish.
-        let is_late = self.book.borrow().calm_from.is_some();
-        if !self.book.borrow().topics_made || is_late {
+        let is_late = self.shared.borrow().calm_from.is_some();
+        if !self.shared.borrow().topics_created || is_late {
             return;
         }
-        let (mut name, mut made) = self.topics[self.rng.random_range(0..self.topics.len())].clone();
+        let (mut name, mut original) =
+            self.topics[self.rng.random_range(0..self.topics.len())].clone();
         let mut partition_index = PartitionIndex(self.rng.random_range(0..PARTITIONS as i32));
         let mut acts = 10;
         if let Some((topic, index)) = self.ongoing.take() {
-            made =
-                self.topics.iter().find(|(name, _)| *name == topic).map_or(made, |(_, made)| *made);
+            original = self
+                .topics
+                .iter()
+                .find(|(name, _)| *name == topic)
+                .map_or(original, |(_, original)| *original);
             name = topic;
             partition_index = index;
             acts = 2;
         }
         match self.rng.random_range(0..acts) {
             act @ 0..=4 => {
-                let replicas = if act == 0 { None } else { Some(self.replicas(made)) };
+                let replicas = if act == 0 { None } else { Some(self.replicas(original)) };
                 let partitions = vec![ReassignablePartition { partition_index, replicas }];
                 let topics = vec![ReassignableTopic { name, partitions }];
                 let request = AlterPartitionReassignmentsRequest {
@@ -176,7 +180,7 @@ impl Task for Moves {
             });
             let moving: Vec<_> = moving.collect();
             for (topic, partition) in &moving {
-                self.look(topic, partition);
+                self.check_reassignment(topic, partition);
             }
             // Reassignments that last long enough to be listed are those that a fault delays.
             self.ongoing = moving
@@ -204,7 +208,7 @@ impl Task for Moves {
                     .map(|result| result.error_code),
             );
         }
-        if let Some(code) = codes.into_iter().find(|code| is_wrong(*code)) {
+        if let Some(code) = codes.into_iter().find(|code| is_unexpected(*code)) {
             self.violation(format!(
                 "a reassignment or leader election returned the unexpected error {code}"
             ));

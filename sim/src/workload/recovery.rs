@@ -16,21 +16,21 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// Waits for the cluster to recover.
-pub struct Whole {
+pub struct RecoveryMonitor {
     brokers: usize,
-    book: Book,
+    shared: Book,
     next: Option<Instant>,
 }
 
-impl Whole {
+impl RecoveryMonitor {
     /// `brokers` is the expected number of brokers.
     #[must_use]
-    pub fn new(brokers: usize, book: Book) -> Self {
-        Self { brokers, book, next: Some(Instant::default()) }
+    pub fn new(brokers: usize, shared: Book) -> Self {
+        Self { brokers, shared, next: Some(Instant::default()) }
     }
 }
 
-impl Task for Whole {
+impl Task for RecoveryMonitor {
     fn next(&self) -> Option<Instant> {
         self.next
     }
@@ -50,7 +50,7 @@ impl Task for Whole {
         if missing.is_empty() {
             self.next = None;
         }
-        self.book.borrow_mut().missing = missing;
+        self.shared.borrow_mut().missing = missing;
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_whole_when_all_brokers_are_there_and_all_replicas_in_sync() {
+    fn a_recovered_cluster_has_all_brokers_and_full_isrs() {
         assert!(missing(2, &cluster(&[1, 2], ErrorCode::NONE)).is_empty());
         assert_eq!(missing(3, &cluster(&[1, 2], ErrorCode::NONE)).len(), 1);
         assert_eq!(missing(2, &cluster(&[2], ErrorCode::NONE)).len(), 1);

@@ -30,7 +30,7 @@ pub struct Racks {
 
 /// The replica that a reader with a rack fetches from.
 #[derive(Debug)]
-pub struct Nearby {
+pub struct ReplicaSelection {
     racks: Racks,
     key: Key,
     /// `None` if the leader must be looked up.
@@ -41,7 +41,7 @@ pub struct Nearby {
     replica: Option<(BrokerId, Instant)>,
 }
 
-impl Nearby {
+impl ReplicaSelection {
     /// Creates the state for a reader of `key`, with no known leader.
     #[must_use]
     pub fn new(racks: Racks, key: Key) -> Self {
@@ -62,7 +62,7 @@ impl Nearby {
 
     /// Whether the leader must be looked up first.
     #[must_use]
-    pub fn is_lost(&self) -> bool {
+    pub fn needs_leader(&self) -> bool {
         self.leader.is_none()
     }
 
@@ -85,7 +85,11 @@ impl Nearby {
     ///
     /// # Errors
     /// The replica is invalid, or a follower returned it.
-    pub(crate) fn sent_to(&mut self, now: Instant, replica: BrokerId) -> Result<(), String> {
+    pub(crate) fn on_preferred_replica(
+        &mut self,
+        now: Instant,
+        replica: BrokerId,
+    ) -> Result<(), String> {
         if let Some((at, _)) = self.replica {
             return Err(format!("follower {at} returned a preferred read replica ({replica})"));
         }
@@ -104,12 +108,12 @@ impl Nearby {
     }
 
     /// Drops the preferred read replica if it has expired, and returns whether it did.
-    pub(crate) fn ends_lease(&mut self, now: Instant) -> bool {
+    pub(crate) fn expire_lease(&mut self, now: Instant) -> bool {
         self.replica.take_if(|(_, until)| *until <= now).is_some()
     }
 
     /// Handles a failed fetch: falls back from a follower to the leader, or forgets the leader.
-    pub fn failed(&mut self) {
+    pub fn on_failure(&mut self) {
         if self.replica.take().is_none() {
             self.leader = None;
         }
@@ -128,7 +132,8 @@ impl Nearby {
 
 /// A metadata request for the topic of `key`.
 pub(super) fn leader_request(key: Key) -> MetadataRequest {
-    let topic = MetadataRequestTopic { name: Some(place(key).0), ..Default::default() };
+    let topic =
+        MetadataRequestTopic { name: Some(topic_partition_of(key).0), ..Default::default() };
     MetadataRequest {
         topics: Some(vec![topic]),
         allow_auto_topic_creation: false,
@@ -138,7 +143,7 @@ pub(super) fn leader_request(key: Key) -> MetadataRequest {
 
 /// The leader and leader epoch of `key` in a metadata response.
 pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(BrokerId, LeaderEpoch)> {
-    let (name, index) = place(key);
+    let (name, index) = topic_partition_of(key);
     let topic = response.topics.iter().find(|topic| topic.name.as_ref() == Some(&name))?;
     let partition =
         topic.partitions.iter().find(|partition| partition.partition_index.0 == index)?;
@@ -151,10 +156,10 @@ mod tests {
     use super::*;
     use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
-    fn nearby() -> Nearby {
+    fn selection() -> ReplicaSelection {
         let brokers =
             [(1, "r1"), (2, "r0"), (3, "r1")].map(|(id, rack)| (BrokerId(id), rack.to_owned()));
-        Nearby::new(Racks { own: "r1".to_owned(), brokers: brokers.to_vec() }, Key(0))
+        ReplicaSelection::new(Racks { own: "r1".to_owned(), brokers: brokers.to_vec() }, Key(0))
     }
 
     fn led_by(leader: i32, epoch: i32) -> MetadataResponse {
@@ -172,49 +177,49 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_to_the_leader_then_to_the_replica_and_back() {
-        let mut nearby = nearby();
-        assert_eq!((nearby.is_lost(), nearby.address()), (true, None));
-        nearby.on_metadata(&led_by(2, 5));
-        assert_eq!((nearby.address(), nearby.epoch()), (Some(1), LeaderEpoch(5)));
+    fn a_reader_moves_to_the_preferred_replica_and_falls_back_to_the_leader() {
+        let mut selection = selection();
+        assert_eq!((selection.needs_leader(), selection.address()), (true, None));
+        selection.on_metadata(&led_by(2, 5));
+        assert_eq!((selection.address(), selection.epoch()), (Some(1), LeaderEpoch(5)));
         let now = Instant::default();
-        nearby.sent_to(now, BrokerId(3)).unwrap();
-        assert_eq!((nearby.address(), nearby.is_at_replica()), (Some(2), true));
-        assert!(!nearby.ends_lease(now));
-        assert!(nearby.ends_lease(now.after(LEASE)));
-        assert_eq!(nearby.address(), Some(1));
-        nearby.sent_to(now, BrokerId(1)).unwrap();
-        nearby.failed();
+        selection.on_preferred_replica(now, BrokerId(3)).unwrap();
+        assert_eq!((selection.address(), selection.is_at_replica()), (Some(2), true));
+        assert!(!selection.expire_lease(now));
+        assert!(selection.expire_lease(now.after(LEASE)));
+        assert_eq!(selection.address(), Some(1));
+        selection.on_preferred_replica(now, BrokerId(1)).unwrap();
+        selection.on_failure();
         assert_eq!(
-            (nearby.address(), nearby.is_lost()),
+            (selection.address(), selection.needs_leader()),
             (Some(1), false),
-            "the leader is asked before anybody else"
+            "it falls back to the leader first"
         );
-        nearby.failed();
-        assert!(nearby.is_lost());
+        selection.on_failure();
+        assert!(selection.needs_leader());
     }
 
     #[test]
     fn stale_metadata_is_ignored() {
-        let mut nearby = nearby();
-        nearby.on_metadata(&led_by(2, 5));
-        nearby.failed();
-        nearby.on_metadata(&led_by(1, 4));
-        assert!(nearby.is_lost());
-        nearby.on_metadata(&led_by(-1, 6));
-        assert!(nearby.is_lost());
-        nearby.on_metadata(&led_by(3, 6));
-        assert_eq!((nearby.address(), nearby.epoch()), (Some(2), LeaderEpoch(6)));
+        let mut selection = selection();
+        selection.on_metadata(&led_by(2, 5));
+        selection.on_failure();
+        selection.on_metadata(&led_by(1, 4));
+        assert!(selection.needs_leader());
+        selection.on_metadata(&led_by(-1, 6));
+        assert!(selection.needs_leader());
+        selection.on_metadata(&led_by(3, 6));
+        assert_eq!((selection.address(), selection.epoch()), (Some(2), LeaderEpoch(6)));
     }
 
     #[test]
     fn a_preferred_replica_in_another_rack_or_from_a_follower_is_invalid() {
-        let mut nearby = nearby();
-        nearby.on_metadata(&led_by(1, 5));
-        nearby.sent_to(Instant::default(), BrokerId(2)).unwrap_err();
-        nearby.sent_to(Instant::default(), BrokerId(1)).unwrap_err();
-        nearby.sent_to(Instant::default(), BrokerId(9)).unwrap_err();
-        nearby.sent_to(Instant::default(), BrokerId(3)).unwrap();
-        nearby.sent_to(Instant::default(), BrokerId(1)).unwrap_err();
+        let mut selection = selection();
+        selection.on_metadata(&led_by(1, 5));
+        selection.on_preferred_replica(Instant::default(), BrokerId(2)).unwrap_err();
+        selection.on_preferred_replica(Instant::default(), BrokerId(1)).unwrap_err();
+        selection.on_preferred_replica(Instant::default(), BrokerId(9)).unwrap_err();
+        selection.on_preferred_replica(Instant::default(), BrokerId(3)).unwrap();
+        selection.on_preferred_replica(Instant::default(), BrokerId(1)).unwrap_err();
     }
 }

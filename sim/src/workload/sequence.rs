@@ -57,14 +57,14 @@ enum InFlight {
 /// Tests the broker's sequence and epoch checks.
 pub struct Sequences {
     think: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     id: Option<ProducerId>,
     epoch: i16,
     sequence: i32,
     /// The unacknowledged batch, which is retried until it is written.
-    open: Option<Sent>,
+    pending: Option<Sent>,
     /// The newest batches of this epoch, with their offsets.
     acknowledged: VecDeque<(Sent, i64)>,
     in_flight: Option<InFlight>,
@@ -73,24 +73,24 @@ pub struct Sequences {
 impl Sequences {
     /// Pauses up to `think` between two batches.
     #[must_use]
-    pub fn new(think: Duration, book: Book, seed: u64) -> Self {
+    pub fn new(think: Duration, shared: Book, seed: u64) -> Self {
         Self {
             think,
-            book,
+            shared,
             rng: rng::stream(seed, "sequence actor"),
             next: Instant::default(),
             id: None,
             epoch: 0,
             sequence: 0,
-            open: None,
+            pending: None,
             acknowledged: VecDeque::new(),
             in_flight: None,
         }
     }
 
     fn choose(&mut self) -> InFlight {
-        if let Some(open) = self.open {
-            return InFlight::Next(open);
+        if let Some(pending) = self.pending {
+            return InFlight::Next(pending);
         }
         let fresh = Sent {
             epoch: self.epoch,
@@ -118,7 +118,7 @@ impl Sequences {
     }
 
     fn begin(&mut self, sent: Sent) -> InFlight {
-        self.open = Some(sent);
+        self.pending = Some(sent);
         InFlight::Next(sent)
     }
 
@@ -126,9 +126,9 @@ impl Sequences {
     fn check_response(
         &mut self,
         in_flight: InFlight,
-        answer: &PartitionProduceResponse,
+        response: &PartitionProduceResponse,
     ) -> Option<String> {
-        let (code, base) = (answer.error_code, answer.base_offset.0);
+        let (code, base) = (response.error_code, response.base_offset.0);
         let is_relevant = [
             ErrorCode::NONE,
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
@@ -163,7 +163,7 @@ impl Sequences {
 
     fn written(&mut self, sent: Sent, base: i64) -> Option<String> {
         let before = self.acknowledged.back().map(|(before, at)| at + i64::from(before.records));
-        self.open = None;
+        self.pending = None;
         self.sequence = sent.sequence + sent.records;
         self.acknowledged.push_back((sent, base));
         if self.acknowledged.len() > REMEMBERED {
@@ -195,12 +195,12 @@ fn request(now: Now, id: ProducerId, sent: Sent) -> ProduceRequest {
 
 impl Task for Sequences {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
-        if !self.book.borrow().topics_made {
+        if !self.shared.borrow().topics_created {
             return;
         }
         let Some(id) = self.id else {
@@ -226,24 +226,27 @@ impl Task for Sequences {
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         match (self.in_flight.take(), response) {
-            (Some(InFlight::Id), Response::InitProducerId(answer))
-                if answer.error_code == ErrorCode::NONE =>
+            (Some(InFlight::Id), Response::InitProducerId(result))
+                if result.error_code == ErrorCode::NONE =>
             {
-                self.id = Some(answer.producer_id)
+                self.id = Some(result.producer_id)
             }
-            (Some(in_flight), Response::Produce(answer)) => {
-                let mut answers =
-                    answer.responses.iter().flat_map(|topic| &topic.partition_responses);
-                if answers.clone().any(|answer| should_try_next_node(answer.error_code)) {
+            (Some(in_flight), Response::Produce(result)) => {
+                let mut results =
+                    result.responses.iter().flat_map(|topic| &topic.partition_responses);
+                if results.clone().any(|result| should_try_next_node(result.error_code)) {
                     return connection.try_next_node(now);
                 }
-                let is_behind = self.book.borrow().may_be_stale_leader(connection, now.at);
-                let found = answers.find_map(|answer| {
-                    self.check_response(in_flight, answer)
-                        .filter(|_| answer.error_code == ErrorCode::NONE || !is_behind)
+                let is_behind = self.shared.borrow().may_be_stale_leader(connection, now.at);
+                let found = results.find_map(|result| {
+                    self.check_response(in_flight, result)
+                        .filter(|_| result.error_code == ErrorCode::NONE || !is_behind)
                 });
                 if let Some(what) = found {
-                    self.book.borrow_mut().violations.push(format!("idempotent producer: {what}"));
+                    self.shared
+                        .borrow_mut()
+                        .violations
+                        .push(format!("idempotent producer: {what}"));
                 }
             }
             (Some(_) | None, _) => {}

@@ -106,11 +106,11 @@ impl Session {
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(move |data| (topic, data)))
         {
-            let is_it = |it: &&mut Position| {
+            let is_match = |it: &&mut Position| {
                 (&it.topic.0, it.topic.1, it.index)
                     == (&topic.topic, topic.topic_id, data.partition_index)
             };
-            let Some(it) = self.positions.iter_mut().find(is_it) else { continue };
+            let Some(it) = self.positions.iter_mut().find(is_match) else { continue };
             if data.error_code.is_none() {
                 let (batches, _) = Batch::readable(
                     &data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default(),
@@ -127,7 +127,7 @@ impl Session {
 
 /// Reads the topics of all other clients, from each broker in turn.
 pub(crate) struct SessionReader {
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     session: Session,
@@ -137,10 +137,10 @@ pub(crate) struct SessionReader {
 
 impl SessionReader {
     /// Three in four of the plans with an operator have one.
-    pub(crate) fn of_seed(seed: u64, book: Book) -> Option<Self> {
+    pub(crate) fn of_seed(seed: u64, shared: Book) -> Option<Self> {
         let mut rng = rng::stream(seed, "session reader");
         rng.random_ratio(3, 4).then(|| Self {
-            book,
+            shared,
             rng,
             next: Instant::default(),
             session: Session::default(),
@@ -151,7 +151,7 @@ impl SessionReader {
 
 impl Task for SessionReader {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {

@@ -20,8 +20,8 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    pub(crate) fn client(self, book: &Book) -> Box<dyn Actor> {
-        Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| async move {
+    pub(crate) fn client(self, shared: &Book) -> Box<dyn Actor> {
+        Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| async move {
             drop(self.run(&script).await)
         }))
     }

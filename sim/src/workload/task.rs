@@ -42,10 +42,10 @@ impl<T: Task> TaskClient<T> {
 impl<T: Task> Actor for TaskClient<T> {
     fn handle(&mut self, now: Now, input: ToClient) {
         match self.connection.handle(now, input) {
-            ConnectionEvent::Answer(response) => {
+            ConnectionEvent::Response(response) => {
                 self.task.on_response(now, &mut self.connection, &response)
             }
-            ConnectionEvent::Broken => self.task.on_request_lost(),
+            ConnectionEvent::RequestLost => self.task.on_request_lost(),
             ConnectionEvent::Nothing | ConnectionEvent::Ready => {}
         }
         if self.is_due(now) {

@@ -29,7 +29,7 @@ pub struct Throttle {
     /// From this time on, the throttles are removed repeatedly, because an older request may arrive
     /// late.
     until: Instant,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
 }
@@ -37,11 +37,11 @@ pub struct Throttle {
 impl Throttle {
     /// Throttles to `rate` bytes per second most of the time.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, rate: u64, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, rate: u64, shared: Book) -> Self {
         Self {
             rate,
             until: Instant(plan.load / 4 * 3),
-            book,
+            shared,
             rng: rng::stream(plan.seed, "throttling"),
             next: Instant::default(),
         }
@@ -50,7 +50,7 @@ impl Throttle {
 
 impl Task for Throttle {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
@@ -81,14 +81,14 @@ impl Task for Throttle {
 
     fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
         let Response::IncrementalAlterConfigs(response) = response else { return };
-        let refused = response.responses.iter().filter(|answer| {
-            matches!(answer.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST)
+        let refused = response.responses.iter().filter(|result| {
+            matches!(result.error_code, ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST)
         });
-        self.book.borrow_mut().violations.extend(refused.map(|answer| {
+        self.shared.borrow_mut().violations.extend(refused.map(|result| {
             format!(
                 "setting a throttle failed with {} [{}]",
-                answer.error_code,
-                answer.error_message.as_deref().unwrap_or_default()
+                result.error_code,
+                result.error_message.as_deref().unwrap_or_default()
             )
         }));
     }

@@ -64,14 +64,14 @@ impl Uploaded {
 pub(super) fn clients(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
+    shared: &Book,
     topics: Vec<String>,
     expendable: Option<String>,
 ) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.tiering else { return Vec::new() };
     let rng = |name| rng::stream(plan.seed, name);
     let reader = OldRecords {
-        book: book.clone(),
+        shared: shared.clone(),
         rng: rng("old records"),
         next: Instant::default(),
         positions: SortedMap::new(),
@@ -82,7 +82,7 @@ pub(super) fn clients(
         Box::new(TaskClient::new(
             at.to_vec(),
             Enabler {
-                book: book.clone(),
+                shared: shared.clone(),
                 rng: rng("tiering operator"),
                 next,
                 topics,
@@ -98,7 +98,7 @@ pub(super) fn clients(
 }
 
 struct Enabler {
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     topics: Vec<String>,
@@ -108,7 +108,7 @@ struct Enabler {
 
 impl Task for Enabler {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
@@ -145,7 +145,7 @@ impl Task for Enabler {
 
 /// Reads several partitions at once from random uploaded offsets, often with small limits.
 struct OldRecords {
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     positions: Ends,
@@ -153,12 +153,12 @@ struct OldRecords {
 
 impl Task for OldRecords {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(Duration::from_millis(self.rng.random_range(10..400)));
-        let uploaded = self.book.borrow().uploaded.lock().clone();
+        let uploaded = self.shared.borrow().uploaded.lock().clone();
         let rng = &mut self.rng;
         let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
         let mut topics: Vec<FetchTopic> = Vec::new();

@@ -31,23 +31,23 @@ struct InFlight {
 }
 
 /// Looks up offsets by timestamp.
-pub struct Times {
+pub struct TimeLookups {
     keys: Vec<Key>,
     think: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     in_flight: Option<InFlight>,
 }
 
-impl Times {
+impl TimeLookups {
     /// Queries `keys`, with pauses of up to `think`.
     #[must_use]
-    pub fn new(keys: Vec<Key>, think: Duration, book: Book, seed: u64) -> Self {
+    pub fn new(keys: Vec<Key>, think: Duration, shared: Book, seed: u64) -> Self {
         Self {
             keys,
             think,
-            book,
+            shared,
             rng: rng::stream(seed, "times actor"),
             next: Instant::default(),
             in_flight: None,
@@ -57,8 +57,8 @@ impl Times {
     /// Picks a timestamp near that of a record. Recent records are more likely, because those are
     /// what a crash truncates.
     fn choose(&mut self, key: Key) -> Option<i64> {
-        let book = self.book.borrow();
-        let times = book.times.get(&key)?;
+        let shared = self.shared.borrow();
+        let times = shared.times.get(&key)?;
         let (last, _) = times.last_key_value()?;
         if self.rng.random_ratio(1, 8) {
             return Some(MAX_TIMESTAMP);
@@ -75,7 +75,7 @@ impl Times {
     /// Requests the end offset or, once the epoch is known, the timestamp.
     fn look_up(&mut self, now: Now, connection: &mut Connection, in_flight: InFlight) {
         self.in_flight = Some(in_flight);
-        let (name, partition) = place(in_flight.key);
+        let (name, partition) = topic_partition_of(in_flight.key);
         let wanted = ListOffsetsPartition {
             partition_index: PartitionIndex(partition),
             current_leader_epoch: in_flight.epoch.unwrap_or(LeaderEpoch(-1)),
@@ -89,7 +89,7 @@ impl Times {
     }
 }
 
-impl Task for Times {
+impl Task for TimeLookups {
     fn next(&self) -> Option<Instant> {
         Some(self.next)
     }
@@ -102,20 +102,20 @@ impl Task for Times {
     }
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        self.book.borrow_mut().gone.at(now.wall);
+        self.shared.borrow_mut().gone.advance(now.wall);
         let (Some(in_flight), Response::ListOffsets(response)) = (self.in_flight.take(), response)
         else {
             return;
         };
-        for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            if should_try_next_node(answer.error_code) {
+        for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            if should_try_next_node(result.error_code) {
                 return connection.try_next_node(now);
             }
-            if in_flight.epoch.is_none() && answer.error_code == ErrorCode::NONE {
+            if in_flight.epoch.is_none() && result.error_code == ErrorCode::NONE {
                 return self.look_up(
                     now,
                     connection,
-                    InFlight { epoch: Some(answer.leader_epoch), ..in_flight },
+                    InFlight { epoch: Some(result.leader_epoch), ..in_flight },
                 );
             }
         }

@@ -47,7 +47,7 @@ pub struct TopicChurn {
     every: Duration,
     /// The range of replication factors.
     replicas: RangeInclusive<i16>,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     step: Step,
@@ -67,11 +67,11 @@ pub struct TopicChurn {
 impl TopicChurn {
     /// One cycle takes about `every`.
     #[must_use]
-    pub fn new(every: Duration, replicas: RangeInclusive<i16>, book: Book, seed: u64) -> Self {
+    pub fn new(every: Duration, replicas: RangeInclusive<i16>, shared: Book, seed: u64) -> Self {
         Self {
             every,
             replicas,
-            book,
+            shared,
             rng: rng::stream(seed, "fleeting actor"),
             next: Instant::default(),
             step: Step::Create,
@@ -150,14 +150,14 @@ impl TopicChurn {
     /// Checks that all acknowledged records are present, and none from an earlier incarnation.
     /// Returns the next offset to fetch, if there is more.
     fn read(&mut self, from: i64, response: &FetchResponse) -> Option<i64> {
-        let answer = response.responses.first().and_then(|topic| topic.partitions.first())?;
-        if answer.error_code != ErrorCode::NONE || answer.high_watermark == Offset::UNKNOWN {
+        let result = response.responses.first().and_then(|topic| topic.partitions.first())?;
+        if result.error_code != ErrorCode::NONE || result.high_watermark == Offset::UNKNOWN {
             return None;
         }
         if from == 0 {
             self.seen.clear();
         }
-        let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
+        let bytes = result.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let batches = match Batch::all(&bytes) {
             Ok(batches) => batches,
             Err(bad) => {
@@ -173,14 +173,14 @@ impl TopicChurn {
             (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))
         }));
         // A deposed leader may report a stale high watermark.
-        let high = answer.high_watermark.0;
+        let high = result.high_watermark.0;
         if let Some(next) =
             batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high)
         {
             return Some(next);
         }
         if batches.is_empty()
-            && from < high.min(self.book.borrow().uploaded.end(NAME, PartitionIndex(0)).0)
+            && from < high.min(self.shared.borrow().uploaded.end(NAME, PartitionIndex(0)).0)
         {
             return Some(from);
         }
@@ -207,7 +207,7 @@ impl TopicChurn {
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 }
 
@@ -219,7 +219,7 @@ fn is_redirected(response: &Response) -> bool {
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses)
-            .any(|answer| should_try_next_node(answer.error_code));
+            .any(|result| should_try_next_node(result.error_code));
     }
     let Response::Fetch(response) = response else { return false };
     should_try_next_node(response.error_code)
@@ -227,7 +227,7 @@ fn is_redirected(response: &Response) -> bool {
             .responses
             .iter()
             .flat_map(|topic| &topic.partitions)
-            .any(|answer| should_try_next_node(answer.error_code))
+            .any(|result| should_try_next_node(result.error_code))
 }
 
 fn compacted() -> CreatableTopicConfig {
@@ -236,7 +236,7 @@ fn compacted() -> CreatableTopicConfig {
 
 impl Task for TopicChurn {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
@@ -320,11 +320,11 @@ impl Task for TopicChurn {
                 Some(_) | None => Step::Create,
             },
             (Step::Produce { left }, Response::Produce(response)) => {
-                let answers =
+                let results =
                     response.responses.iter().flat_map(|topic| &topic.partition_responses);
                 let value = self.value();
-                let taken = answers.filter(|answer| answer.error_code == ErrorCode::NONE);
-                self.acknowledged.extend(taken.map(|answer| (answer.base_offset.0, value.clone())));
+                let taken = results.filter(|result| result.error_code == ErrorCode::NONE);
+                self.acknowledged.extend(taken.map(|result| (result.base_offset.0, value.clone())));
                 if left > 1 { Step::Produce { left: left - 1 } } else { Step::Read { from: 0 } }
             }
             (Step::Read { from }, Response::Fetch(response)) => match self.read(from, response) {

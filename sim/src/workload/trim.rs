@@ -27,7 +27,7 @@ pub struct Trim {
     /// Keys whose records are allowed to be lost.
     unclean: Vec<Key>,
     every: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     in_flight: Option<(Key, i64)>,
@@ -36,12 +36,18 @@ pub struct Trim {
 impl Trim {
     /// Deletes some records of `keys`, or all of one of `unclean`, at intervals of about `every`.
     #[must_use]
-    pub fn new(keys: Vec<Key>, unclean: Vec<Key>, every: Duration, book: Book, seed: u64) -> Self {
+    pub fn new(
+        keys: Vec<Key>,
+        unclean: Vec<Key>,
+        every: Duration,
+        shared: Book,
+        seed: u64,
+    ) -> Self {
         Self {
             keys,
             unclean,
             every,
-            book,
+            shared,
             rng: rng::stream(seed, "trim actor"),
             next: Instant::default(),
             in_flight: None,
@@ -51,7 +57,7 @@ impl Trim {
 
 impl Task for Trim {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
@@ -61,16 +67,16 @@ impl Task for Trim {
             (*key, ALL)
         } else {
             let key = self.keys[at - self.unclean.len()];
-            let Some(reached) = self.book.borrow().reached.get(&key).map(|reached| reached.0)
+            let Some(reached) = self.shared.borrow().reached.get(&key).map(|reached| reached.0)
             else {
                 return;
             };
             let offset = self.rng.random_range(0..=reached + 1);
-            self.book.borrow_mut().gone.on_delete_records(key, offset);
+            self.shared.borrow_mut().gone.on_delete_records(key, offset);
             (key, offset)
         };
         self.in_flight = Some((key, offset));
-        let (name, partition) = place(key);
+        let (name, partition) = topic_partition_of(key);
         let partitions = vec![DeleteRecordsPartition {
             partition_index: PartitionIndex(partition),
             offset: Offset(offset),
@@ -89,13 +95,13 @@ impl Task for Trim {
         else {
             return;
         };
-        for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let begins = answer.low_watermark.0;
-            let what = match answer.error_code {
-                ErrorCode::NONE if begins < offset => {
+        for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+            let log_start = result.low_watermark.0;
+            let what = match result.error_code {
+                ErrorCode::NONE if log_start < offset => {
                     format!(
                         "{}: records below offset {offset} were deleted, but the log starts at \
-                         {begins}",
+                         {log_start}",
                         partition_name(key)
                     )
                 }
@@ -111,7 +117,7 @@ impl Task for Trim {
                 code if should_try_next_node(code) => return connection.try_next_node(now),
                 _ => continue,
             };
-            self.book.borrow_mut().violations.push(what);
+            self.shared.borrow_mut().violations.push(what);
         }
     }
 

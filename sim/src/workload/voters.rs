@@ -41,7 +41,7 @@ pub struct Voters {
     /// Whether it is the one that continues after the cluster is healed.
     is_first: bool,
     controllers: Vec<u32>,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     /// The voters and the leader in the last DescribeQuorum response.
@@ -50,9 +50,9 @@ pub struct Voters {
     before: Option<(BTreeSet<Voter>, BrokerId)>,
     in_flight: Option<InFlight>,
     /// A request to repeat immediately.
-    again: Option<InFlight>,
+    retry: Option<InFlight>,
     /// From this time on, no other operator makes changes.
-    alone_from: Option<Instant>,
+    only_operator_from: Option<Instant>,
     /// The possible voter sets after that time.
     possible: Option<SortedSet<BTreeSet<Voter>>>,
     is_done: bool,
@@ -68,12 +68,12 @@ enum InFlight {
 
 impl fmt::Display for InFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (api, voter, twist) = match self {
+        let (api, voter, defect) = match self {
             Self::Describe => return f.write_str("DescribeQuorum"),
-            Self::Add(voter, twist) => ("AddRaftVoter", voter, twist),
-            Self::Remove(voter, twist) => ("RemoveRaftVoter", voter, twist),
+            Self::Add(voter, defect) => ("AddRaftVoter", voter, defect),
+            Self::Remove(voter, defect) => ("RemoveRaftVoter", voter, defect),
         };
-        let defect = match twist {
+        let defect = match defect {
             Defect::None => "",
             Defect::Directory => " with an unknown directory id",
             Defect::NoDirectory => " without a directory id",
@@ -104,31 +104,31 @@ const NO_DISK: Uuid = Uuid([0xee; 16]);
 impl Voters {
     /// Operator 0 continues after the cluster is healed.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, knobs: QuorumKnobs, number: u32, book: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, knobs: QuorumKnobs, number: u32, shared: Book) -> Self {
         Self {
             knobs,
             is_first: number == 0,
             controllers: plan.voters().collect(),
-            book,
+            shared,
             rng: rng::stream(plan.seed, &format!("operator of voters {number}")),
             next: Instant(knobs.every),
             seen: None,
             before: None,
             in_flight: None,
-            again: None,
-            alone_from: None,
+            retry: None,
+            only_operator_from: None,
             possible: None,
             is_done: false,
         }
     }
 
     fn violation(&self, what: String) {
-        self.book.borrow_mut().violations.push(what);
+        self.shared.borrow_mut().violations.push(what);
     }
 
     /// The node with its current directory id.
     fn current_identity(&self, id: BrokerId) -> Voter {
-        (id, self.book.borrow().disks.get(&id).copied().unwrap_or_default())
+        (id, self.shared.borrow().disks.get(&id).copied().unwrap_or_default())
     }
 
     // Requests.
@@ -140,18 +140,18 @@ impl Voters {
         if self.rng.random_ratio(1, 5) {
             return self.choose_invalid(&voters);
         }
-        if let Some(on_request_lost) = self.without_disk(&voters) {
-            return InFlight::Remove(on_request_lost, Defect::None);
+        if let Some(stale_voter) = self.without_disk(&voters) {
+            return InFlight::Remove(stale_voter, Defect::None);
         }
-        let outside = self.outside(&voters);
+        let non_voters = self.non_voters(&voters);
         let may_remove = voters.len() > self.knobs.least
             && now.at.0 > self.knobs.wipes_until
             && self.all_replaced(&voters);
-        if !outside.is_empty() {
+        if !non_voters.is_empty() {
             let removes = may_remove && self.rng.random_bool(0.5);
             if !removes {
                 return InFlight::Add(
-                    outside[self.rng.random_range(0..outside.len())],
+                    non_voters[self.rng.random_range(0..non_voters.len())],
                     Defect::None,
                 );
             }
@@ -201,11 +201,11 @@ impl Voters {
     /// one is committed, and no voter lacks its disk. A removal requested before that could take
     /// effect much later, and leave too few voters.
     fn all_replaced(&self, voters: &BTreeSet<Voter>) -> bool {
-        self.book.borrow().replaced.iter().all(|id| voters.contains(&self.current_identity(*id)))
+        self.shared.borrow().replaced.iter().all(|id| voters.contains(&self.current_identity(*id)))
     }
 
     /// The controllers that are not voters.
-    fn outside(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
+    fn non_voters(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
         let ids = self.controllers.iter().map(|node| BrokerId(*node as i32));
         ids.filter(|id| voters.iter().all(|voter| voter.0 != *id))
             .map(|id| self.current_identity(id))
@@ -213,24 +213,25 @@ impl Voters {
     }
 
     /// Chooses the next request after the cluster is healed, or `None` when finished.
-    fn choose_alone(&mut self) -> Option<InFlight> {
+    fn choose_after_faults(&mut self) -> Option<InFlight> {
         let Some((voters, _)) = self.seen.take() else { return Some(InFlight::Describe) };
-        let on_request_lost = self.without_disk(&voters);
-        if let Some(on_request_lost) = on_request_lost {
-            return Some(InFlight::Remove(on_request_lost, Defect::None));
+        let stale_voter = self.without_disk(&voters);
+        if let Some(stale_voter) = stale_voter {
+            return Some(InFlight::Remove(stale_voter, Defect::None));
         }
-        let outside = self.outside(&voters).into_iter().next().filter(|_| self.knobs.restores);
-        if let Some(next) = outside {
+        let non_voters =
+            self.non_voters(&voters).into_iter().next().filter(|_| self.knobs.restores);
+        if let Some(next) = non_voters {
             return Some(InFlight::Add(next, Defect::None));
         }
         self.is_done = true;
-        self.book.borrow_mut().voters = Some(voters);
+        self.shared.borrow_mut().voters = Some(voters);
         None
     }
 
     fn send(&mut self, now: Now, connection: &mut Connection, in_flight: InFlight) {
-        let cluster = |twist: Defect| {
-            Some(if twist == Defect::Cluster { "another" } else { CLUSTER }.to_owned())
+        let cluster = |defect: Defect| {
+            Some(if defect == Defect::Cluster { "another" } else { CLUSTER }.to_owned())
         };
         match &in_flight {
             InFlight::Describe => {
@@ -243,14 +244,14 @@ impl Voters {
                     Request::DescribeQuorum(DescribeQuorumRequest { topics }),
                 );
             }
-            InFlight::Add((voter_id, voter_directory_id), twist) => {
+            InFlight::Add((voter_id, voter_directory_id), defect) => {
                 let endpoint = controller_endpoint(voter_id.0 as u32);
                 let name =
-                    if *twist == Defect::NoListener { "OTHER".to_owned() } else { endpoint.name };
+                    if *defect == Defect::NoListener { "OTHER".to_owned() } else { endpoint.name };
                 let listeners = vec![Listener { name, host: endpoint.host, port: endpoint.port }];
                 let ack_when_committed = self.rng.random_ratio(2, 3);
                 let request = AddRaftVoterRequest {
-                    cluster_id: cluster(*twist),
+                    cluster_id: cluster(*defect),
                     timeout_ms: 5_000,
                     voter_id: *voter_id,
                     voter_directory_id: *voter_directory_id,
@@ -259,9 +260,9 @@ impl Voters {
                 };
                 connection.send_request(now, 1, Request::AddRaftVoter(request));
             }
-            InFlight::Remove((voter_id, voter_directory_id), twist) => {
+            InFlight::Remove((voter_id, voter_directory_id), defect) => {
                 let request = RemoveRaftVoterRequest {
-                    cluster_id: cluster(*twist),
+                    cluster_id: cluster(*defect),
                     voter_id: *voter_id,
                     voter_directory_id: *voter_directory_id,
                 };
@@ -273,7 +274,7 @@ impl Voters {
 
     // Responses.
 
-    fn described(&mut self, response: &DescribeQuorumResponse) {
+    fn on_described(&mut self, response: &DescribeQuorumResponse) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|_| response.error_code.is_none()) else {
             return self
@@ -323,21 +324,21 @@ impl Voters {
                 show::list(possible.iter().map(show::voters))
             ));
         }
-        if self.is_alone() {
+        if self.is_only_operator() {
             self.possible = Some([voters.clone()].into());
         }
         self.seen = Some((voters, partition.leader_id));
     }
 
-    fn is_alone(&self) -> bool {
-        self.alone_from.is_some()
+    fn is_only_operator(&self) -> bool {
+        self.only_operator_from.is_some()
     }
 
     /// Checks that Kafka could return `code` in some state of the quorum.
-    fn check_response(&self, asked: &InFlight, code: ErrorCode) {
+    fn check_response(&self, request: &InFlight, code: ErrorCode) {
         // Another change is in progress or still unchecked, or the leader has changed.
-        let passing = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
-        let others: &[ErrorCode] = match asked {
+        let transient = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
+        let others: &[ErrorCode] = match request {
             InFlight::Describe => return,
             InFlight::Add(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::DUPLICATE_VOTER],
             InFlight::Add(_, Defect::Directory) => &[ErrorCode::DUPLICATE_VOTER],
@@ -351,8 +352,8 @@ impl Voters {
                 &[ErrorCode::INCONSISTENT_CLUSTER_ID]
             }
         };
-        if !passing.contains(&code) && !others.contains(&code) {
-            self.violation(format!("{asked} returned the unexpected error {code}"));
+        if !transient.contains(&code) && !others.contains(&code) {
+            self.violation(format!("{request} returned the unexpected error {code}"));
         }
     }
 
@@ -382,21 +383,21 @@ fn applied(voters: &BTreeSet<Voter>, in_flight: &InFlight) -> BTreeSet<Voter> {
 
 impl Task for Voters {
     fn next(&self) -> Option<Instant> {
-        let is_over = self.is_done || (!self.is_first && self.book.borrow().calm_from.is_some());
+        let is_over = self.is_done || (!self.is_first && self.shared.borrow().calm_from.is_some());
         (!is_over).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        if self.book.borrow().calm_from.is_some() {
-            let alone_from = *self.alone_from.get_or_insert_with(|| {
+        if self.shared.borrow().calm_from.is_some() {
+            let only_operator_from = *self.only_operator_from.get_or_insert_with(|| {
                 // Another operator may have changed the voters since they were described.
                 self.seen = None;
-                self.again = None;
+                self.retry = None;
                 now.at.after(QUIET)
             });
-            self.next = alone_from.max(now.at.after(STEP));
-            if now.at >= alone_from
-                && let Some(in_flight) = self.choose_alone()
+            self.next = only_operator_from.max(now.at.after(STEP));
+            if now.at >= only_operator_from
+                && let Some(in_flight) = self.choose_after_faults()
             {
                 self.send(now, connection, in_flight);
             }
@@ -405,14 +406,14 @@ impl Task for Voters {
         self.next = now
             .at
             .after(Duration::from_nanos(self.knobs.every).mul_f64(self.rng.random_range(0.2..1.8)));
-        let in_flight = self.again.take().unwrap_or_else(|| self.choose(now));
+        let in_flight = self.retry.take().unwrap_or_else(|| self.choose(now));
         self.send(now, connection, in_flight);
     }
 
     fn on_response(&mut self, now: Now, _: &mut Connection, response: &Response) {
         let Some(in_flight) = self.in_flight.take() else { return };
         let code = if let Response::DescribeQuorum(response) = response {
-            return self.described(response);
+            return self.on_described(response);
         } else if let Response::AddRaftVoter(response) = response {
             response.error_code
         } else if let Response::RemoveRaftVoter(response) = response {
@@ -422,7 +423,7 @@ impl Task for Voters {
         };
         self.check_response(&in_flight, code);
         self.update_possible(&in_flight, Some(code));
-        if self.is_alone() {
+        if self.is_only_operator() {
             return;
         }
         // Request the next change immediately. The last one may not be committed yet, if the
@@ -434,7 +435,7 @@ impl Task for Voters {
             self.seen = Some((applied(&voters, &in_flight), leader));
             self.next = now.at;
         } else if self.rng.random_ratio(1, 6) {
-            self.again = Some(in_flight);
+            self.retry = Some(in_flight);
             self.next = now.at;
         }
     }
@@ -463,11 +464,11 @@ mod tests {
             wipes_until: 0,
             restores: true,
         };
-        let book: Book = Rc::new(RefCell::new(Shared::default()));
+        let shared: Book = Rc::new(RefCell::new(Shared::default()));
         for id in 1..=3 {
-            book.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
+            shared.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
         }
-        Voters { controllers: vec![1, 2, 3], ..Voters::of_plan(&plan, knobs, 0, book) }
+        Voters { controllers: vec![1, 2, 3], ..Voters::of_plan(&plan, knobs, 0, shared) }
     }
 
     fn voter(id: i32, disk: u8) -> Voter {
@@ -482,12 +483,12 @@ mod tests {
             [InFlight::Remove(voter(2, 9), Defect::None), InFlight::Add(voter(2, 2), Defect::None)]
         {
             operator.seen = Some((voters.clone(), BrokerId(1)));
-            assert_eq!(operator.choose_alone(), Some(step.clone()));
+            assert_eq!(operator.choose_after_faults(), Some(step.clone()));
             voters = applied(&voters, &step);
         }
         operator.seen = Some((voters.clone(), BrokerId(1)));
         assert_eq!(
-            (operator.choose_alone(), &operator.book.borrow().voters),
+            (operator.choose_after_faults(), &operator.shared.borrow().voters),
             (None, &Some(voters))
         );
     }
@@ -506,15 +507,15 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_kafka_would_not_give_is_noticed() {
+    fn an_error_that_kafka_would_not_return_is_a_violation() {
         let operator = operator();
         operator
             .check_response(&InFlight::Add(voter(1, 1), Defect::None), ErrorCode::DUPLICATE_VOTER);
-        assert!(operator.book.borrow().violations.is_empty());
+        assert!(operator.shared.borrow().violations.is_empty());
         operator.check_response(
             &InFlight::Add((BrokerId(1), NO_DISK), Defect::Directory),
             ErrorCode::NONE,
         );
-        assert_eq!(operator.book.borrow().violations.len(), 1);
+        assert_eq!(operator.shared.borrow().violations.len(), 1);
     }
 }

@@ -99,7 +99,7 @@ impl Fencing {
     }
 
     /// Judges the responses of an event. `epoch_of` gives `Received::epoch` of an id as it is now.
-    pub(super) fn judge(
+    pub(super) fn check_responses(
         &mut self,
         transactions: &Transactions,
         epoch_of: impl Fn(&str) -> Option<LeaderEpoch>,

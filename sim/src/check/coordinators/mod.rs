@@ -126,7 +126,7 @@ impl Oracle {
             .coordinators
             .as_ref()
             .and_then(|it| it.abandoned.check(self.now_ms(), &it.replays).err());
-        self.found.extend(late.map(|what| format!("timeouts: {what}")));
+        self.violations.extend(late.map(|what| format!("timeouts: {what}")));
     }
 
     fn now_ms(&self) -> i64 {
@@ -142,7 +142,7 @@ impl Oracle {
         let Some(mut coordinators) = self.coordinators.take() else { return };
         let verdict = check(&mut coordinators, self);
         self.coordinators = Some(coordinators);
-        self.judge(node, verdict);
+        self.report(node, verdict);
     }
 
     /// The newest epoch of a partition, if a node leads in it and none in an earlier one.
@@ -150,8 +150,8 @@ impl Oracle {
         let oldest = self
             .nodes
             .values()
-            .filter(|seen| !seen.has_exited)
-            .filter_map(|seen| Some(seen.led.get(&id)?.epoch))
+            .filter(|node_state| !node_state.has_exited)
+            .filter_map(|node_state| Some(node_state.led.get(&id)?.epoch))
             .min()?;
         (self.image().partition(id)?.leader_epoch == oldest).then_some(oldest)
     }
@@ -162,8 +162,11 @@ impl Oracle {
         if self.may_lose(self.image(), id) {
             return None;
         }
-        let truth = self.truths.get(&id)?;
-        truth.is_known_to(self.nodes.get(&node)?.replicas.get(&id)?).ok().map(|()| truth.high)
+        let committed_log = self.committed_logs.get(&id)?;
+        committed_log
+            .check_present_on(self.nodes.get(&node)?.replicas.get(&id)?)
+            .ok()
+            .map(|()| committed_log.high)
     }
 }
 
@@ -339,7 +342,7 @@ impl Coordinators {
     }
 
     /// An event of a node is over, and the oracle has seen what it has committed.
-    pub(super) fn on_settled(&mut self, oracle: &Oracle, node: u32, view: View<'_>) -> Verdict {
+    pub(super) fn after_event(&mut self, oracle: &Oracle, node: u32, view: View<'_>) -> Verdict {
         let process = self.process(node);
         // Without replicas, one event can commit a decision, its markers and its completion.
         let mut committed = std::mem::take(&mut process.committed);
@@ -357,7 +360,7 @@ impl Coordinators {
         let changed = std::mem::take(&mut process.changed);
         let completed = std::mem::take(&mut process.completed);
         if !self.has_lost_transactions {
-            process.fencing.judge(&self.transactions, |id| {
+            process.fencing.check_responses(&self.transactions, |id| {
                 oracle.undisputed_epoch(self.transactions.home(id)?)
             })?;
             for (_, _, id) in completed.iter().filter(|(home, at, _)| {
@@ -402,7 +405,7 @@ impl Coordinators {
         };
         process.compared.insert(id, position);
         let mut replay = std::borrow::Cow::Borrowed(&*self.replays.entry(id).or_default());
-        for batch in replica.content.range(high..).filter_map(|(_, held)| held.batch.as_ref()) {
+        for batch in replica.content.range(high..).filter_map(|(_, entry)| entry.batch.as_ref()) {
             replay.to_mut().apply(batch);
         }
         replay.compare(&partition.topic, state)

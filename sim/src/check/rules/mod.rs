@@ -97,7 +97,7 @@ pub(super) struct Rules {
     refusals: SortedMap<u32, refusals::Refusals>,
     buckets: SortedMap<u32, wrong_bucket::WrongBucket>,
     next_tick: u64,
-    pub(super) found: Vec<String>,
+    pub(super) violations: Vec<String>,
 }
 
 impl Rules {
@@ -110,14 +110,14 @@ impl Rules {
             refusals: SortedMap::new(),
             buckets: SortedMap::new(),
             next_tick: 0,
-            found: Vec::new(),
+            violations: Vec::new(),
         }
     }
 
     fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
         for (name, rule) in &mut self.rules {
             if let Err(what) = call(rule.as_mut(), Facts::new(&self.run, image)) {
-                self.found.push(format!("{name}: {what}"));
+                self.violations.push(format!("{name}: {what}"));
             }
         }
     }
@@ -146,7 +146,7 @@ impl Rules {
 
     pub(super) fn on_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
         self.decisions.entry(node).or_default().on_effect(view, effect);
-        self.found.extend(self.buckets.entry(node).or_default().on_effect(effect).err());
+        self.violations.extend(self.buckets.entry(node).or_default().on_effect(effect).err());
     }
 
     /// A new process has started. What reached the node while it was down is void.
@@ -204,7 +204,7 @@ impl Rules {
                 response,
             );
             if let Err(what) = verdict {
-                self.found.push(format!("refusals: {what}"));
+                self.violations.push(format!("refusals: {what}"));
             }
         }
     }
@@ -223,7 +223,7 @@ impl Rules {
     }
 
     pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
-        self.found
+        self.violations
             .extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
         self.refusals.entry(node).or_default().on_view(self.run.now, view);
         self.buckets.entry(node).or_default().on_view(view);

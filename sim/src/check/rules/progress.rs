@@ -39,7 +39,7 @@ struct Canary {
     /// Operations that were checked for steadiness during the outage.
     steady: u32,
     /// The outage has left too few replicas for its last operation.
-    is_hopeless: bool,
+    is_impossible: bool,
 }
 
 /// A partition's last change, and when all its live replicas had applied it.
@@ -70,7 +70,7 @@ impl Rule for Progress {
         let is_done = |name| {
             self.canaries
                 .get(name)
-                .is_some_and(|canary| canary.steady >= SUCCESSES || canary.is_hopeless)
+                .is_some_and(|canary| canary.steady >= SUCCESSES || canary.is_impossible)
         };
         facts.operations.lock().keys().any(|name| !is_done(name))
     }
@@ -99,7 +99,7 @@ impl Progress {
             clean_since.is_some_and(|since| self.is_undisturbed(facts, operation, since));
         let canary = self.canaries.get_mut(name).expect("it was just inserted");
         let took = Duration::from_nanos(ended - operation.started);
-        canary.is_hopeless = !is_possible(facts, operation);
+        canary.is_impossible = !is_possible(facts, operation);
         if is_steady {
             if let Some(why) = &operation.failure {
                 return Err(format!("failed without a cause: {why}"));

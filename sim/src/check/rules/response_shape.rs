@@ -1,4 +1,4 @@
-//! Rules of the protocol that one response must keep, whatever state the cluster is in.
+//! Rules of the protocol that each response must follow, whatever state the cluster is in.
 
 use super::facts::Facts;
 use super::{Exchange, Rule};
@@ -41,14 +41,14 @@ fn names_same_partitions(request: &Request, response: &Response) -> bool {
         }
         (Request::ListOffsets(request), Response::ListOffsets(response)) => {
             // A partition that is named twice may get one error.
-            let asked = request.topics.iter().flat_map(|topic| {
+            let requested = request.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|it| (&topic.name, it.partition_index))
             });
-            let answered = response.topics.iter().flat_map(|topic| {
+            let returned = response.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|it| (&topic.name, it.partition_index))
             });
-            answered.clone().count() <= asked.clone().count()
-                && BTreeSet::from_iter(asked) == BTreeSet::from_iter(answered)
+            returned.clone().count() <= requested.clone().count()
+                && BTreeSet::from_iter(requested) == BTreeSet::from_iter(returned)
         }
         (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
             partitions!(request.topics, partitions.partition_index)

@@ -22,7 +22,7 @@ pub(super) struct Findings(Arc<Mutex<Vec<String>>>);
 
 impl Findings {
     pub(super) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().expect("nothing panics holding it"))
+        std::mem::take(&mut self.0.lock().expect("the mutex is not poisoned"))
     }
 }
 
@@ -165,7 +165,7 @@ impl Directory {
             findings
                 .0
                 .lock()
-                .expect("nothing panics holding it")
+                .expect("the mutex is not poisoned")
                 .push(format!("store: node {}: {what}", self.node));
         }
     }

@@ -61,8 +61,8 @@ impl Oracle {
         outcome: &Outcome,
     ) {
         self.stores.on_completed(node, ticket, outcome);
-        self.see_creation(node, ticket, outcome.is_ok(), disks);
-        self.see_copy(node, ticket, outcome.is_ok(), disks);
+        self.check_creation(node, ticket, outcome.is_ok(), disks);
+        self.check_completed_copy(node, ticket, outcome.is_ok(), disks);
     }
 }
 

@@ -2,7 +2,7 @@
 //! response that it stands for.
 
 use super::log::{Log, Logs, is_compacted};
-use super::{Answerer, Moment};
+use super::{Moment, Responder};
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -51,31 +51,35 @@ impl Cached {
 }
 
 impl Sessions {
-    pub(super) fn fetched(
+    pub(super) fn check_fetch(
         &mut self,
         logs: &Logs,
-        asked: Moment,
+        sent_at: Moment,
         request: &FetchRequest,
         response: &FetchResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
         if !response.error_code.is_none() {
             return Ok(());
         }
-        let mut session = match self.0.remove(&(by.node(), request.session_id)) {
+        let mut session = match self.0.remove(&(responder.node(), request.session_id)) {
             _ if request.session_epoch <= 0 => Session::default(),
             Some(known) if known.epoch + 1 == request.session_epoch => known,
             // After a restart, another client's session can have the same id.
-            Some(_) | None => return check_without_session(logs, asked, request, response, by),
+            Some(_) | None => {
+                return check_without_session(logs, sent_at, request, response, responder);
+            }
         };
-        session.update(request, response, by)?;
+        session.update(request, response, responder)?;
         let (mut bytes, mut count) = (0, 0);
         for ((name, index), cached) in &mut session.partitions {
             let records = cached.take_records();
             let (batches, rest) = Batch::readable(&records);
             bytes = bytes + records.len();
             count = count + batches.len();
-            let Some(id) = by.partition(&cached.topic.0, cached.topic.1, *index) else { continue };
+            let Some(id) = responder.partition(&cached.topic.0, cached.topic.1, *index) else {
+                continue;
+            };
             let Some(result) = &cached.result else {
                 return Err(format!("{name}-{index}: a fetch response omits a new partition"));
             };
@@ -88,10 +92,11 @@ impl Sessions {
                 rest,
                 is_read_committed: request.isolation_level == 1,
             };
-            read.check(logs, asked, by).map_err(|what| format!("{name}-{index}: {what}"))?;
+            read.check(logs, sent_at, responder)
+                .map_err(|what| format!("{name}-{index}: {what}"))?;
             let is_skipped = records.is_empty()
                 && read.has_readable_records()
-                && cached.wanted.fetch_offset >= by.uploaded(id);
+                && cached.wanted.fetch_offset >= responder.uploaded(id);
             cached.skipped = if is_skipped {
                 cached.skipped + usize::from(response.throttle_time_ms == 0)
             } else {
@@ -114,7 +119,7 @@ impl Sessions {
             ));
         }
         if response.session_id != 0 {
-            self.0.insert((by.node(), response.session_id), session);
+            self.0.insert((responder.node(), response.session_id), session);
         }
         Ok(())
     }
@@ -124,10 +129,10 @@ impl Sessions {
 /// may be read from any offset.
 fn check_without_session(
     logs: &Logs,
-    asked: Moment,
+    sent_at: Moment,
     request: &FetchRequest,
     response: &FetchResponse,
-    by: &impl Answerer,
+    responder: &impl Responder,
 ) -> Verdict {
     for (topic, result) in response
         .responses
@@ -137,10 +142,11 @@ fn check_without_session(
         if !result.error_code.is_none() {
             continue;
         }
-        let Some(id) = by.partition(&topic.topic, topic.topic_id, result.partition_index) else {
+        let Some(id) = responder.partition(&topic.topic, topic.topic_id, result.partition_index)
+        else {
             continue;
         };
-        let name = by.name(&topic.topic, topic.topic_id);
+        let name = responder.name(&topic.topic, topic.topic_id);
         let (batches, rest) =
             Batch::readable(&result.records.as_ref().and_then(Records::bytes).unwrap_or_default());
         let fetch_offset =
@@ -150,7 +156,7 @@ fn check_without_session(
         let mut named = request
             .topics
             .iter()
-            .filter(|it| by.name(&it.topic, it.topic_id) == name)
+            .filter(|it| responder.name(&it.topic, it.topic_id) == name)
             .flat_map(|it| &it.partitions);
         let wanted = named.rfind(|it| it.partition == id.index).unwrap_or(&assumed);
         let read = Read {
@@ -162,7 +168,8 @@ fn check_without_session(
             rest,
             is_read_committed: request.isolation_level == 1,
         };
-        read.check(logs, asked, by).map_err(|what| format!("{name}-{}: {what}", id.index))?;
+        read.check(logs, sent_at, responder)
+            .map_err(|what| format!("{name}-{}: {what}", id.index))?;
     }
     Ok(())
 }
@@ -172,9 +179,9 @@ impl Session {
         &mut self,
         request: &FetchRequest,
         response: &FetchResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
-        let key = |name: &str, id, index| (by.name(name, id).to_owned(), index);
+        let key = |name: &str, id, index| (responder.name(name, id).to_owned(), index);
         for topic in &request.forgotten_topics_data {
             for index in &topic.partitions {
                 self.partitions.remove(&key(&topic.topic, topic.topic_id, *index));
@@ -202,7 +209,7 @@ impl Session {
             let key = key(&topic.topic, topic.topic_id, result.partition_index);
             if let Some(cached) = self.partitions.get_mut(&key) {
                 cached.result = Some(result.clone());
-            } else if by.partition(&topic.topic, topic.topic_id, key.1).is_some() {
+            } else if responder.partition(&topic.topic, topic.topic_id, key.1).is_some() {
                 return Err(format!(
                     "{}-{}: a fetch returned a partition that is neither in its request nor in \
                      its session",
@@ -243,15 +250,15 @@ impl Read<'_> {
         is_served && self.wanted.fetch_offset < self.end() && !is_compacted(self.name)
     }
 
-    fn check(&self, logs: &Logs, asked: Moment, by: &impl Answerer) -> Verdict {
+    fn check(&self, logs: &Logs, sent_at: Moment, responder: &impl Responder) -> Verdict {
         let log = logs.of(self.id);
-        let starts = logs.starts(by.node(), self.id, asked);
+        let starts = logs.starts(responder.node(), self.id, sent_at);
         let from = self.wanted.fetch_offset;
         // KIP-207: a new leader's watermark may be behind until it has committed something itself.
         let known = log
-            .as_of(asked)
+            .as_of(sent_at)
             .last()
-            .filter(|last| Some(last.leader_epoch) == by.leads(self.id))
+            .filter(|last| Some(last.leader_epoch) == responder.leads(self.id))
             .map(BatchHeader::next_offset);
         let is_in_range =
             *starts.end() <= from && Some(from) <= known && self.wanted.last_fetched_epoch.0 < 0;
@@ -264,7 +271,7 @@ impl Read<'_> {
             }
             _ => return Ok(()),
         }
-        log.ends(known.unwrap_or_default(), self.result.high_watermark)?;
+        log.check_end_offset(known.unwrap_or_default(), self.result.high_watermark)?;
         let start = self.result.log_start_offset;
         // Version 4 has no log start offset.
         if (start != Offset::UNKNOWN && !starts.contains(&start))
@@ -283,7 +290,7 @@ impl Read<'_> {
                 self.wanted.partition_max_bytes
             ));
         }
-        log.reads(from..self.end(), &self.batches, is_compacted(self.name))?;
+        log.check_batches(from..self.end(), &self.batches, is_compacted(self.name))?;
         if self.rest != BadBatch::Short {
             return Err(format!("a corrupt batch was sent [{}]", self.rest));
         }

@@ -1,7 +1,7 @@
 //! The model of a group: an offset for each partition and an assignment for each member, according
 //! to the committed records of `__consumer_offsets`.
 
-use super::{Answerer, Moment, records_of};
+use super::{Moment, Responder, records_of};
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -153,7 +153,7 @@ impl Groups {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "of all records, those that members are told of"
+        reason = "the other records appear in no checked response"
     )]
     fn apply(
         &mut self,
@@ -180,16 +180,16 @@ impl Groups {
                 );
             }
             Record::GroupMetadata(key, value) => {
-                let shares = value.map(|value| {
+                let assignments = value.map(|value| {
                     (
                         value.generation,
                         value.members.into_iter().map(|it| (it.member_id, it.assignment)).collect(),
                     )
                 });
-                self.at(home, key.group).generation.set(now, (), shares);
+                self.at(home, key.group).generation.set(now, (), assignments);
             }
             Record::ConsumerGroupCurrentMemberAssignment(key, value) => {
-                let share = value.map(|value| {
+                let assigned = value.map(|value| {
                     (
                         value.member_epoch,
                         parts(
@@ -200,7 +200,7 @@ impl Groups {
                         ),
                     )
                 });
-                self.at(home, key.group_id).members.set(now, key.member_id, share);
+                self.at(home, key.group_id).members.set(now, key.member_id, assigned);
             }
             _ => {}
         }
@@ -212,21 +212,21 @@ impl Groups {
     }
 
     /// A group, and the earliest moment whose state a response may reflect.
-    fn of(&self, name: &str, asked: Moment, by: &impl Answerer) -> (&Group, Moment) {
+    fn of(&self, name: &str, sent_at: Moment, responder: &impl Responder) -> (&Group, Moment) {
         static NONE: Group = Group::new(None);
         let group = self.groups.get(name).unwrap_or(&NONE);
-        (group, group.home.and_then(|home| by.leads(home)).map_or(0, |_| asked))
+        (group, group.home.and_then(|home| responder.leads(home)).map_or(0, |_| sent_at))
     }
 
     /// An acknowledged commit must have taken effect after its request was sent.
-    pub(super) fn committed(
+    pub(super) fn check_offset_commit(
         &self,
-        asked: Moment,
+        sent_at: Moment,
         request: &OffsetCommitRequest,
         response: &OffsetCommitResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
-        let (group, _) = self.of(&request.group_id, asked, by);
+        let (group, _) = self.of(&request.group_id, sent_at, responder);
         for topic in &request.topics {
             // Denied topics come last in a response.
             let same = response.topics.iter().filter(|it| {
@@ -240,9 +240,10 @@ impl Groups {
             for sent in topic.partitions.iter().filter(|sent| {
                 accepted.clone().any(|it| it.partition_index == sent.partition_index)
             }) {
-                let key = (by.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index);
+                let key =
+                    (responder.name(&topic.name, topic.topic_id).to_owned(), sent.partition_index);
                 let offset = sent.committed_offset;
-                if !group.offsets.since(asked, &key).skip(1).any(|set| set == Some(&offset)) {
+                if !group.offsets.since(sent_at, &key).skip(1).any(|set| set == Some(&offset)) {
                     return Err(format!(
                         "group {}: the commit of offset {offset} for {}-{} was acknowledged but \
                          not stored",
@@ -255,50 +256,59 @@ impl Groups {
     }
 
     /// A returned offset must have been the group's committed offset.
-    pub(super) fn told(
+    pub(super) fn check_offset_fetch(
         &self,
-        asked: Moment,
+        sent_at: Moment,
         request: &OffsetFetchRequest,
         response: &OffsetFetchResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
-        let was = |name: &str, topic: &str, index: PartitionIndex, told: Offset| {
+        let check_offset = |name: &str, topic: &str, index: PartitionIndex, returned: Offset| {
             let known = self.pending.iter().filter(|pending| {
-                request.require_stable && pending.since < asked && by.leads(pending.home).is_some()
+                request.require_stable
+                    && pending.since < sent_at
+                    && responder.leads(pending.home).is_some()
             });
             for pending in known.filter(|pending| pending.is_offset_of(name, topic, index)) {
                 pending.is_ignored.store(true, Ordering::Relaxed);
             }
-            let (group, oldest) = self.of(name, asked, by);
-            let was = group
+            let (group, oldest) = self.of(name, sent_at, responder);
+            let was_committed = group
                 .offsets
                 .since(oldest, &(topic.to_owned(), index))
                 .rev()
-                .any(|held| *held.unwrap_or(&Offset::UNKNOWN) == told);
-            if was {
+                .any(|held| *held.unwrap_or(&Offset::UNKNOWN) == returned);
+            if was_committed {
                 Ok(())
             } else {
                 Err(format!(
-                    "group {name}: OffsetFetch returned {told} for {topic}-{index}, which was not \
+                    "group {name}: OffsetFetch returned {returned} for {topic}-{index}, which was not \
                      its committed offset"
                 ))
             }
         };
         for topic in response.topics.iter().filter(|_| response.error_code.is_none()) {
-            let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
-            told.try_for_each(|told| {
-                was(&request.group_id, &topic.name, told.partition_index, told.committed_offset)
+            let mut returned =
+                topic.partitions.iter().filter(|returned| returned.error_code.is_none());
+            returned.try_for_each(|returned| {
+                check_offset(
+                    &request.group_id,
+                    &topic.name,
+                    returned.partition_index,
+                    returned.committed_offset,
+                )
             })?;
         }
         for group in response.groups.iter().filter(|group| group.error_code.is_none()) {
             for topic in &group.topics {
-                let mut told = topic.partitions.iter().filter(|told| told.error_code.is_none());
-                told.try_for_each(|told| {
-                    was(
+                let mut returned =
+                    topic.partitions.iter().filter(|returned| returned.error_code.is_none());
+                returned.try_for_each(|returned| {
+                    check_offset(
                         &group.group_id,
-                        by.name(&topic.name, topic.topic_id),
-                        told.partition_index,
-                        told.committed_offset,
+                        responder.name(&topic.name, topic.topic_id),
+                        returned.partition_index,
+                        returned.committed_offset,
                     )
                 })?;
             }
@@ -308,22 +318,22 @@ impl Groups {
 
     /// A classic member must get its assignment for its generation. In a KIP-848 group, the
     /// generation is its member epoch.
-    pub(super) fn synced(
+    pub(super) fn check_sync_group(
         &self,
-        asked: Moment,
+        sent_at: Moment,
         request: &SyncGroupRequest,
         response: &SyncGroupResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
         let SyncGroupRequest { group_id, member_id, generation_id, .. } = request;
-        let (group, oldest) = self.of(group_id, asked, by);
+        let (group, oldest) = self.of(group_id, sent_at, responder);
         let mut generations = group
             .generation
             .since(oldest, &())
             .flatten()
             .filter(|(generation, _)| generation == generation_id);
-        let is_classic =
-            generations.any(|(_, shares)| shares.get(member_id) == Some(&response.assignment));
+        let is_classic = generations
+            .any(|(_, assignments)| assignments.get(member_id) == Some(&response.assignment));
         if !response.error_code.is_none()
             || is_classic
             || group
@@ -341,32 +351,33 @@ impl Groups {
     }
 
     /// A KIP-848 member must get its epoch, and its assignment in that epoch.
-    pub(super) fn beaten(
+    pub(super) fn check_heartbeat(
         &self,
-        asked: Moment,
+        sent_at: Moment,
         request: &ConsumerGroupHeartbeatRequest,
         response: &ConsumerGroupHeartbeatResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
-        let (group, oldest) = self.of(&request.group_id, asked, by);
+        let (group, oldest) = self.of(&request.group_id, sent_at, responder);
         let member = response.member_id.as_ref().unwrap_or(&request.member_id);
-        let told = response.assignment.as_ref().map(|told| {
-            parts(told.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions)))
+        let returned = response.assignment.as_ref().map(|returned| {
+            parts(returned.topic_partitions.iter().map(|it| (it.topic_id, &it.partitions)))
         });
         // The ACLs of a generated sequence can hide topics from a member. The specification checks
         // which.
         let may_hide = request.group_id.starts_with("klamm-spec-");
-        let is_shown = |told: &Parts, held: &Parts| {
-            told == held || (may_hide && told.iter().all(|it| held.contains(it)))
+        let is_visible = |returned: &Parts, held: &Parts| {
+            returned == held || (may_hide && returned.iter().all(|it| held.contains(it)))
         };
-        let is_it = |share: Option<&(i32, Parts)>| match share {
+        let is_match = |assigned: Option<&(i32, Parts)>| match assigned {
             Some((epoch, held)) => {
                 *epoch == response.member_epoch
-                    && told.as_ref().is_none_or(|told| is_shown(told, held))
+                    && returned.as_ref().is_none_or(|returned| is_visible(returned, held))
             }
             None => response.member_epoch < 0,
         };
-        if !response.error_code.is_none() || group.members.since(oldest, member).rev().any(is_it) {
+        if !response.error_code.is_none() || group.members.since(oldest, member).rev().any(is_match)
+        {
             return Ok(());
         }
         Err(format!(

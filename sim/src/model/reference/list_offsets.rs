@@ -1,7 +1,7 @@
 //! ListOffsets: the ends of a log, and lookups by time.
 
 use super::log::{Log, Logs, is_compacted};
-use super::{Answerer, Moment, records_of};
+use super::{Moment, Responder, records_of};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -14,12 +14,12 @@ const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 
-pub(super) fn listed(
+pub(super) fn check_list_offsets(
     logs: &Logs,
-    asked: Moment,
+    sent_at: Moment,
     request: &ListOffsetsRequest,
     response: &ListOffsetsResponse,
-    by: &impl Answerer,
+    responder: &impl Responder,
 ) -> Verdict {
     if request.replica_id.0 != -1 {
         return Ok(());
@@ -34,13 +34,14 @@ pub(super) fn listed(
         for (wanted, result) in
             topic.partitions.iter().filter_map(|it| Some((it, result_for(it.partition_index)?)))
         {
-            let Some(id) = by.partition(&topic.name, Default::default(), wanted.partition_index)
+            let Some(id) =
+                responder.partition(&topic.name, Default::default(), wanted.partition_index)
             else {
                 continue;
             };
-            let (log, starts) = (logs.of(id), logs.starts(by.node(), id, asked));
-            let known = if request.isolation_level == 0 && by.leads(id).is_some() {
-                log.as_of(asked).end()
+            let (log, starts) = (logs.of(id), logs.starts(responder.node(), id, sent_at));
+            let known = if request.isolation_level == 0 && responder.leads(id).is_some() {
+                log.as_of(sent_at).end()
             } else {
                 Offset::UNKNOWN
             };
@@ -66,7 +67,8 @@ impl Lookup<'_> {
     fn check(&self, time: Timestamp, result: &ListOffsetsPartitionResponse) -> Verdict {
         let found = result.offset;
         let kept = *self.starts.end();
-        self.log.ends(if time.0 == LATEST { self.known } else { Offset::UNKNOWN }, found)?;
+        self.log
+            .check_end_offset(if time.0 == LATEST { self.known } else { Offset::UNKNOWN }, found)?;
         let better = match (time.0, found == Offset::UNKNOWN) {
             (EARLIEST, _) => (!self.starts.contains(&found)).then_some(kept),
             (0.., true) => self.first_at(time, kept..self.known),

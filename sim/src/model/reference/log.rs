@@ -1,7 +1,7 @@
 //! The model of a partition: an append-only list. What retention and compaction may remove is
 //! checked elsewhere (`workload/gone.rs`, `check/compacted.rs`).
 
-use super::{Answerer, Moment, records_of};
+use super::{Moment, Responder, records_of};
 use crate::model::by_offset::count_before;
 use crate::plan::transactions::KEYED;
 use crate::workload::compacted;
@@ -67,16 +67,16 @@ impl<'a> Log<'a> {
     }
 
     /// Checks that `told` is a valid end offset from a node that knew the log to reach `least`.
-    pub(super) fn ends(self, least: Offset, told: Offset) -> Verdict {
-        if (least..=self.end()).contains(&told) {
+    pub(super) fn check_end_offset(self, least: Offset, returned: Offset) -> Verdict {
+        if (least..=self.end()).contains(&returned) {
             return Ok(());
         }
-        Err(format!("the returned end offset {told} is not between {least} and {}", self.end()))
+        Err(format!("the returned end offset {returned} is not between {least} and {}", self.end()))
     }
 
     /// Checks that these are the first batches of the range or, if it is compacted, parts of some.
     /// Returns the offset after the last one.
-    pub(super) fn reads(
+    pub(super) fn check_batches(
         self,
         Range { start: mut from, end }: Range<Offset>,
         batches: &[Batch],
@@ -89,10 +89,10 @@ impl<'a> Log<'a> {
                     "a fetch from offset {from} returned the batch {base}..{next}"
                 ));
             }
-            let is_it = |whole: &Batch| {
+            let is_match = |whole: &Batch| {
                 whole.header() == batch.header() || (is_compacted && is_part(batch, whole))
             };
-            if next > end || !self.at(base).is_some_and(is_it) {
+            if next > end || !self.at(base).is_some_and(is_match) {
                 return Err(format!(
                     "a fetch returned the batch {base}..{next}, which is not in the committed log \
                      below {end}"
@@ -147,37 +147,37 @@ impl Logs {
     }
 
     /// Records acknowledged with acks=all must be at the reported offsets.
-    pub(super) fn produced(
+    pub(super) fn check_produce(
         &self,
         request: &ProduceRequest,
         response: &ProduceResponse,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
         if request.acks != -1 {
             return Ok(());
         }
-        for (topic, answers) in request.topic_data.iter().zip(&response.responses) {
-            for (sent, answer) in topic.partition_data.iter().zip(&answers.partition_responses) {
-                if !answer.error_code.is_none() {
+        for (topic, results) in request.topic_data.iter().zip(&response.responses) {
+            for (sent, result) in topic.partition_data.iter().zip(&results.partition_responses) {
+                if !result.error_code.is_none() {
                     continue;
                 }
-                let Some(id) = by.partition(&topic.name, topic.topic_id, sent.index) else {
+                let Some(id) = responder.partition(&topic.name, topic.topic_id, sent.index) else {
                     continue;
                 };
-                let there = self
+                let stored = self
                     .of(id)
-                    .at(answer.base_offset)
-                    .filter(|there| there.header().base_offset == answer.base_offset);
+                    .at(result.base_offset)
+                    .filter(|stored| stored.header().base_offset == result.base_offset);
                 if !batches_of(sent.records.as_ref())?
                     .first()
-                    .zip(there)
-                    .is_some_and(|(sent, there)| carries(there, sent))
+                    .zip(stored)
+                    .is_some_and(|(sent, stored)| has_same_records(stored, sent))
                 {
-                    let name = by.name(&topic.name, topic.topic_id);
+                    let name = responder.name(&topic.name, topic.topic_id);
                     return Err(format!(
                         "{name}-{}: the batch acknowledged at offset {} is not committed at that \
                          offset",
-                        id.index, answer.base_offset
+                        id.index, result.base_offset
                     ));
                 }
             }
@@ -192,9 +192,9 @@ fn batches_of(records: Option<&Records>) -> Result<Vec<Batch>, String> {
 }
 
 /// A broker may recompress a batch and change its timestamps.
-fn carries(there: &Batch, sent: &Batch) -> bool {
+fn has_same_records(stored: &Batch, sent: &Batch) -> bool {
     let payloads = |batch| records_of(batch).into_iter().map(|record| record.payload);
-    there.header().crc == sent.header().crc || payloads(there).eq(payloads(sent))
+    stored.header().crc == sent.header().crc || payloads(stored).eq(payloads(sent))
 }
 
 fn is_part(part: &Batch, whole: &Batch) -> bool {

@@ -31,7 +31,7 @@ const RECORDS_BYTES_MAX: usize = 64 << 20;
 pub(crate) type Moment = u64;
 
 /// What the model needs to know about the responding node.
-pub(crate) trait Answerer {
+pub(crate) trait Responder {
     fn node(&self) -> u32;
     /// The partition of a topic that is identified by name or by id. `None` if it has no
     /// guarantees.
@@ -50,7 +50,7 @@ pub(crate) trait Answerer {
 /// A client's outstanding request.
 #[derive(Debug)]
 pub(crate) struct Question {
-    pub(crate) asked: Moment,
+    pub(crate) sent_at: Moment,
     request: Request,
 }
 
@@ -100,7 +100,7 @@ impl Reference {
     }
 
     /// Registers a client's request. `None` if the model does not check it.
-    pub(crate) fn ask(&mut self, request: &Request) -> Option<Question> {
+    pub(crate) fn on_request(&mut self, request: &Request) -> Option<Question> {
         use ApiKey as A;
         self.now += 1;
         let known = [
@@ -114,42 +114,42 @@ impl Reference {
         ];
         known
             .contains(&request.api())
-            .then(|| Question { asked: self.now, request: request.clone() })
+            .then(|| Question { sent_at: self.now, request: request.clone() })
     }
 
     /// Checks that the model could have given this response.
-    pub(crate) fn judge(
+    pub(crate) fn check_response(
         &mut self,
-        Question { asked, request }: &Question,
+        Question { sent_at, request }: &Question,
         response: &Response,
-        by: &impl Answerer,
+        responder: &impl Responder,
     ) -> Verdict {
         let logs = &self.logs;
         let groups = &self.groups;
-        let asked = *asked;
+        let sent_at = *sent_at;
         match (request, response) {
             (Request::Produce(request), Response::Produce(response)) => {
-                logs.produced(request, response, by)
+                logs.check_produce(request, response, responder)
             }
             (Request::Fetch(request), Response::Fetch(response)) => {
-                self.sessions.fetched(logs, asked, request, response, by)
+                self.sessions.check_fetch(logs, sent_at, request, response, responder)
             }
             (Request::ListOffsets(request), Response::ListOffsets(response)) => {
-                list_offsets::listed(logs, asked, request, response, by)
+                list_offsets::check_list_offsets(logs, sent_at, request, response, responder)
             }
             (Request::OffsetCommit(request), Response::OffsetCommit(response)) => {
-                groups.committed(asked, request, response, by)
+                groups.check_offset_commit(sent_at, request, response, responder)
             }
             (Request::OffsetFetch(request), Response::OffsetFetch(response)) => {
-                groups.told(asked, request, response, by)
+                groups.check_offset_fetch(sent_at, request, response, responder)
             }
             (Request::SyncGroup(request), Response::SyncGroup(response)) => {
-                groups.synced(asked, request, response, by)
+                groups.check_sync_group(sent_at, request, response, responder)
             }
             (
                 Request::ConsumerGroupHeartbeat(request),
                 Response::ConsumerGroupHeartbeat(response),
-            ) => groups.beaten(asked, request, response, by),
+            ) => groups.check_heartbeat(sent_at, request, response, responder),
             _ => Err(format!("a {} request got a response of another API", request.api().name())),
         }
     }
@@ -158,5 +158,5 @@ impl Reference {
 /// The records of a batch that a broker has accepted.
 pub(crate) fn records_of(batch: &Batch) -> Vec<Record> {
     let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
-    records.expect("what brokers give to their stores can be read")
+    records.expect("a batch that a broker has accepted is valid")
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::{
-    consumer_group_heartbeat as beat, fetch, list_offsets as list, offset_commit as commit,
+    consumer_group_heartbeat as heartbeat, fetch, list_offsets as list, offset_commit as commit,
     offset_fetch, produce, sync_group,
 };
 use klamm_protocol::wire::batch::Compression;
@@ -18,7 +18,7 @@ const DEPOSED: Node = Node(None);
 
 struct Node(Option<LeaderEpoch>);
 
-impl Answerer for Node {
+impl Responder for Node {
     fn node(&self) -> u32 {
         1
     }
@@ -59,12 +59,12 @@ fn abc() -> Reference {
 impl Reference {
     fn allows(
         &mut self,
-        by: &Node,
+        responder: &Node,
         request: impl Into<Request>,
         response: impl Into<Response>,
     ) -> bool {
-        let question = self.ask(&request.into()).unwrap();
-        self.judge(&question, &response.into(), by).is_ok()
+        let pending = self.on_request(&request.into()).unwrap();
+        self.check_response(&pending, &response.into(), responder).is_ok()
     }
 
     fn write(&mut self, at: i64, record: &CoordinatorRecord) {
@@ -82,7 +82,7 @@ fn a_log_grows_at_its_end() {
 }
 
 #[test]
-fn what_is_acknowledged_stands_there() {
+fn an_acknowledged_batch_is_committed_at_its_offset() {
     let acknowledged = |at| {
         let partition_data = vec![produce::PartitionProduceData {
             records: sent(&[(0, "b")]),
@@ -102,8 +102,8 @@ fn what_is_acknowledged_stands_there() {
 }
 
 #[test]
-fn a_read_is_a_slice_and_the_leaders_is_fresh() {
-    let read = |by, high, batches: &[_]| {
+fn a_fetch_returns_a_slice_of_the_log_and_a_leader_is_not_stale() {
+    let read = |responder, high, batches: &[_]| {
         let topics = vec![fetch::FetchTopic {
             partitions: vec![fetch::FetchPartition {
                 partition_max_bytes: 1000,
@@ -118,7 +118,7 @@ fn a_read_is_a_slice_and_the_leaders_is_fresh() {
         }];
         let responses = vec![fetch::FetchableTopicResponse { partitions, ..Default::default() }];
         abc().allows(
-            by,
+            responder,
             fetch::FetchRequest { topics, ..Default::default() },
             fetch::FetchResponse { responses, ..Default::default() },
         )
@@ -131,8 +131,8 @@ fn a_read_is_a_slice_and_the_leaders_is_fresh() {
 }
 
 #[test]
-fn only_who_is_deposed_may_tell_an_old_end() {
-    let told = |by, end| {
+fn only_a_deposed_leader_may_return_a_stale_end_offset() {
+    let returned = |responder, end| {
         let partitions =
             vec![list::ListOffsetsPartition { timestamp: Timestamp(-1), ..Default::default() }];
         let topics = vec![list::ListOffsetsTopic { partitions, ..Default::default() }];
@@ -141,16 +141,16 @@ fn only_who_is_deposed_may_tell_an_old_end() {
         let partitions =
             vec![list::ListOffsetsPartitionResponse { offset: Offset(end), ..Default::default() }];
         let topics = vec![list::ListOffsetsTopicResponse { partitions, ..Default::default() }];
-        abc().allows(by, request, list::ListOffsetsResponse { topics, ..Default::default() })
+        abc().allows(responder, request, list::ListOffsetsResponse { topics, ..Default::default() })
     };
     assert_eq!(
-        [2, 3, 4].map(|end| [told(&LEADER, end), told(&DEPOSED, end)]),
+        [2, 3, 4].map(|end| [returned(&LEADER, end), returned(&DEPOSED, end)]),
         [[false, true], [true, true], [false, false]]
     );
 }
 
 #[test]
-fn a_commit_takes_place_before_its_answer_and_is_told_from_then_on() {
+fn an_offset_commit_takes_effect_before_its_response() {
     let mut model = Reference::default();
     let partitions = vec![commit::OffsetCommitRequestPartition {
         committed_offset: Offset(7),
@@ -163,13 +163,13 @@ fn a_commit_takes_place_before_its_answer_and_is_told_from_then_on() {
         ..Default::default()
     }];
     let response = Response::from(commit::OffsetCommitResponse { topics, ..Default::default() });
-    let question = model.ask(&request).unwrap();
-    model.judge(&question, &response, &LEADER).unwrap_err();
+    let pending = model.on_request(&request).unwrap();
+    model.check_response(&pending, &response, &LEADER).unwrap_err();
     let value = stored::OffsetCommitValue { offset: Offset(7), ..Default::default() };
     model.write(0, &CoordinatorRecord::OffsetCommit(Default::default(), Some(value)));
-    model.judge(&question, &response, &LEADER).unwrap();
-    assert!(!model.allows(&LEADER, request, response), "an earlier one does not stand for it");
-    let mut told = |by, offset| {
+    model.check_response(&pending, &response, &LEADER).unwrap();
+    assert!(!model.allows(&LEADER, request, response), "an earlier commit does not count");
+    let mut returned = |responder, offset| {
         let partitions = vec![offset_fetch::OffsetFetchResponsePartition {
             committed_offset: Offset(offset),
             ..Default::default()
@@ -177,29 +177,29 @@ fn a_commit_takes_place_before_its_answer_and_is_told_from_then_on() {
         let topics =
             vec![offset_fetch::OffsetFetchResponseTopic { partitions, ..Default::default() }];
         model.allows(
-            by,
+            responder,
             offset_fetch::OffsetFetchRequest::default(),
             offset_fetch::OffsetFetchResponse { topics, ..Default::default() },
         )
     };
     assert_eq!(
-        [-1, 7, 8].map(|at| [told(&LEADER, at), told(&DEPOSED, at)]),
+        [-1, 7, 8].map(|at| [returned(&LEADER, at), returned(&DEPOSED, at)]),
         [[false, true], [true, true], [false, false]]
     );
 }
 
 #[test]
-fn members_are_given_what_is_committed() {
+fn members_receive_only_committed_assignments() {
     let mut model = Reference::default();
     let members = vec![stored::MemberMetadata { assignment: "mine".into(), ..Default::default() }];
     let value = stored::GroupMetadataValue { generation: 2, members, ..Default::default() };
     model.write(0, &CoordinatorRecord::GroupMetadata(Default::default(), Some(value)));
-    let mut synced = |generation_id, share: &'static str| {
+    let mut synced = |generation_id, assigned: &'static str| {
         let request = sync_group::SyncGroupRequest { generation_id, ..Default::default() };
         model.allows(
             &LEADER,
             request,
-            sync_group::SyncGroupResponse { assignment: share.into(), ..Default::default() },
+            sync_group::SyncGroupResponse { assignment: assigned.into(), ..Default::default() },
         )
     };
     assert_eq!([synced(2, "mine"), synced(3, "mine"), synced(2, "yours")], [true, false, false]);
@@ -209,13 +209,19 @@ fn members_are_given_what_is_committed() {
         1,
         &CoordinatorRecord::ConsumerGroupCurrentMemberAssignment(Default::default(), Some(value)),
     );
-    let mut told = |member_epoch, partitions| {
-        let assignment = Some(beat::Assignment {
-            topic_partitions: vec![beat::TopicPartitions { topic_id: ID.topic, partitions }],
+    let mut returned = |member_epoch, partitions| {
+        let assignment = Some(heartbeat::Assignment {
+            topic_partitions: vec![heartbeat::TopicPartitions { topic_id: ID.topic, partitions }],
         });
-        let response =
-            beat::ConsumerGroupHeartbeatResponse { member_epoch, assignment, ..Default::default() };
-        model.allows(&LEADER, beat::ConsumerGroupHeartbeatRequest::default(), response)
+        let response = heartbeat::ConsumerGroupHeartbeatResponse {
+            member_epoch,
+            assignment,
+            ..Default::default()
+        };
+        model.allows(&LEADER, heartbeat::ConsumerGroupHeartbeatRequest::default(), response)
     };
-    assert_eq!([told(5, vec![]), told(6, vec![]), told(5, vec![ID.index])], [true, false, false]);
+    assert_eq!(
+        [returned(5, vec![]), returned(6, vec![]), returned(5, vec![ID.index])],
+        [true, false, false]
+    );
 }

@@ -42,8 +42,8 @@ pub struct Ledger {
     /// All acknowledged or consumed records, by offset.
     records: SortedMap<i64, Written>,
     /// The unacknowledged batch, and the offset at which a reader saw it.
-    open: Vec<Written>,
-    open_at: Option<i64>,
+    pending: Vec<Written>,
+    pending_at: Option<i64>,
 }
 
 /// The result of one pass over a partition from its beginning.
@@ -86,8 +86,8 @@ impl GuaranteedRetention {
 impl Ledger {
     /// Records a batch that is sent until it is acknowledged.
     pub fn begin(&mut self, batch: Vec<Written>) {
-        self.open = batch;
-        self.open_at = None;
+        self.pending = batch;
+        self.pending_at = None;
     }
 
     /// Records that the batch was acknowledged at offset `base`, with log start offset `start`.
@@ -95,15 +95,15 @@ impl Ledger {
     /// # Errors
     /// The batch was seen at another offset, or precedes an earlier write.
     pub fn acknowledged(&mut self, base: i64, start: i64) -> Result<(), String> {
-        self.place(base, start)?;
-        self.open.clear();
+        self.locate_batch(base, start)?;
+        self.pending.clear();
         Ok(())
     }
 
     /// Records that the pending batch is at offset `base`. A duplicate is valid if the first copy
     /// was deleted, because the broker then no longer knows the producer.
-    fn place(&mut self, base: i64, start: i64) -> Result<(), String> {
-        match self.open_at {
+    fn locate_batch(&mut self, base: i64, start: i64) -> Result<(), String> {
+        match self.pending_at {
             Some(before) if before == base => return Ok(()),
             Some(before) if before >= start => {
                 return Err(format!("the batch at offset {before} is duplicated at offset {base}"));
@@ -116,8 +116,8 @@ impl Ledger {
                 "a batch was written at offset {base}, but an earlier write is at offset {last}"
             ));
         }
-        self.open_at = Some(base);
-        self.records.extend((base..).zip(self.open.iter().copied()));
+        self.pending_at = Some(base);
+        self.records.extend((base..).zip(self.pending.iter().copied()));
         Ok(())
     }
 
@@ -131,15 +131,15 @@ impl Ledger {
     ///
     /// # Errors
     /// Another record, or none, was written there.
-    pub fn saw(&mut self, offset: i64, number: i64, start: i64) -> Result<Written, String> {
-        let open = self
-            .open
+    pub fn on_read(&mut self, offset: i64, number: i64, start: i64) -> Result<Written, String> {
+        let pending = self
+            .pending
             .iter()
             .zip(0..)
             .find(|(written, _)| written.number == number)
             .map(|(_, at)| at);
-        if let Some(at) = open.filter(|at| self.open_at != Some(offset - at)) {
-            self.place(offset - at, start)?;
+        if let Some(at) = pending.filter(|at| self.pending_at != Some(offset - at)) {
+            self.locate_batch(offset - at, start)?;
         }
         let written = self.records.get(&offset);
         written.filter(|written| written.number == number).copied().ok_or_else(|| {
@@ -160,7 +160,7 @@ impl Ledger {
         round: &Round,
         end: i64,
         now: i64,
-        kept: GuaranteedRetention,
+        retention: GuaranteedRetention,
     ) -> Result<(), String> {
         let last: BTreeMap<u32, (i64, Written)> = self
             .records
@@ -170,12 +170,12 @@ impl Ledger {
         for (key, (offset, written)) in &last {
             let seen = round.state.get(key);
             let is_deleted = *offset < round.start
-                && kept.records_ms.is_some_and(|keep| now - written.at >= keep);
-            let has_expired = written.is_tombstone && now - written.at >= kept.tombstones_ms;
+                && retention.records_ms.is_some_and(|keep| now - written.at >= keep);
+            let has_expired = written.is_tombstone && now - written.at >= retention.tombstones_ms;
             // A reader that saw the deleted value must see the tombstone, unless its pass outlasted
             // the tombstone retention.
             let is_excused =
-                has_expired && (seen.is_none() || now - round.began >= kept.tombstones_ms);
+                has_expired && (seen.is_none() || now - round.began >= retention.tombstones_ms);
             if seen.is_none_or(|(at, _)| at != offset) && !is_deleted && !is_excused {
                 return Err(format!(
                     "a consumer missed the latest record of key {key} at offset {offset} \
@@ -194,7 +194,8 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    const KEPT: GuaranteedRetention = GuaranteedRetention { tombstones_ms: 100, records_ms: None };
+    const RETENTION: GuaranteedRetention =
+        GuaranteedRetention { tombstones_ms: 100, records_ms: None };
 
     fn written(number: i64, key: u32, is_tombstone: bool) -> Written {
         Written { number, key, is_tombstone, at: 1_000 }
@@ -222,24 +223,24 @@ mod tests {
         let one = (0, written(1, 1, false));
         let two = (1, written(2, 2, false));
         let gone = (2, written(3, 1, true));
-        ledger.check_round(&round(&[two, gone]), 3, 1_000, KEPT).unwrap();
-        ledger.check_round(&round(&[one, two]), 2, 1_000, KEPT).unwrap();
-        ledger.check_round(&round(&[gone]), 3, 1_000, KEPT).unwrap_err();
-        ledger.check_round(&round(&[two]), 3, 1_099, KEPT).unwrap_err();
-        ledger.check_round(&round(&[two]), 3, 1_100, KEPT).unwrap();
+        ledger.check_round(&round(&[two, gone]), 3, 1_000, RETENTION).unwrap();
+        ledger.check_round(&round(&[one, two]), 2, 1_000, RETENTION).unwrap();
+        ledger.check_round(&round(&[gone]), 3, 1_000, RETENTION).unwrap_err();
+        ledger.check_round(&round(&[two]), 3, 1_099, RETENTION).unwrap_err();
+        ledger.check_round(&round(&[two]), 3, 1_100, RETENTION).unwrap();
         let late = Round { began: 1_050, ..round(&[one, two]) };
-        ledger.check_round(&late, 3, 1_100, KEPT).unwrap_err();
-        ledger.check_round(&late, 3, 1_150, KEPT).unwrap();
+        ledger.check_round(&late, 3, 1_100, RETENTION).unwrap_err();
+        ledger.check_round(&late, 3, 1_150, RETENTION).unwrap();
     }
 
     #[test]
     fn a_record_stays_where_it_was_written() {
         let mut ledger = ledger();
-        ledger.saw(1, 2, 0).unwrap();
-        ledger.saw(2, 2, 0).unwrap_err();
-        ledger.saw(3, 4, 0).unwrap_err();
+        ledger.on_read(1, 2, 0).unwrap();
+        ledger.on_read(2, 2, 0).unwrap_err();
+        ledger.on_read(3, 4, 0).unwrap_err();
         ledger.begin(vec![written(4, 1, false), written(5, 2, false)]);
-        ledger.saw(6, 5, 0).unwrap();
+        ledger.on_read(6, 5, 0).unwrap();
         ledger.clone().acknowledged(5, 0).unwrap();
         ledger.clone().acknowledged(7, 0).unwrap_err();
         ledger.acknowledged(7, 7).unwrap();

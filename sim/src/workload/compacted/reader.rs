@@ -28,10 +28,10 @@ pub struct Reader {
     partition: i32,
     /// The pause between fetches, which makes passes last longer.
     think: Duration,
-    kept: GuaranteedRetention,
+    retention: GuaranteedRetention,
     /// Whether it stops at the end of the log. Used after the writers have stopped.
     until_end: bool,
-    book: Book,
+    shared: Book,
     next: Instant,
     /// The next offset to fetch, during a pass.
     position: Option<i64>,
@@ -49,17 +49,17 @@ impl Reader {
     pub fn new(
         partition: i32,
         think: Duration,
-        kept: GuaranteedRetention,
+        retention: GuaranteedRetention,
         until_end: bool,
-        book: Book,
+        shared: Book,
     ) -> Self {
         let round = Round::default();
         Self {
             partition,
             think,
-            kept,
+            retention,
             until_end,
-            book,
+            shared,
             next: Instant::default(),
             position: None,
             round,
@@ -75,16 +75,16 @@ impl Reader {
     }
 
     fn violation(&self, what: &str) {
-        self.book.borrow_mut().violations.push(format!("{TOPIC}-{}: {what}", self.partition));
+        self.shared.borrow_mut().violations.push(format!("{TOPIC}-{}: {what}", self.partition));
     }
 
     /// Processes the next records. Returns whether the end of the log was reached.
-    fn read(&mut self, position: i64, answer: &PartitionData) -> Result<bool, String> {
-        let (high, start) = (answer.high_watermark.0, answer.log_start_offset.0);
+    fn read(&mut self, position: i64, response: &PartitionData) -> Result<bool, String> {
+        let (high, start) = (response.high_watermark.0, response.log_start_offset.0);
         self.high = self.high.max(high);
         self.round.start = self.round.start.max(start);
         let mut next = position;
-        for record in self.records(answer)? {
+        for record in self.records(response)? {
             let offset = record.offset.0;
             if offset < next {
                 continue;
@@ -95,12 +95,12 @@ impl Reader {
             let written = number_of(&record)
                 .ok_or_else(|| format!("offset {offset} holds a record that was never produced"))?;
             let written = self
-                .book
+                .shared
                 .borrow_mut()
                 .compacted
                 .entry(self.partition)
                 .or_default()
-                .saw(offset, written, start)?;
+                .on_read(offset, written, start)?;
             if record.payload.value.is_none() != written.is_tombstone
                 || record.payload.key != Some(written.key.to_string().into())
             {
@@ -112,15 +112,17 @@ impl Reader {
             next = offset + 1;
         }
         // Batches that compaction has emptied may follow the last record.
-        let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
+        let bytes =
+            response.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let batches = Batch::all(&bytes).unwrap_or_default();
         next = batches.last().map_or(next, |last| next.max(last.header().next_offset().0));
         self.position = Some(next);
         Ok(batches.is_empty() && next >= self.high)
     }
 
-    fn records(&self, answer: &PartitionData) -> Result<Vec<Record>, String> {
-        let bytes = answer.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
+    fn records(&self, response: &PartitionData) -> Result<Vec<Record>, String> {
+        let bytes =
+            response.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
         let batches = Batch::all(&bytes)
             .map_err(|bad| format!("a consumer received a corrupt batch [{bad}]"))?;
         let records =
@@ -132,8 +134,8 @@ impl Reader {
 
     fn finish(&mut self, now: Now, end: i64) {
         let verdict =
-            self.book.borrow().compacted.get(&self.partition).map_or(Ok(()), |ledger| {
-                ledger.check_round(&self.round, end, now.wall.0, self.kept)
+            self.shared.borrow().compacted.get(&self.partition).map_or(Ok(()), |ledger| {
+                ledger.check_round(&self.round, end, now.wall.0, self.retention)
             });
         if let Err(what) = verdict {
             self.violation(&what);
@@ -141,7 +143,7 @@ impl Reader {
         self.position = None;
         if self.until_end {
             self.is_done = true;
-            self.book.borrow_mut().finished += 1;
+            self.shared.borrow_mut().finished += 1;
         }
     }
 }
@@ -153,13 +155,13 @@ fn number_of(record: &Record) -> Option<i64> {
 
 impl Task for Reader {
     fn next(&self) -> Option<Instant> {
-        let is_over = self.is_done || (!self.until_end && self.book.borrow().draining);
+        let is_over = self.is_done || (!self.until_end && self.shared.borrow().draining);
         (!is_over).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(BACKOFF);
-        if !self.book.borrow().topics_made {
+        if !self.shared.borrow().topics_created {
             return;
         }
         let partition = PartitionIndex(self.partition);
@@ -181,8 +183,9 @@ impl Task for Reader {
                 }),
             );
         };
-        self.high =
-            self.high.max(self.book.borrow().compacted.get(&self.partition).map_or(0, Ledger::end));
+        self.high = self
+            .high
+            .max(self.shared.borrow().compacted.get(&self.partition).map_or(0, Ledger::end));
         let fetched = FetchPartition {
             partition,
             fetch_offset: Offset(position),
@@ -204,21 +207,21 @@ impl Task for Reader {
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
         if let Response::ListOffsets(response) = response {
-            let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-            return match answer.filter(|answer| answer.error_code == ErrorCode::NONE) {
-                Some(answer) => {
+            let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+            return match result.filter(|result| result.error_code == ErrorCode::NONE) {
+                Some(result) => {
                     self.next = now.at;
-                    self.begin(now, answer.offset.0);
+                    self.begin(now, result.offset.0);
                 }
                 None => connection.try_next_node(now),
             };
         }
         let (Response::Fetch(response), Some(position)) = (response, self.position) else { return };
-        let Some(answer) = response.responses.iter().flat_map(|topic| &topic.partitions).next()
+        let Some(result) = response.responses.iter().flat_map(|topic| &topic.partitions).next()
         else {
             return;
         };
-        match answer.error_code {
+        match result.error_code {
             ErrorCode::NONE => {}
             // Records were deleted at the position, or this node is behind. Start a new pass.
             ErrorCode::OFFSET_OUT_OF_RANGE => {
@@ -228,7 +231,7 @@ impl Task for Reader {
             _ => return connection.try_next_node(now),
         }
         self.next = now.at.after(self.think);
-        match self.read(position, answer) {
+        match self.read(position, result) {
             Ok(true) => self.finish(now, self.position.unwrap_or(position)),
             Ok(false) => {}
             Err(what) => self.violation(&what),

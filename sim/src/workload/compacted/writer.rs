@@ -22,37 +22,37 @@ use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// The backoff before a batch is retried.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Writes to one partition of the compacted topic.
 pub struct Writer {
     partition: i32,
     knobs: CompactionKnobs,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     id: Option<ProducerId>,
     sequence: i32,
     number: i64,
     /// The unacknowledged batch and its encoding.
-    open: Option<(Vec<Written>, Bytes)>,
+    pending: Option<(Vec<Written>, Bytes)>,
 }
 
 impl Writer {
     /// Creates a writer for `partition`.
     #[must_use]
-    pub fn new(partition: i32, knobs: CompactionKnobs, book: Book, seed: u64) -> Self {
+    pub fn new(partition: i32, knobs: CompactionKnobs, shared: Book, seed: u64) -> Self {
         let rng = rng::stream(seed, &format!("writer of keys {partition}"));
         Self {
             partition,
             knobs,
-            book,
+            shared,
             rng,
             next: Instant::default(),
             id: None,
             sequence: 0,
             number: 0,
-            open: None,
+            pending: None,
         }
     }
 
@@ -78,35 +78,36 @@ impl Writer {
         let identity = Identity { id, epoch: ProducerEpoch(0), sequence: Sequence(self.sequence) };
         let bytes: Bytes =
             builder.finish(identity).pieces().flat_map(|piece| piece.to_vec()).collect();
-        let mut book = self.book.borrow_mut();
-        book.writing += 1;
-        book.compacted.entry(self.partition).or_default().begin(batch.clone());
-        self.open = Some((batch, bytes.clone()));
+        let mut shared = self.shared.borrow_mut();
+        shared.writing += 1;
+        shared.compacted.entry(self.partition).or_default().begin(batch.clone());
+        self.pending = Some((batch, bytes.clone()));
         bytes
     }
 
-    fn answered(
+    fn on_produce_response(
         &mut self,
         now: Now,
         connection: &mut Connection,
-        answer: &PartitionProduceResponse,
+        response: &PartitionProduceResponse,
     ) {
         let is_sequence_error =
             [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::INVALID_PRODUCER_EPOCH]
-                .contains(&answer.error_code);
-        if is_sequence_error && self.book.borrow().may_be_stale_leader(connection, now.at) {
+                .contains(&response.error_code);
+        if is_sequence_error && self.shared.borrow().may_be_stale_leader(connection, now.at) {
             return connection.try_next_node(now);
         }
-        let mut book = self.book.borrow_mut();
-        let verdict = match answer.error_code {
+        let mut shared = self.shared.borrow_mut();
+        let verdict = match response.error_code {
             ErrorCode::NONE => {
-                let Some((batch, _)) = self.open.take() else { return };
+                let Some((batch, _)) = self.pending.take() else { return };
                 self.sequence += i32::try_from(batch.len()).expect("few records");
-                book.writing -= 1;
-                book.compacted
+                shared.writing -= 1;
+                shared
+                    .compacted
                     .entry(self.partition)
                     .or_default()
-                    .acknowledged(answer.base_offset.0, answer.log_start_offset.0)
+                    .acknowledged(response.base_offset.0, response.log_start_offset.0)
             }
             code if is_sequence_error || code == ErrorCode::INVALID_RECORD => {
                 Err(format!("the next batch (sequence {}) was rejected with {code}", self.sequence))
@@ -114,19 +115,19 @@ impl Writer {
             _ => Ok(()),
         };
         if let Err(what) = verdict {
-            book.violations.push(format!("{TOPIC}-{}: {what}", self.partition));
+            shared.violations.push(format!("{TOPIC}-{}: {what}", self.partition));
         }
     }
 }
 
 impl Task for Writer {
     fn next(&self) -> Option<Instant> {
-        (self.open.is_some() || !self.book.borrow().draining).then_some(self.next)
+        (self.pending.is_some() || !self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(AGAIN);
-        if !self.book.borrow().topics_made {
+        self.next = now.at.after(RETRY_BACKOFF);
+        if !self.shared.borrow().topics_created {
             return;
         }
         let Some(id) = self.id else {
@@ -137,7 +138,7 @@ impl Task for Writer {
             };
             return connection.send_request(now, 4, Request::InitProducerId(request));
         };
-        let records = match &self.open {
+        let records = match &self.pending {
             Some((_, bytes)) => bytes.clone(),
             None => self.begin(now, id),
         };
@@ -160,20 +161,20 @@ impl Task for Writer {
     }
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        if let Response::InitProducerId(answer) = response
-            && answer.error_code == ErrorCode::NONE
+        if let Response::InitProducerId(result) = response
+            && result.error_code == ErrorCode::NONE
         {
-            self.id = Some(answer.producer_id);
+            self.id = Some(result.producer_id);
         }
-        let Response::Produce(answer) = response else { return };
-        for answer in answer.responses.iter().flat_map(|topic| &topic.partition_responses) {
-            if should_try_next_node(answer.error_code) {
+        let Response::Produce(result) = response else { return };
+        for result in result.responses.iter().flat_map(|topic| &topic.partition_responses) {
+            if should_try_next_node(result.error_code) {
                 return connection.try_next_node(now);
             }
-            self.answered(now, connection, answer);
+            self.on_produce_response(now, connection, result);
         }
-        if self.open.is_none() {
-            let rest = self.book.borrow().rest;
+        if self.pending.is_none() {
+            let rest = self.shared.borrow().rest;
             self.next = now.at.after(
                 rest + Duration::from_millis(self.rng.random_range(0..=self.knobs.think_ms)),
             );

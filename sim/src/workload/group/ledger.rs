@@ -5,7 +5,7 @@
 //! Only responses that the coordinator sends after a durable write count as known: an assignment
 //! does, a join does not.
 
-use super::ownership::Holdings;
+use super::ownership::Ownership;
 use super::spans::Spans;
 use klamm_explore::show;
 use klamm_protocol::collections::SortedMap;
@@ -54,11 +54,11 @@ pub enum CommitOutcome {
 
 /// Identifies a commit in its ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CommitNo(usize);
+pub struct CommitId(usize);
 
 #[derive(Clone, Debug)]
 struct Commit {
-    who: Member,
+    identity: Member,
     /// Why it must be rejected, if that was known before it was sent.
     fenced: Option<String>,
     /// The same for individual partitions.
@@ -69,7 +69,7 @@ struct Commit {
 /// A commit's offset for one partition.
 #[derive(Clone, Copy, Debug)]
 struct Written {
-    commit: CommitNo,
+    commit: CommitId,
     offset: i64,
     sent: u64,
     /// The time by which it had certainly taken effect.
@@ -82,7 +82,7 @@ struct Written {
 struct Holder {
     generation: i32,
     /// The member and the process.
-    who: (String, u64),
+    identity: (String, u64),
     /// When it received its assignment.
     received: u64,
 }
@@ -114,7 +114,7 @@ pub struct Ledger {
     written: SortedMap<TopicPartition, Vec<Written>>,
     processed: SortedMap<TopicPartition, Spans>,
     /// Whether a deposed coordinator may still respond, with stale offsets.
-    pub may_be_behind: bool,
+    pub may_be_stale: bool,
     /// The node that accepted the newest accepted commit, when that commit was sent, and when its
     /// response arrived.
     coordinator: Option<(String, u64, u64)>,
@@ -124,7 +124,7 @@ pub struct Ledger {
     /// is then taken for a new group.
     pub may_be_recreated: bool,
     /// The partition ownership, if the group uses the consumer protocol.
-    pub holdings: Option<Holdings>,
+    pub ownership: Option<Ownership>,
 }
 
 impl Ledger {
@@ -140,20 +140,20 @@ impl Ledger {
         self.claims.clear();
         self.holders.clear();
         self.newest = 0;
-        if let Some(holdings) = &mut self.holdings {
-            holdings.forget_assignments();
+        if let Some(ownership) = &mut self.ownership {
+            ownership.forget_assignments();
         }
     }
 
     /// Records the members' owned partitions that the leader of a cooperative generation received,
     /// by instance id or member id.
-    pub fn led(&mut self, generation: i32, claims: BTreeMap<String, Claim>) {
+    pub fn record_claims(&mut self, generation: i32, claims: BTreeMap<String, Claim>) {
         self.claims.entry(generation).or_default().push(claims);
     }
 
     /// The member that has yet to revoke a partition that is assigned to `owner` in `generation`:
     /// one whose claim is at least as recent as the owner's (KIP-429).
-    fn still_has(&self, generation: i32, owner: &str, part: &TopicPartition) -> Option<&str> {
+    fn previous_owner(&self, generation: i32, owner: &str, part: &TopicPartition) -> Option<&str> {
         let mut holders =
             self.claims.get(&generation)?.iter().map(|claims| Self::holder(claims, owner, part));
         let first = holders.next()?;
@@ -177,36 +177,36 @@ impl Ledger {
     ///
     /// # Errors
     /// Another member owns one of the partitions in the same generation.
-    pub fn assigned(
+    pub fn on_assignment(
         &mut self,
         now: u64,
         sent: u64,
-        who: &Member,
+        identity: &Member,
         parts: impl IntoIterator<Item = TopicPartition>,
     ) -> Result<(), String> {
         // A static member keeps its partitions, and the generation, under a new member id.
-        let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
+        let owner = identity.instance.clone().unwrap_or_else(|| identity.member.clone());
         let parts: Vec<TopicPartition> = parts.into_iter().collect();
-        if self.was_recreated(who.generation, &owner, &parts) {
+        if self.was_recreated(identity.generation, &owner, &parts) {
             self.forget_assignments();
         }
-        self.newest = self.newest.max(who.generation);
-        if let Some(instance) = &who.instance {
-            self.hold(now, sent, instance, who);
+        self.newest = self.newest.max(identity.generation);
+        if let Some(instance) = &identity.instance {
+            self.record_instance_owner(now, sent, instance, identity);
         }
         for part in parts {
-            if let Some(other) = self.still_has(who.generation, &owner, &part) {
+            if let Some(other) = self.previous_owner(identity.generation, &owner, &part) {
                 return Err(format!(
                     "{part} was assigned to {owner} in generation {} before {other} revoked it",
-                    who.generation
+                    identity.generation
                 ));
             }
-            let place = (who.generation, part);
+            let place = (identity.generation, part);
             match self.owners.get(&place) {
                 Some(other) if *other != owner => {
                     return Err(format!(
                         "{} is owned by both {other} and {owner} in generation {}",
-                        place.1, who.generation
+                        place.1, identity.generation
                     ));
                 }
                 Some(_) => {}
@@ -231,21 +231,23 @@ impl Ledger {
     /// Records a static member as the owner of its instance id, unless its response may be older
     /// than its successor's: it has an older generation, or was requested before the successor's
     /// arrived.
-    fn hold(&mut self, now: u64, sent: u64, instance: &str, who: &Member) {
+    fn record_instance_owner(&mut self, now: u64, sent: u64, instance: &str, identity: &Member) {
         let new = Holder {
-            generation: who.generation,
-            who: (who.member.clone(), who.process),
+            generation: identity.generation,
+            identity: (identity.member.clone(), identity.process),
             received: now,
         };
         let Some(holder) = self.holders.get_mut(instance) else {
             return drop(self.holders.insert(instance.to_owned(), new));
         };
-        if holder.generation > new.generation || (holder.who != new.who && holder.received > sent) {
+        if holder.generation > new.generation
+            || (holder.identity != new.identity && holder.received > sent)
+        {
             return;
         }
-        let before = std::mem::replace(holder, new).who;
-        if before != holder.who {
-            self.replaced.insert(before, who.member.clone());
+        let before = std::mem::replace(holder, new).identity;
+        if before != holder.identity {
+            self.replaced.insert(before, identity.member.clone());
         }
     }
 
@@ -253,32 +255,33 @@ impl Ledger {
     pub fn commit(
         &mut self,
         now: u64,
-        who: Member,
+        identity: Member,
         offsets: impl IntoIterator<Item = (TopicPartition, i64)>,
-    ) -> CommitNo {
-        let no = CommitNo(self.commits.len());
+    ) -> CommitId {
+        let commit_id = CommitId(self.commits.len());
         let mut fenced_of = SortedMap::new();
         for (part, offset) in offsets {
-            let holdings = self.holdings.as_ref();
-            if let Some(why) = holdings
-                .and_then(|holdings| holdings.why_fenced(who.process, &part.topic, part.partition))
-            {
+            let ownership = self.ownership.as_ref();
+            if let Some(why) = ownership.and_then(|ownership| {
+                ownership.why_fenced(identity.process, &part.topic, part.partition)
+            }) {
                 fenced_of.insert(part.clone(), why);
             }
-            let written = Written { commit: no, offset, sent: now, end: OPEN, accepted: false };
+            let written =
+                Written { commit: commit_id, offset, sent: now, end: OPEN, accepted: false };
             self.written.entry(part).or_default().push(written);
         }
-        let fenced = self.why_fenced(&who);
-        self.commits.push(Commit { who, fenced, fenced_of, sent: now });
-        no
+        let fenced = self.why_fenced(&identity);
+        self.commits.push(Commit { identity, fenced, fenced_of, sent: now });
+        commit_id
     }
 
-    fn why_fenced(&self, who: &Member) -> Option<String> {
-        if who.generation < self.newest {
+    fn why_fenced(&self, identity: &Member) -> Option<String> {
+        if identity.generation < self.newest {
             return Some(format!("generation {} had already completed", self.newest));
         }
         self.replaced
-            .get(&(who.member.clone(), who.process))
+            .get(&(identity.member.clone(), identity.process))
             .map(|by| format!("{by} had already taken over its group.instance.id"))
     }
 
@@ -286,24 +289,26 @@ impl Ledger {
     ///
     /// # Errors
     /// It was accepted but had to be rejected.
-    pub fn answered(
+    pub fn on_commit_response(
         &mut self,
         now: u64,
-        no: CommitNo,
+        commit_id: CommitId,
         part: &TopicPartition,
         outcome: CommitOutcome,
     ) -> Result<(), String> {
         let all = self.written.entry(part.clone()).or_default();
-        let Some(at) = all.iter().position(|written| written.commit == no) else { return Ok(()) };
+        let Some(at) = all.iter().position(|written| written.commit == commit_id) else {
+            return Ok(());
+        };
         match outcome {
             CommitOutcome::Rejected => drop(all.remove(at)),
             CommitOutcome::Unknown => {}
             CommitOutcome::Accepted => {
                 (all[at].end, all[at].accepted) = (all[at].end.min(now), true);
-                let Commit { who, fenced, fenced_of, sent } = &self.commits[no.0];
+                let Commit { identity, fenced, fenced_of, sent } = &self.commits[commit_id.0];
                 if let Some(why) = fenced.as_ref().or_else(|| fenced_of.get(part)) {
                     return Err(format!(
-                        "a commit for {part} by [{who}] sent at {sent} was accepted although {why}"
+                        "a commit for {part} by [{identity}] sent at {sent} was accepted although {why}"
                     ));
                 }
             }
@@ -312,8 +317,8 @@ impl Ledger {
     }
 
     /// Records that `node` accepted a commit, and so was the group's coordinator at that time.
-    pub fn coordinated(&mut self, now: u64, no: CommitNo, node: &str) {
-        let sent = self.commits[no.0].sent;
+    pub fn record_coordinator(&mut self, now: u64, commit_id: CommitId, node: &str) {
+        let sent = self.commits[commit_id.0].sent;
         if self.coordinator.as_ref().is_none_or(|(_, newest, _)| *newest < sent) {
             self.coordinator = Some((node.to_owned(), sent, now));
         }
@@ -322,27 +327,27 @@ impl Ledger {
     /// Whether `node` must know all commits that were accepted by `sent`, because it accepted the
     /// newest one itself.
     #[must_use]
-    pub(crate) fn knows_all(&self, node: &str, sent: u64) -> bool {
+    pub(crate) fn is_up_to_date(&self, node: &str, sent: u64) -> bool {
         let is_coordinator =
             |(of, _, known): &(String, u64, u64)| of == node && !node.is_empty() && *known < sent;
-        !self.may_be_behind || self.coordinator.as_ref().is_some_and(is_coordinator)
+        !self.may_be_stale || self.coordinator.as_ref().is_some_and(is_coordinator)
     }
 
     /// Checks the offset that an OffsetFetch sent at `sent` returned, which is −1 if nothing is
-    /// committed. Unless `knows_all` is set, the coordinator may have been deposed.
+    /// committed. Unless `is_up_to_date` is set, the coordinator may have been deposed.
     ///
     /// # Errors
     /// The offset was never committed, or was overwritten before the request was sent.
-    pub fn fetched(
+    pub fn check_fetched(
         &mut self,
         now: u64,
         sent: u64,
-        knows_all: bool,
+        is_up_to_date: bool,
         part: &TopicPartition,
         offset: i64,
     ) -> Result<(), String> {
         let all = self.written.entry(part.clone()).or_default();
-        if !knows_all {
+        if !is_up_to_date {
             let is_known = offset < 0
                 || all.iter().any(|written| written.offset == offset && written.sent <= now);
             return if is_known {
@@ -407,7 +412,7 @@ impl Ledger {
         wanted: impl IntoIterator<Item = i64>,
     ) -> Option<i64> {
         let spans = self.processed.get(part);
-        wanted.into_iter().find(|offset| spans.is_none_or(|spans| !spans.holds(*offset)))
+        wanted.into_iter().find(|offset| spans.is_none_or(|spans| !spans.contains(*offset)))
     }
 
     /// The number of accepted commits.
@@ -431,17 +436,17 @@ mod tests {
         TopicPartition::new("t", 0)
     }
 
-    fn who(member: &str, generation: i32) -> Member {
+    fn identity(member: &str, generation: i32) -> Member {
         Member { member: member.to_owned(), instance: None, generation, process: 0 }
     }
 
     #[test]
     fn a_partition_has_one_owner_in_a_generation() {
         let mut ledger = Ledger::default();
-        ledger.assigned(1, 1, &who("a", 1), [part()]).unwrap();
-        ledger.assigned(1, 1, &who("a", 1), [part()]).unwrap();
-        ledger.assigned(1, 1, &who("b", 2), [part()]).unwrap();
-        ledger.assigned(1, 1, &who("b", 1), [part()]).unwrap_err();
+        ledger.on_assignment(1, 1, &identity("a", 1), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &identity("a", 1), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &identity("b", 2), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &identity("b", 1), [part()]).unwrap_err();
     }
 
     #[test]
@@ -455,35 +460,41 @@ mod tests {
         {
             let mut ledger = Ledger::default();
             let own = own.map_or(claim(4, &[]), |own| claim(own, &[part()]));
-            ledger
-                .led(5, [("a".to_owned(), own), ("b".to_owned(), claim(theirs, &[part()]))].into());
-            assert_eq!(ledger.assigned(1, 1, &who("a", 5), [part()]).is_ok(), is_right, "{theirs}");
-            ledger.assigned(1, 1, &who("a", 6), [part()]).unwrap();
+            ledger.record_claims(
+                5,
+                [("a".to_owned(), own), ("b".to_owned(), claim(theirs, &[part()]))].into(),
+            );
+            assert_eq!(
+                ledger.on_assignment(1, 1, &identity("a", 5), [part()]).is_ok(),
+                is_right,
+                "{theirs}"
+            );
+            ledger.on_assignment(1, 1, &identity("a", 6), [part()]).unwrap();
         }
     }
 
     #[test]
     fn a_static_member_keeps_its_partitions_and_fences_its_predecessor() {
         let mut ledger = Ledger::default();
-        let member = |id: &str| Member { instance: Some("i".to_owned()), ..who(id, 1) };
-        ledger.assigned(1, 1, &member("a"), [part()]).unwrap();
+        let member = |id: &str| Member { instance: Some("i".to_owned()), ..identity(id, 1) };
+        ledger.on_assignment(1, 1, &member("a"), [part()]).unwrap();
         let before = ledger.commit(1, member("a"), [(part(), 5)]);
-        ledger.assigned(1, 1, &member("b"), [part()]).unwrap();
-        ledger.answered(2, before, &part(), CommitOutcome::Accepted).unwrap();
+        ledger.on_assignment(1, 1, &member("b"), [part()]).unwrap();
+        ledger.on_commit_response(2, before, &part(), CommitOutcome::Accepted).unwrap();
         let after = ledger.commit(3, member("a"), [(part(), 6)]);
-        ledger.answered(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
+        ledger.on_commit_response(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
     fn generations_restart_only_after_a_deletion() {
         for deletions in [0, 1] {
             let mut ledger = Ledger::default();
-            ledger.assigned(1, 1, &who("a", 5), [part()]).unwrap();
+            ledger.on_assignment(1, 1, &identity("a", 5), [part()]).unwrap();
             ledger.set_deletions(deletions);
-            ledger.assigned(2, 2, &who("b", 2), [part()]).unwrap();
-            let no = ledger.commit(3, who("b", 2), [(part(), 5)]);
+            ledger.on_assignment(2, 2, &identity("b", 2), [part()]).unwrap();
+            let commit_id = ledger.commit(3, identity("b", 2), [(part(), 5)]);
             assert_eq!(
-                ledger.answered(4, no, &part(), CommitOutcome::Accepted).is_ok(),
+                ledger.on_commit_response(4, commit_id, &part(), CommitOutcome::Accepted).is_ok(),
                 deletions == 1
             );
         }
@@ -493,105 +504,108 @@ mod tests {
     #[test]
     fn a_group_may_be_recreated_unless_it_had_offsets() {
         let mut ledger = Ledger { may_be_recreated: true, ..Ledger::default() };
-        ledger.assigned(1, 1, &who("a", 1), []).unwrap();
-        ledger.assigned(1, 1, &who("a", 2), [part()]).unwrap();
-        ledger.assigned(1, 1, &who("b", 1), [part()]).unwrap();
-        ledger.assigned(1, 1, &who("c", 1), [part()]).unwrap();
-        let no = ledger.commit(1, who("c", 1), [(part(), 5)]);
-        ledger.answered(2, no, &part(), CommitOutcome::Accepted).unwrap();
-        ledger.assigned(1, 1, &who("d", 1), [part()]).unwrap_err();
+        ledger.on_assignment(1, 1, &identity("a", 1), []).unwrap();
+        ledger.on_assignment(1, 1, &identity("a", 2), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &identity("b", 1), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &identity("c", 1), [part()]).unwrap();
+        let commit_id = ledger.commit(1, identity("c", 1), [(part(), 5)]);
+        ledger.on_commit_response(2, commit_id, &part(), CommitOutcome::Accepted).unwrap();
+        ledger.on_assignment(1, 1, &identity("d", 1), [part()]).unwrap_err();
     }
 
     #[test]
     fn a_late_response_does_not_reinstate_a_predecessor() {
         let mut ledger = Ledger::default();
-        let member =
-            |id: &str, generation| Member { instance: Some("i".to_owned()), ..who(id, generation) };
-        ledger.assigned(1, 1, &member("a", 1), []).unwrap();
-        ledger.assigned(1, 1, &member("b", 3), []).unwrap();
-        ledger.assigned(1, 1, &member("a", 2), []).unwrap();
-        let no = ledger.commit(1, member("b", 3), [(part(), 5)]);
-        ledger.answered(2, no, &part(), CommitOutcome::Accepted).unwrap();
+        let member = |id: &str, generation| Member {
+            instance: Some("i".to_owned()),
+            ..identity(id, generation)
+        };
+        ledger.on_assignment(1, 1, &member("a", 1), []).unwrap();
+        ledger.on_assignment(1, 1, &member("b", 3), []).unwrap();
+        ledger.on_assignment(1, 1, &member("a", 2), []).unwrap();
+        let commit_id = ledger.commit(1, member("b", 3), [(part(), 5)]);
+        ledger.on_commit_response(2, commit_id, &part(), CommitOutcome::Accepted).unwrap();
     }
 
     /// Seed 395: within one generation.
     #[test]
     fn an_earlier_request_does_not_reinstate_a_predecessor() {
         let mut ledger = Ledger::default();
-        let member = |id: &str| Member { instance: Some("i".to_owned()), ..who(id, 1) };
-        ledger.assigned(5, 4, &member("b"), [part()]).unwrap();
-        ledger.assigned(9, 3, &member("a"), [part()]).unwrap();
-        let no = ledger.commit(10, member("b"), [(part(), 5)]);
-        ledger.answered(11, no, &part(), CommitOutcome::Accepted).unwrap();
+        let member = |id: &str| Member { instance: Some("i".to_owned()), ..identity(id, 1) };
+        ledger.on_assignment(5, 4, &member("b"), [part()]).unwrap();
+        ledger.on_assignment(9, 3, &member("a"), [part()]).unwrap();
+        let commit_id = ledger.commit(10, member("b"), [(part(), 5)]);
+        ledger.on_commit_response(11, commit_id, &part(), CommitOutcome::Accepted).unwrap();
     }
 
     #[test]
     fn processes_with_the_same_member_id_are_distinct() {
         let mut ledger = Ledger::default();
-        let member = |process| Member { instance: Some("i".to_owned()), process, ..who("a", 1) };
-        ledger.assigned(1, 1, &member(1), [part()]).unwrap();
-        ledger.assigned(1, 1, &member(2), [part()]).unwrap();
+        let member =
+            |process| Member { instance: Some("i".to_owned()), process, ..identity("a", 1) };
+        ledger.on_assignment(1, 1, &member(1), [part()]).unwrap();
+        ledger.on_assignment(1, 1, &member(2), [part()]).unwrap();
         let after = ledger.commit(3, member(1), [(part(), 6)]);
-        ledger.answered(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
+        ledger.on_commit_response(4, after, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
     fn a_commit_of_an_older_generation_is_refused() {
         let mut ledger = Ledger::default();
-        ledger.assigned(1, 1, &who("a", 2), []).unwrap();
-        let no = ledger.commit(1, who("b", 1), [(part(), 5)]);
-        ledger.answered(2, no, &part(), CommitOutcome::Rejected).unwrap();
-        let no = ledger.commit(3, who("b", 1), [(part(), 5)]);
-        ledger.answered(4, no, &part(), CommitOutcome::Accepted).unwrap_err();
+        ledger.on_assignment(1, 1, &identity("a", 2), []).unwrap();
+        let commit_id = ledger.commit(1, identity("b", 1), [(part(), 5)]);
+        ledger.on_commit_response(2, commit_id, &part(), CommitOutcome::Rejected).unwrap();
+        let commit_id = ledger.commit(3, identity("b", 1), [(part(), 5)]);
+        ledger.on_commit_response(4, commit_id, &part(), CommitOutcome::Accepted).unwrap_err();
     }
 
     #[test]
     fn the_node_that_accepted_the_newest_commit_knows_all_commits() {
-        let mut ledger = Ledger { may_be_behind: true, ..Ledger::default() };
+        let mut ledger = Ledger { may_be_stale: true, ..Ledger::default() };
         let [first, second] =
-            [1, 5].map(|sent| ledger.commit(sent, who("a", 1), [(part(), sent as i64)]));
-        assert!(!ledger.knows_all("one", 9));
-        ledger.coordinated(6, second, "two");
-        ledger.coordinated(7, first, "one");
+            [1, 5].map(|sent| ledger.commit(sent, identity("a", 1), [(part(), sent as i64)]));
+        assert!(!ledger.is_up_to_date("one", 9));
+        ledger.record_coordinator(6, second, "two");
+        ledger.record_coordinator(7, first, "one");
         assert!(
-            ledger.knows_all("two", 9) && !ledger.knows_all("one", 9),
-            "a late answer does not make it the coordinator"
+            ledger.is_up_to_date("two", 9) && !ledger.is_up_to_date("one", 9),
+            "a late response does not make it the coordinator"
         );
-        assert!(!ledger.knows_all("two", 6), "it may have taken it after that");
+        assert!(!ledger.is_up_to_date("two", 6), "it may have accepted the commit later");
     }
 
     #[test]
     fn a_committed_offset_is_that_of_a_commit_that_was_not_overwritten() {
         let mut ledger = Ledger::default();
-        ledger.fetched(1, 0, true, &part(), -1).unwrap();
-        let first = ledger.commit(2, who("a", 1), [(part(), 5)]);
+        ledger.check_fetched(1, 0, true, &part(), -1).unwrap();
+        let first = ledger.commit(2, identity("a", 1), [(part(), 5)]);
         // While the commit is in flight, either offset may be returned.
-        ledger.fetched(4, 3, true, &part(), -1).unwrap();
-        ledger.fetched(6, 5, true, &part(), 5).unwrap();
-        ledger.fetched(8, 7, true, &part(), -1).unwrap_err();
-        ledger.answered(9, first, &part(), CommitOutcome::Accepted).unwrap();
-        let second = ledger.commit(10, who("a", 1), [(part(), 3)]);
-        ledger.answered(11, second, &part(), CommitOutcome::Accepted).unwrap();
-        ledger.fetched(13, 12, true, &part(), 3).unwrap();
-        ledger.fetched(13, 12, true, &part(), 5).unwrap_err();
+        ledger.check_fetched(4, 3, true, &part(), -1).unwrap();
+        ledger.check_fetched(6, 5, true, &part(), 5).unwrap();
+        ledger.check_fetched(8, 7, true, &part(), -1).unwrap_err();
+        ledger.on_commit_response(9, first, &part(), CommitOutcome::Accepted).unwrap();
+        let second = ledger.commit(10, identity("a", 1), [(part(), 3)]);
+        ledger.on_commit_response(11, second, &part(), CommitOutcome::Accepted).unwrap();
+        ledger.check_fetched(13, 12, true, &part(), 3).unwrap();
+        ledger.check_fetched(13, 12, true, &part(), 5).unwrap_err();
         // A commit with an unknown outcome may take effect at any time, until it is observed.
-        ledger.commit(14, who("a", 1), [(part(), 9)]);
-        ledger.fetched(16, 15, true, &part(), 3).unwrap();
-        ledger.fetched(18, 17, true, &part(), 9).unwrap();
-        ledger.fetched(20, 19, true, &part(), 3).unwrap_err();
-        ledger.fetched(20, 19, true, &part(), 4).unwrap_err();
+        ledger.commit(14, identity("a", 1), [(part(), 9)]);
+        ledger.check_fetched(16, 15, true, &part(), 3).unwrap();
+        ledger.check_fetched(18, 17, true, &part(), 9).unwrap();
+        ledger.check_fetched(20, 19, true, &part(), 3).unwrap_err();
+        ledger.check_fetched(20, 19, true, &part(), 4).unwrap_err();
     }
 
     #[test]
     fn a_stale_coordinator_may_return_an_earlier_commit() {
         let mut ledger = Ledger::default();
         for (at, offset) in [(1, 5), (3, 7)] {
-            let no = ledger.commit(at, who("a", 1), [(part(), offset)]);
-            ledger.answered(at + 1, no, &part(), CommitOutcome::Accepted).unwrap();
+            let commit_id = ledger.commit(at, identity("a", 1), [(part(), offset)]);
+            ledger.on_commit_response(at + 1, commit_id, &part(), CommitOutcome::Accepted).unwrap();
         }
-        ledger.fetched(6, 5, false, &part(), 5).unwrap();
-        ledger.fetched(6, 5, false, &part(), 6).unwrap_err();
-        ledger.fetched(8, 7, true, &part(), 5).unwrap_err();
+        ledger.check_fetched(6, 5, false, &part(), 5).unwrap();
+        ledger.check_fetched(6, 5, false, &part(), 6).unwrap_err();
+        ledger.check_fetched(8, 7, true, &part(), 5).unwrap_err();
     }
 
     #[test]

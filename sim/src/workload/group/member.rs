@@ -46,13 +46,13 @@ pub struct Options {
     /// The longest time that it takes to process the records of one poll.
     pub think: Duration,
     /// The approximate interval between disruptions.
-    pub mood: Duration,
+    pub disruption_interval: Duration,
     /// Whether each incarnation picks one of the two protocols at random.
     pub is_mixed: bool,
     /// Whether it claims its previous partitions after it was evicted.
     pub claims_old: bool,
     /// When it first starts.
-    pub begins: Instant,
+    pub starts_at: Instant,
 }
 
 /// A running process.
@@ -60,10 +60,10 @@ struct Running {
     machine: Consumer,
     /// It does not poll before this time.
     busy: Option<Instant>,
-    mood: Instant,
+    next_disruption: Instant,
     commits: Instant,
     /// The process is suspended until this time, and its inputs are queued.
-    hangs: Option<Instant>,
+    suspended_until: Option<Instant>,
     waiting: VecDeque<ToClient>,
     /// The node that each connection leads to.
     conns: SortedMap<ConnId, String>,
@@ -76,7 +76,7 @@ struct Running {
     duplicate: Option<LateJoin>,
 }
 
-enum Life {
+enum State {
     Running(Box<Running>),
     Stopped {
         until: Instant,
@@ -88,11 +88,11 @@ enum Life {
 /// A member of a group.
 pub struct MemberActor {
     options: Options,
-    book: Book,
+    shared: Book,
     seed: u64,
     rng: Rng,
-    life: Life,
-    lives: u64,
+    state: State,
+    incarnation: u64,
     tap: Tap,
     process: Process,
     is_polling: bool,
@@ -101,7 +101,7 @@ pub struct MemberActor {
     /// The next expected offset of each partition.
     next: SortedMap<TopicPartition, i64>,
     /// The partitions whose committed offsets it has fetched.
-    told: BTreeSet<TopicPartition>,
+    fetched_offsets: BTreeSet<TopicPartition>,
     out: VecDeque<FromClient>,
 }
 
@@ -119,29 +119,29 @@ enum Disruption {
 impl MemberActor {
     /// Creates a member that has not started yet.
     #[must_use]
-    pub fn new(options: Options, book: Book, seed: u64) -> Self {
-        let process = book.borrow_mut().process();
-        book.borrow_mut().groups.entry(options.group.id.clone()).or_default();
-        book.borrow_mut().group_processes.insert(process);
+    pub fn new(options: Options, shared: Book, seed: u64) -> Self {
+        let process = shared.borrow_mut().process();
+        shared.borrow_mut().groups.entry(options.group.id.clone()).or_default();
+        shared.borrow_mut().group_processes.insert(process);
         Self {
             rng: rng::stream(seed, "member actor"),
-            life: Life::Stopped { until: options.begins },
+            state: State::Stopped { until: options.starts_at },
             options,
-            book,
+            shared,
             seed,
-            lives: 0,
+            incarnation: 0,
             tap: Tap::default(),
             process,
             is_polling: false,
             changes: Vec::new(),
             next: SortedMap::new(),
-            told: BTreeSet::new(),
+            fetched_offsets: BTreeSet::new(),
             out: VecDeque::new(),
         }
     }
 
     fn is_draining(&self) -> bool {
-        self.book.borrow().draining
+        self.shared.borrow().draining
     }
 
     fn pause(&mut self, most: Duration) -> Duration {
@@ -150,16 +150,16 @@ impl MemberActor {
 
     // Lifecycle.
 
-    fn begin(&mut self, now: Now) {
-        self.lives += 1;
-        if self.lives > 1 {
-            self.process = self.book.borrow_mut().process();
-            self.book.borrow_mut().group_processes.insert(self.process);
+    fn start(&mut self, now: Now) {
+        self.incarnation += 1;
+        if self.incarnation > 1 {
+            self.process = self.shared.borrow_mut().process();
+            self.shared.borrow_mut().group_processes.insert(self.process);
         }
         self.next.clear();
-        self.told.clear();
+        self.fetched_offsets.clear();
         self.changes.clear();
-        let seed = (self.seed << 16).wrapping_add(self.lives);
+        let seed = (self.seed << 16).wrapping_add(self.incarnation);
         self.tap = Tap::of(seed);
         let mut group = self.options.group.clone();
         if self.options.is_mixed && self.rng.random_bool(0.5) {
@@ -174,13 +174,14 @@ impl MemberActor {
             ..Config::new(self.options.common.clone())
         };
         let machine = Consumer::new(config, seed);
-        let mood = now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
-        self.life = Life::Running(Box::new(Running {
+        let next_disruption =
+            now.at.after(self.options.disruption_interval.mul_f64(self.rng.random_range(0.5..1.5)));
+        self.state = State::Running(Box::new(Running {
             machine,
             busy: None,
-            mood,
+            next_disruption,
             commits: now.at,
-            hangs: None,
+            suspended_until: None,
             waiting: VecDeque::new(),
             conns: SortedMap::new(),
             closing: false,
@@ -190,42 +191,44 @@ impl MemberActor {
             duplicate: None,
         }));
         self.subscribe(now, self.options.topics.clone());
-        self.ask(now);
+        self.start_poll(now);
     }
 
     fn subscribe(&mut self, now: Now, topics: BTreeSet<Topic>) {
         let keys = keys_of(&topics);
         let action = Action::Subscribe { keys };
         {
-            let mut book = self.book.borrow_mut();
-            book.recorder.invoke(now.at.0, self.process, action.clone());
-            book.recorder.complete(now.at.0, self.process, Completion::ok(action));
+            let mut shared = self.shared.borrow_mut();
+            shared.recorder.invoke(now.at.0, self.process, action.clone());
+            shared.recorder.complete(now.at.0, self.process, Completion::ok(action));
         }
         self.command(now, Command::Subscribe { topics });
     }
 
     /// Ends the process without leaving the group.
-    fn crash(&mut self, now: Now, away: Duration) {
-        let Life::Running(running) =
-            std::mem::replace(&mut self.life, Life::Stopped { until: now.at.after(away) })
+    fn crash(&mut self, now: Now, downtime: Duration) {
+        let State::Running(running) =
+            std::mem::replace(&mut self.state, State::Stopped { until: now.at.after(downtime) })
         else {
             return;
         };
-        let mut book = self.book.borrow_mut();
+        let mut shared = self.shared.borrow_mut();
         if !std::mem::take(&mut self.is_polling) {
-            book.recorder.invoke(now.at.0, self.process, Action::Crash);
+            shared.recorder.invoke(now.at.0, self.process, Action::Crash);
         }
-        book.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
-        if let Some(holdings) =
-            book.groups.get_mut(&self.options.group.id).and_then(|ledger| ledger.holdings.as_mut())
+        shared.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
+        if let Some(ownership) = shared
+            .groups
+            .get_mut(&self.options.group.id)
+            .and_then(|ledger| ledger.ownership.as_mut())
         {
-            holdings.gone(self.tap.process());
+            ownership.remove_process(self.tap.process());
         }
         self.out.extend(running.conns.into_keys().map(|conn| FromClient::Close { conn }));
     }
 
     fn close(&mut self, now: Now) {
-        let Life::Running(running) = &mut self.life else { return };
+        let State::Running(running) = &mut self.state else { return };
         running.closing = true;
         running.busy = None;
         self.end_poll(now, Polled::new());
@@ -239,18 +242,18 @@ impl MemberActor {
     }
 
     fn input(&mut self, now: Now, input: Input<Command>) {
-        let Life::Running(running) = &mut self.life else { return };
+        let State::Running(running) = &mut self.state else { return };
         running.machine.handle_input(now, input);
         self.drain(now);
     }
 
     fn drain(&mut self, now: Now) {
-        while let Life::Running(running) = &mut self.life
+        while let State::Running(running) = &mut self.state
             && let Some(effect) = running.machine.poll_effect()
         {
             match effect {
                 Effect::Connect { conn, to } => {
-                    let conn = outer(self.lives, conn);
+                    let conn = external_conn(self.incarnation, conn);
                     // Identify the node regardless of which address it has.
                     running.conns.insert(
                         conn,
@@ -259,8 +262,8 @@ impl MemberActor {
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
                 Effect::Send { conn, call, version, mut request, answered } => {
-                    let conn = outer(self.lives, conn);
-                    let call = CallId(self.lives << 32 | call.0);
+                    let conn = external_conn(self.incarnation, conn);
+                    let call = CallId(self.incarnation << 32 | call.0);
                     if self.options.claims_old {
                         running.old_claims.rewrite(&mut request);
                     }
@@ -268,28 +271,28 @@ impl MemberActor {
                         LateJoin::of(now.at, conn, call, version, &request, &mut self.rng)
                             .or(running.duplicate.take());
                     let node = running.conns.get(&conn).map_or("", String::as_str);
-                    self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
+                    self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
                         self.tap.on_request(now.at.0, call, node, &request, ledger);
                         Ok(())
                     });
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                 }
                 Effect::Close { conn, .. } => {
-                    let conn = outer(self.lives, conn);
+                    let conn = external_conn(self.incarnation, conn);
                     running.conns.remove(&conn);
                     self.out.push_back(FromClient::Close { conn });
                 }
-                Effect::Event(event) => self.told(now, event),
+                Effect::Event(event) => self.on_event(now, event),
             }
         }
     }
 
-    fn told(&mut self, now: Now, event: Event) {
+    fn on_event(&mut self, now: Now, event: Event) {
         match event {
-            Event::Records { records } => self.work(now, records),
+            Event::Records { records } => self.on_records(now, records),
             Event::Assigned { parts } | Event::Revoked { parts } | Event::Lost { parts } => {
                 self.next.retain(|part, _| !parts.contains(part));
-                self.told.retain(|part| !parts.contains(part));
+                self.fetched_offsets.retain(|part| !parts.contains(part));
                 let keys: Vec<Key> = parts.iter().filter_map(key_of).collect();
                 if !keys.is_empty() {
                     self.changes.push(keys);
@@ -297,43 +300,43 @@ impl MemberActor {
             }
             Event::Corrupt { part, at } => self
                 .violation(format!("a member received a corrupt record at offset {at} of {part}")),
-            Event::Refused { error } => self.refused(now, error),
+            Event::Refused { error } => self.on_rejected(now, error),
             Event::Closed => {
-                let away = self.pause(3 * REJECTED_BACKOFF);
-                self.life = Life::Stopped { until: now.at.after(away) };
+                let downtime = self.pause(3 * REJECTED_BACKOFF);
+                self.state = State::Stopped { until: now.at.after(downtime) };
             }
             Event::Committed { .. } | Event::NoPosition { .. } => {}
         }
     }
 
     /// Handles being fenced by a successor with the same instance id, or temporarily rejected.
-    fn refused(&mut self, now: Now, error: ErrorCode) {
+    fn on_rejected(&mut self, now: Now, error: ErrorCode) {
         let is_last = self.is_draining() && error == ErrorCode::FENCED_INSTANCE_ID;
-        let away = REJECTED_BACKOFF + self.pause(5 * REJECTED_BACKOFF);
-        self.crash(now, away);
+        let downtime = REJECTED_BACKOFF + self.pause(5 * REJECTED_BACKOFF);
+        self.crash(now, downtime);
         if is_last {
-            self.life = Life::Gone;
+            self.state = State::Gone;
         }
     }
 
     // The application.
 
-    fn ask(&mut self, now: Now) {
-        let Life::Running(running) = &mut self.life else { return };
+    fn start_poll(&mut self, now: Now) {
+        let State::Running(running) = &mut self.state else { return };
         running.busy = None;
         if !std::mem::replace(&mut self.is_polling, true) {
-            self.book.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
+            self.shared.borrow_mut().recorder.invoke(now.at.0, self.process, Action::poll());
         }
         let max_records = if self.is_draining() { LAST_RECORDS } else { self.options.max_records };
         self.command(now, Command::Poll { max_records });
     }
 
-    fn work(&mut self, now: Now, records: Vec<(TopicPartition, Vec<Record>)>) {
+    fn on_records(&mut self, now: Now, records: Vec<(TopicPartition, Vec<Record>)>) {
         let mut polled = Polled::new();
         for (part, records) in records {
             self.check(&part, &records);
             let offsets = records.iter().map(|record| record.offset.0);
-            self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
+            self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
                 ledger.process(&part, offsets);
                 Ok(())
             });
@@ -351,7 +354,7 @@ impl MemberActor {
             self.pause(self.options.think)
         };
         let commits = self.is_draining() || self.rng.random_ratio(1, 3);
-        if let Life::Running(running) = &mut self.life {
+        if let State::Running(running) = &mut self.state {
             running.busy = Some(now.at.after(think));
         }
         if commits {
@@ -361,7 +364,7 @@ impl MemberActor {
 
     /// Checks that the records are contiguous and were produced by a client.
     fn check(&mut self, part: &TopicPartition, records: &[Record]) {
-        if !self.next.contains_key(part) && !self.told.contains(part) {
+        if !self.next.contains_key(part) && !self.fetched_offsets.contains(part) {
             self.violation(format!(
                 "a member consumed {part} before fetching the group's committed offset"
             ));
@@ -370,7 +373,7 @@ impl MemberActor {
             let at = record.offset.0;
             if let Some(next) = self.next.insert(part.clone(), at + 1).filter(|next| *next != at) {
                 match key_of(part)
-                    .filter(|key| next < at && self.book.borrow().may_be_deleted(*key, at - 1))
+                    .filter(|key| next < at && self.shared.borrow().may_be_deleted(*key, at - 1))
                 {
                     // The position was reset, which the history treats like a rebalance.
                     Some(key) => self.changes.push(vec![key]),
@@ -395,18 +398,18 @@ impl MemberActor {
         let completion = changes
             .into_iter()
             .fold(Completion::ok(Action::polled(polled)), Completion::rebalanced);
-        self.book.borrow_mut().recorder.complete(now.at.0, self.process, completion);
+        self.shared.borrow_mut().recorder.complete(now.at.0, self.process, completion);
     }
 
     fn violation(&self, what: String) {
         let group = &self.options.group.id;
-        self.book.borrow_mut().violations.push(format!("group {group}: {what}"));
+        self.shared.borrow_mut().violations.push(format!("group {group}: {what}"));
     }
 
     // Disruptions.
 
-    fn mood(&mut self, now: Now) {
-        let mood = [
+    fn disrupt(&mut self, now: Now) {
+        let disruption = [
             Disruption::Crash,
             Disruption::Leave,
             Disruption::Hang,
@@ -417,17 +420,17 @@ impl MemberActor {
         let group = &self.options.group;
         let long = group.session_timeout.mul_f64(self.rng.random_range(0.3..2.5));
         let busy = group.max_poll_interval.mul_f64(self.rng.random_range(0.3..1.6));
-        match mood {
+        match disruption {
             Disruption::Crash => self.crash(now, long),
             Disruption::Leave => self.close(now),
             Disruption::Hang => {
-                if let Life::Running(running) = &mut self.life {
-                    running.hangs = Some(now.at.after(long));
+                if let State::Running(running) = &mut self.state {
+                    running.suspended_until = Some(now.at.after(long));
                 }
             }
             // Only a member that is processing records can delay its next poll.
             Disruption::PollLate => {
-                if let Life::Running(running) = &mut self.life
+                if let State::Running(running) = &mut self.state
                     && running.busy.is_some()
                 {
                     running.busy = Some(now.at.after(busy));
@@ -461,16 +464,16 @@ impl MemberActor {
         }
         self.end_poll(now, Polled::new());
         let is_partial = topics != self.options.topics;
-        if let Life::Running(running) = &mut self.life {
+        if let State::Running(running) = &mut self.state {
             running.is_partial = is_partial;
         }
         // In the consumer protocol, a static member's subscription takes effect immediately.
-        let is_classic = matches!(&self.life, Life::Running(running) if running.is_classic);
+        let is_classic = matches!(&self.state, State::Running(running) if running.is_classic);
         if let Some(instance) = self.options.group.instance.clone()
             && is_partial
             && is_classic
         {
-            self.book
+            self.shared
                 .borrow_mut()
                 .groups
                 .entry(self.options.group.id.clone())
@@ -479,38 +482,39 @@ impl MemberActor {
                 .insert(instance);
         }
         self.subscribe(now, topics);
-        let is_busy = matches!(&self.life, Life::Running(running) if running.busy.is_some());
+        let is_busy = matches!(&self.state, State::Running(running) if running.busy.is_some());
         if !is_busy {
-            self.ask(now);
+            self.start_poll(now);
         }
     }
 
     /// Handles expired timers.
     fn tick(&mut self, now: Now) {
-        match &mut self.life {
-            Life::Gone => {}
-            Life::Stopped { until } => {
-                if *until <= now.at || self.book.borrow().draining {
-                    self.begin(now);
+        match &mut self.state {
+            State::Gone => {}
+            State::Stopped { until } => {
+                if *until <= now.at || self.shared.borrow().draining {
+                    self.start(now);
                 }
             }
-            Life::Running(running) if running.closing => self.input(now, Input::Tick),
-            Life::Running(running) => {
-                let mood = running.mood <= now.at;
+            State::Running(running) if running.closing => self.input(now, Input::Tick),
+            State::Running(running) => {
+                let is_disruption_due = running.next_disruption <= now.at;
                 let commits = running.commits <= now.at;
                 let busy = running.busy.is_some_and(|at| at <= now.at);
                 if commits {
                     running.commits = now.at.after(LAST_COMMITS);
                 }
-                if mood {
-                    running.mood =
-                        now.at.after(self.options.mood.mul_f64(self.rng.random_range(0.5..1.5)));
+                if is_disruption_due {
+                    running.next_disruption = now.at.after(
+                        self.options.disruption_interval.mul_f64(self.rng.random_range(0.5..1.5)),
+                    );
                 }
                 let duplicate = running.duplicate.take_if(|duplicate| duplicate.at <= now.at);
                 if duplicate.is_some() {
-                    self.book.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        if let Some(holdings) = &mut ledger.holdings {
-                            holdings.sent_again(now.at.0, self.tap.process());
+                    self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
+                        if let Some(ownership) = &mut ledger.ownership {
+                            ownership.on_duplicate_join(now.at.0, self.tap.process());
                         }
                         Ok(())
                     });
@@ -526,10 +530,10 @@ impl MemberActor {
                 ));
                 self.input(now, Input::Tick);
                 if busy {
-                    self.ask(now);
+                    self.start_poll(now);
                 }
-                if mood && !self.is_draining() {
-                    self.mood(now);
+                if is_disruption_due && !self.is_draining() {
+                    self.disrupt(now);
                 }
                 if commits && self.is_draining() {
                     self.finish(now);
@@ -540,52 +544,52 @@ impl MemberActor {
 
     /// Restores the full subscription and commits, while the run drains.
     fn finish(&mut self, now: Now) {
-        if matches!(&self.life, Life::Running(running) if running.is_partial) {
+        if matches!(&self.state, State::Running(running) if running.is_partial) {
             self.resubscribe(now);
         }
         // Commits stop once the groups have settled. The offsets then age, but must not expire
         // while the group has members.
-        if !self.book.borrow().groups_settled {
+        if !self.shared.borrow().groups_settled {
             self.command(now, Command::Commit { token: Token(2), offsets: None });
         }
     }
 
-    fn take(&mut self, now: Now, input: ToClient) {
-        let Life::Running(running) = &mut self.life else {
+    fn handle_input(&mut self, now: Now, input: ToClient) {
+        let State::Running(running) = &mut self.state else {
             return self.tick(now);
         };
         match input {
             ToClient::Tick => self.tick(now),
             ToClient::Connected { conn } => {
-                if let Some(conn) = inner(self.lives, conn) {
+                if let Some(conn) = internal_conn(self.incarnation, conn) {
                     self.input(now, Input::Connected { conn });
                 }
             }
             ToClient::Closed { conn } => {
                 running.conns.remove(&conn);
-                if let Some(conn) = inner(self.lives, conn) {
+                if let Some(conn) = internal_conn(self.incarnation, conn) {
                     self.input(now, Input::Closed { conn });
                 }
             }
             ToClient::Answer { call, response } => {
-                if call.0 >> 32 != self.lives || is_duplicate(call) {
+                if call.0 >> 32 != self.incarnation || is_duplicate(call) {
                     return;
                 }
                 if let Some(duplicate) = running.duplicate.as_mut()
-                    && !self.told.is_empty()
+                    && !self.fetched_offsets.is_empty()
                 {
                     duplicate.on_response(now.at, &response, &mut self.rng);
                 }
-                let listen =
+                let record =
                     |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
-                self.book.borrow_mut().with_group(&self.options.group.id, listen);
-                if let Response::OffsetFetch(answer) = &*response {
-                    let told = answer.topics.iter().flat_map(|topic| {
+                self.shared.borrow_mut().with_group(&self.options.group.id, record);
+                if let Response::OffsetFetch(result) = &*response {
+                    let fetched_offsets = result.topics.iter().flat_map(|topic| {
                         topic.partitions.iter().map(move |partition| (topic, partition))
                     });
-                    let told =
-                        told.filter(|(_, partition)| partition.error_code == ErrorCode::NONE);
-                    self.told.extend(told.map(|(topic, p)| {
+                    let fetched_offsets = fetched_offsets
+                        .filter(|(_, partition)| partition.error_code == ErrorCode::NONE);
+                    self.fetched_offsets.extend(fetched_offsets.map(|(topic, p)| {
                         TopicPartition::new(topic.name.as_str(), p.partition_index.0)
                     }));
                 }
@@ -596,34 +600,34 @@ impl MemberActor {
 }
 
 /// The external id of a connection, which is unique across incarnations.
-fn outer(life: u64, conn: ConnId) -> ConnId {
-    ConnId(life << 32 | conn.0)
+fn external_conn(incarnation: u64, conn: ConnId) -> ConnId {
+    ConnId(incarnation << 32 | conn.0)
 }
 
 /// The id of a connection in this incarnation's state machine, if it belongs to that.
-fn inner(life: u64, conn: ConnId) -> Option<ConnId> {
-    (conn.0 >> 32 == life).then_some(ConnId(conn.0 & 0xffff_ffff))
+fn internal_conn(incarnation: u64, conn: ConnId) -> Option<ConnId> {
+    (conn.0 >> 32 == incarnation).then_some(ConnId(conn.0 & 0xffff_ffff))
 }
 
 impl Actor for MemberActor {
     fn handle(&mut self, now: Now, input: ToClient) {
-        self.book.borrow_mut().gone.at(now.wall);
-        if let Life::Running(running) = &mut self.life
-            && let Some(until) = running.hangs
+        self.shared.borrow_mut().gone.advance(now.wall);
+        if let State::Running(running) = &mut self.state
+            && let Some(until) = running.suspended_until
         {
             running.waiting.push_back(input);
             if now.at < until {
                 return;
             }
-            running.hangs = None;
-            while let Life::Running(running) = &mut self.life
+            running.suspended_until = None;
+            while let State::Running(running) = &mut self.state
                 && let Some(input) = running.waiting.pop_front()
             {
-                self.take(now, input);
+                self.handle_input(now, input);
             }
             return;
         }
-        self.take(now, input);
+        self.handle_input(now, input);
     }
 
     fn poll(&mut self) -> Option<FromClient> {
@@ -631,12 +635,12 @@ impl Actor for MemberActor {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        match &self.life {
-            Life::Gone => None,
-            Life::Stopped { until } => Some(*until),
-            Life::Running(running) => {
-                if running.hangs.is_some() {
-                    return running.hangs;
+        match &self.state {
+            State::Gone => None,
+            State::Stopped { until } => Some(*until),
+            State::Running(running) => {
+                if running.suspended_until.is_some() {
+                    return running.suspended_until;
                 }
                 let machine = running.machine.deadline().map(|(at, _)| at);
                 if running.closing {
@@ -647,7 +651,7 @@ impl Actor for MemberActor {
                     .into_iter()
                     .chain(running.busy)
                     .chain(duplicate)
-                    .chain([running.mood])
+                    .chain([running.next_disruption])
                     .chain(self.is_draining().then_some(running.commits))
                     .min()
             }

@@ -16,10 +16,10 @@ use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 /// An OffsetFetch v7 request for a group's offsets of these keys.
-pub(super) fn committed(group: &str, keys: &[Key]) -> OffsetFetchRequest {
+pub(super) fn offset_fetch_request(group: &str, keys: &[Key]) -> OffsetFetchRequest {
     let mut topics: Vec<OffsetFetchRequestTopic> = Vec::new();
     for key in keys {
-        let (name, partition) = place(*key);
+        let (name, partition) = topic_partition_of(*key);
         if topics.last().is_none_or(|last| last.name != name) {
             topics.push(OffsetFetchRequestTopic { name, ..Default::default() });
         }
@@ -33,7 +33,7 @@ pub struct OffsetMonitor {
     groups: Vec<String>,
     keys: Vec<Key>,
     think: Duration,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     /// The group of the request in flight, and the tap that checks the response.
@@ -48,11 +48,20 @@ impl OffsetMonitor {
         groups: Vec<String>,
         keys: Vec<Key>,
         think: Duration,
-        book: Book,
+        shared: Book,
         seed: u64,
     ) -> Self {
         let rng = rng::stream(seed, "onlooker");
-        Self { groups, keys, think, book, rng, next: Instant::default(), in_flight: None, calls: 0 }
+        Self {
+            groups,
+            keys,
+            think,
+            shared,
+            rng,
+            next: Instant::default(),
+            in_flight: None,
+            calls: 0,
+        }
     }
 }
 
@@ -66,8 +75,8 @@ impl Task for OffsetMonitor {
         self.calls += 1;
         let at = self.rng.random_range(0..self.groups.len());
         let mut tap = Tap::default();
-        let request = Request::OffsetFetch(committed(&self.groups[at], &self.keys));
-        self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
+        let request = Request::OffsetFetch(offset_fetch_request(&self.groups[at], &self.keys));
+        self.shared.borrow_mut().with_group(&self.groups[at], |ledger| {
             tap.on_request(now.at.0, CallId(self.calls), "", &request, ledger);
             Ok(())
         });
@@ -76,15 +85,15 @@ impl Task for OffsetMonitor {
     }
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        let (Some((at, mut tap)), Response::OffsetFetch(answer)) =
+        let (Some((at, mut tap)), Response::OffsetFetch(result)) =
             (self.in_flight.take(), response)
         else {
             return;
         };
-        let listen =
+        let record =
             |ledger: &mut Ledger| tap.on_response(now.at.0, CallId(self.calls), response, ledger);
-        self.book.borrow_mut().with_group(&self.groups[at], listen);
-        if should_try_next_node(answer.error_code) {
+        self.shared.borrow_mut().with_group(&self.groups[at], record);
+        if should_try_next_node(result.error_code) {
             connection.try_next_node(now);
         }
     }

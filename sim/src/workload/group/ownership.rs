@@ -40,35 +40,35 @@ struct Holder {
     owner: String,
     is_classic: bool,
     /// The epoch in which each partition was assigned.
-    holds: SortedMap<Part, i32>,
+    owned_since: SortedMap<Part, i32>,
     /// The node that responded last, and the earliest time that the session can expire there.
-    lives: (String, u64),
+    session_end: (String, u64),
     rebalance: u64,
     /// The first heartbeat since then without a response. The coordinator may have requested a
     /// revocation in that response.
     unanswered: Option<u64>,
     /// The earliest time at which a pending revocation may have been requested.
-    revokes: Option<u64>,
+    revocation_since: Option<u64>,
     /// When it last left. Responses to earlier requests assign it nothing.
-    left: u64,
+    left_at: u64,
     /// When a join was last duplicated. The member ignores the response, but may have regained its
     /// membership.
-    again: Option<u64>,
+    duplicated_at: Option<u64>,
     /// When a classic member with the same instance id asked to join, which replaces this member
     /// immediately (KIP-345), or when an operator asked to remove it.
-    rival: Option<u64>,
+    replaced_at: Option<u64>,
 }
 
 /// A duplicated request arrives within this many ns.
-const ARRIVES: u64 = 10_000_000_000;
+const MAX_DELAY: u64 = 10_000_000_000;
 
 impl Holder {
     /// Whether the coordinator at `node` cannot have removed the member by `now`.
-    fn must_be_in(&self, node: &str, now: u64) -> bool {
+    fn must_be_member(&self, node: &str, now: u64) -> bool {
         let in_time = |from: Option<u64>| from.is_none_or(|from| now < from + self.rebalance);
-        self.lives.0 == node
-            && now < self.lives.1
-            && in_time(self.revokes)
+        self.session_end.0 == node
+            && now < self.session_end.1
+            && in_time(self.revocation_since)
             && in_time(self.unanswered)
     }
 }
@@ -85,16 +85,16 @@ struct Assignment {
 
 /// The partition ownership in one group.
 #[derive(Clone, Debug, Default)]
-pub struct Holdings {
+pub struct Ownership {
     /// The session timeout, in ns.
     session: u64,
     holders: SortedMap<u64, Holder>,
     /// By partition and by the epoch of the assignment.
-    given: SortedMap<Part, SortedMap<i32, Assignment>>,
+    assignments: SortedMap<Part, SortedMap<i32, Assignment>>,
     ids: SortedMap<String, Uuid>,
 }
 
-impl Holdings {
+impl Ownership {
     /// `session` is the session timeout in ns, as measured by the fastest clock that a node may
     /// have.
     #[must_use]
@@ -103,7 +103,7 @@ impl Holdings {
     }
 
     /// Records the id of a topic.
-    pub fn learn(&mut self, topic: &str, id: Uuid) {
+    pub fn add_topic(&mut self, topic: &str, id: Uuid) {
         if !self.ids.contains_key(topic) {
             self.ids.insert(topic.to_owned(), id);
         }
@@ -112,43 +112,43 @@ impl Holdings {
     /// Records that an operator asked to remove an instance.
     pub(crate) fn on_removal_requested(&mut self, now: u64, instance: &str) {
         for holder in self.holders.values_mut().filter(|holder| holder.owner == instance) {
-            holder.rival = Some(now);
-            holder.lives.1 = 0;
+            holder.replaced_at = Some(now);
+            holder.session_end.1 = 0;
         }
     }
 
     /// Records that `node` is not the coordinator. If it becomes the coordinator again, another one
     /// may have removed its members in the meantime.
-    pub fn resigned(&mut self, node: &str) {
-        for holder in self.holders.values_mut().filter(|holder| holder.lives.0 == node) {
-            holder.lives.1 = 0;
+    pub fn on_resigned(&mut self, node: &str) {
+        for holder in self.holders.values_mut().filter(|holder| holder.session_end.0 == node) {
+            holder.session_end.1 = 0;
         }
     }
 
     /// Records a heartbeat. Partitions that its list of owned partitions omits are revoked.
-    pub fn sent(&mut self, heartbeat: &Heartbeat) {
+    pub fn on_heartbeat(&mut self, heartbeat: &Heartbeat) {
         let is_replaced = |process: u64, holder: &Holder| {
             heartbeat.is_classic && process != heartbeat.process && holder.owner == heartbeat.owner
         };
         for (_, holder) in
             self.holders.iter_mut().filter(|(process, holder)| is_replaced(**process, holder))
         {
-            holder.rival = Some(heartbeat.sent);
-            holder.lives.1 = 0;
+            holder.replaced_at = Some(heartbeat.sent);
+            holder.session_end.1 = 0;
         }
         let holder = self.holders.entry(heartbeat.process).or_default();
         holder.owner.clone_from(&heartbeat.owner);
         holder.is_classic = heartbeat.is_classic;
         holder.rebalance = heartbeat.rebalance.unwrap_or(holder.rebalance);
         if heartbeat.epoch <= 0 {
-            holder.holds.clear();
-            holder.revokes = None;
+            holder.owned_since.clear();
+            holder.revocation_since = None;
         }
         if heartbeat.epoch < 0 {
-            holder.left = heartbeat.sent;
+            holder.left_at = heartbeat.sent;
         }
         if let Some(owned) = &heartbeat.owned {
-            holder.holds.retain(|part, _| owned.contains(part));
+            holder.owned_since.retain(|part, _| owned.contains(part));
         }
         holder.unanswered.get_or_insert(heartbeat.sent);
     }
@@ -174,7 +174,7 @@ impl Holdings {
             ));
         }
         let holder = self.holders.entry(heartbeat.process).or_default();
-        if heartbeat.sent <= holder.left {
+        if heartbeat.sent <= holder.left_at {
             return Ok(());
         }
         // A classic member has other timeouts. A member that rejoined may have exceeded the
@@ -182,23 +182,26 @@ impl Holdings {
         let may_be_out = heartbeat.is_classic
             || (heartbeat.epoch == 0 && now.saturating_sub(heartbeat.sent) >= holder.rebalance);
         let may_be_out =
-            may_be_out || holder.rival.is_some_and(|sent| heartbeat.sent < sent + ARRIVES);
-        holder.lives =
+            may_be_out || holder.replaced_at.is_some_and(|sent| heartbeat.sent < sent + MAX_DELAY);
+        holder.session_end =
             (heartbeat.node.clone(), if may_be_out { 0 } else { heartbeat.sent + self.session });
         let unanswered = holder.unanswered.take().unwrap_or(heartbeat.sent);
-        holder.unanswered = holder.again.filter(|again| *again >= heartbeat.sent);
+        holder.unanswered = holder.duplicated_at.filter(|again| *again >= heartbeat.sent);
         let Some(assigned) = assigned else { return Ok(()) };
-        if holder.holds.keys().all(|part| assigned.contains(part)) {
-            holder.revokes = None;
+        if holder.owned_since.keys().all(|part| assigned.contains(part)) {
+            holder.revocation_since = None;
         } else {
-            holder.revokes.get_or_insert(unanswered);
+            holder.revocation_since.get_or_insert(unanswered);
         }
-        let new: Vec<Part> =
-            assigned.iter().filter(|part| !holder.holds.contains_key(part)).copied().collect();
-        new.into_iter().try_for_each(|part| self.give(now, heartbeat, epoch, part))
+        let new: Vec<Part> = assigned
+            .iter()
+            .filter(|part| !holder.owned_since.contains_key(part))
+            .copied()
+            .collect();
+        new.into_iter().try_for_each(|part| self.assign(now, heartbeat, epoch, part))
     }
 
-    fn give(
+    fn assign(
         &mut self,
         now: u64,
         heartbeat: &Heartbeat,
@@ -208,12 +211,12 @@ impl Holdings {
         let Heartbeat { process, owner, node, .. } = heartbeat;
         for (other, holder) in self.holders.iter().filter(|(other, _)| *other != process) {
             // An assignment in a later epoch takes precedence over a delayed response.
-            let before = holder.holds.get(&part).filter(|before| **before <= epoch);
+            let before = holder.owned_since.get(&part).filter(|before| **before <= epoch);
             // With a classic member involved, a static member's successor replaces it immediately
             // (KIP-345).
             let before = before.filter(|_| !heartbeat.is_classic || holder.owner != *owner);
             if let Some(before) = before
-                && holder.must_be_in(node, now)
+                && holder.must_be_member(node, now)
             {
                 let has =
                     format!("process {other} ({}) has owned it since epoch {before}", holder.owner);
@@ -225,7 +228,7 @@ impl Holdings {
             }
         }
         let of_epoch = self
-            .given
+            .assignments
             .entry(part)
             .or_default()
             .entry(epoch)
@@ -243,12 +246,12 @@ impl Holdings {
         }
         of_epoch.holders.push(*process);
         of_epoch.at = now;
-        self.holders.entry(*process).or_default().holds.insert(part, epoch);
+        self.holders.entry(*process).or_default().owned_since.insert(part, epoch);
         Ok(())
     }
 
     /// Converts topic names to ids, and omits unknown topics.
-    pub fn known<'a>(
+    pub fn resolve<'a>(
         &self,
         named: impl IntoIterator<Item = (&'a str, PartitionIndex)>,
     ) -> BTreeSet<Part> {
@@ -260,14 +263,14 @@ impl Holdings {
 
     /// Records that a join of `process` is duplicated. The response is ignored, but may start the
     /// rebalance timeout.
-    pub(crate) fn sent_again(&mut self, now: u64, process: u64) {
+    pub(crate) fn on_duplicate_join(&mut self, now: u64, process: u64) {
         let holder = self.holders.entry(process).or_default();
-        holder.again = Some(now);
+        holder.duplicated_at = Some(now);
         holder.unanswered.get_or_insert(now);
     }
 
     /// Records that a process was fenced or has crashed, and so owns nothing.
-    pub fn gone(&mut self, process: u64) {
+    pub fn remove_process(&mut self, process: u64) {
         self.holders.remove(&process);
     }
 
@@ -285,9 +288,11 @@ impl Holdings {
             return None;
         }
         let part = (*self.ids.get(topic)?, index);
-        let (epoch, Assignment { owner, holders, at }) = self.given.get(&part)?.last_key_value()?;
-        let is_back =
-            known.and_then(|known| known.again).is_some_and(|again| *at < again + ARRIVES);
+        let (epoch, Assignment { owner, holders, at }) =
+            self.assignments.get(&part)?.last_key_value()?;
+        let is_back = known
+            .and_then(|known| known.duplicated_at)
+            .is_some_and(|again| *at < again + MAX_DELAY);
         (!holders.contains(&process) && !is_back)
             .then(|| format!("{owner} had owned the partition since epoch {epoch}"))
     }
@@ -295,15 +300,15 @@ impl Holdings {
     /// What is known of requests in flight stays, because they may reach the next group of this
     /// name.
     pub(super) fn forget_assignments(&mut self) {
-        self.given.clear();
+        self.assignments.clear();
         for holder in self.holders.values_mut() {
-            holder.holds.clear();
+            holder.owned_since.clear();
         }
     }
 
     /// Resets the state after the group was deleted.
     pub fn reset(&mut self) {
-        self.given.clear();
+        self.assignments.clear();
         self.holders.clear();
     }
 }
@@ -335,18 +340,18 @@ mod tests {
     }
 
     /// Member 1 is assigned two partitions at second 1.
-    fn one_has_both() -> Holdings {
-        let mut holdings = Holdings::of(10 * SECOND);
+    fn one_has_both() -> Ownership {
+        let mut ownership = Ownership::of(10 * SECOND);
         let join = heartbeat(1, 0, &[], 1);
-        holdings.sent(&join);
-        holdings.on_assignment(SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
-        holdings
+        ownership.on_heartbeat(&join);
+        ownership.on_assignment(SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
+        ownership
     }
 
-    fn second_joins(holdings: &mut Holdings, at: u64, given: &[i32]) -> Result<(), String> {
+    fn second_joins(ownership: &mut Ownership, at: u64, assignments: &[i32]) -> Result<(), String> {
         let join = heartbeat(2, 0, &[], at);
-        holdings.sent(&join);
-        holdings.on_assignment(at * SECOND, &join, 2, Some(&parts(given)))
+        ownership.on_heartbeat(&join);
+        ownership.on_assignment(at * SECOND, &join, 2, Some(&parts(assignments)))
     }
 
     #[test]
@@ -360,116 +365,119 @@ mod tests {
     #[test]
     fn a_coordinator_that_resigned_may_have_lost_its_members() {
         for (node, is_free) in [("n", true), ("another", false)] {
-            let mut holdings = one_has_both();
-            holdings.resigned(node);
-            assert_eq!(second_joins(&mut holdings.clone(), 2, &[1]).is_ok(), is_free);
+            let mut ownership = one_has_both();
+            ownership.on_resigned(node);
+            assert_eq!(second_joins(&mut ownership.clone(), 2, &[1]).is_ok(), is_free);
             let again = heartbeat(1, 1, &[0, 1], 2);
-            holdings.sent(&again);
-            holdings.on_assignment(2 * SECOND, &again, 1, None).unwrap();
-            second_joins(&mut holdings, 3, &[1]).unwrap_err();
+            ownership.on_heartbeat(&again);
+            ownership.on_assignment(2 * SECOND, &again, 1, None).unwrap();
+            second_joins(&mut ownership, 3, &[1]).unwrap_err();
         }
     }
 
     /// Seed 200001 on five nodes.
     #[test]
     fn a_duplicate_join_may_start_the_rebalance_timeout() {
-        let mut holdings = one_has_both();
-        second_joins(&mut holdings.clone(), 8, &[1]).unwrap_err();
-        holdings.sent_again(2 * SECOND, 1);
-        second_joins(&mut holdings.clone(), 6, &[1]).unwrap_err();
-        second_joins(&mut holdings, 8, &[1]).unwrap();
+        let mut ownership = one_has_both();
+        second_joins(&mut ownership.clone(), 8, &[1]).unwrap_err();
+        ownership.on_duplicate_join(2 * SECOND, 1);
+        second_joins(&mut ownership.clone(), 6, &[1]).unwrap_err();
+        second_joins(&mut ownership, 8, &[1]).unwrap();
     }
 
     /// Seed 303301.
     #[test]
-    fn a_classic_member_takes_the_place_of_its_instance_at_once() {
+    fn a_classic_member_replaces_its_instance_immediately() {
         for (owner, is_free) in [("m1", true), ("m3", false)] {
-            let mut holdings = one_has_both();
-            holdings.sent(&Heartbeat {
+            let mut ownership = one_has_both();
+            ownership.on_heartbeat(&Heartbeat {
                 owner: owner.to_owned(),
                 is_classic: true,
                 ..heartbeat(3, 1, &[], 2)
             });
-            assert_eq!(second_joins(&mut holdings, 3, &[1]).is_ok(), is_free);
+            assert_eq!(second_joins(&mut ownership, 3, &[1]).is_ok(), is_free);
         }
     }
 
     /// Seed 77 on three nodes.
     #[test]
     fn a_member_that_left_owns_nothing_despite_a_late_response() {
-        let mut holdings = one_has_both();
-        let (asked, left) = (heartbeat(1, 1, &[0, 1], 2), heartbeat(1, -1, &[], 3));
-        holdings.sent(&asked);
-        holdings.sent(&left);
-        holdings.on_assignment(4 * SECOND, &asked, 1, Some(&parts(&[0, 1]))).unwrap();
-        second_joins(&mut holdings, 4, &[1]).unwrap();
+        let mut ownership = one_has_both();
+        let (earlier, left) = (heartbeat(1, 1, &[0, 1], 2), heartbeat(1, -1, &[], 3));
+        ownership.on_heartbeat(&earlier);
+        ownership.on_heartbeat(&left);
+        ownership.on_assignment(4 * SECOND, &earlier, 1, Some(&parts(&[0, 1]))).unwrap();
+        second_joins(&mut ownership, 4, &[1]).unwrap();
     }
 
     #[test]
     fn a_member_with_a_late_join_response_may_be_evicted() {
         for (at, is_right) in [(2, false), (6, true)] {
-            let mut holdings = Holdings::of(10 * SECOND);
+            let mut ownership = Ownership::of(10 * SECOND);
             let join = heartbeat(1, 0, &[], 1);
-            holdings.sent(&join);
-            holdings.on_assignment(at * SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
-            assert_eq!(second_joins(&mut holdings, 7, &[1]).is_ok(), is_right, "heard at {at}");
+            ownership.on_heartbeat(&join);
+            ownership.on_assignment(at * SECOND, &join, 1, Some(&parts(&[0, 1]))).unwrap();
+            assert_eq!(second_joins(&mut ownership, 7, &[1]).is_ok(), is_right, "response at {at}");
         }
     }
 
     #[test]
     fn a_revoked_partition_may_be_reassigned() {
-        let mut holdings = one_has_both();
-        holdings.sent(&heartbeat(1, 1, &[0], 2));
-        second_joins(&mut holdings, 2, &[1]).unwrap();
-        holdings.learn("t", T);
-        assert_eq!(holdings.why_fenced(1, "t", PartitionIndex(0)), None);
-        assert!(holdings.why_fenced(1, "t", PartitionIndex(1)).is_some());
-        assert_eq!(holdings.why_fenced(2, "t", PartitionIndex(1)), None);
+        let mut ownership = one_has_both();
+        ownership.on_heartbeat(&heartbeat(1, 1, &[0], 2));
+        second_joins(&mut ownership, 2, &[1]).unwrap();
+        ownership.add_topic("t", T);
+        assert_eq!(ownership.why_fenced(1, "t", PartitionIndex(0)), None);
+        assert!(ownership.why_fenced(1, "t", PartitionIndex(1)).is_some());
+        assert_eq!(ownership.why_fenced(2, "t", PartitionIndex(1)), None);
     }
 
     /// Seed 5677 on three nodes, and seed 2159.
     #[test]
     fn a_duplicate_join_may_restore_the_membership() {
-        let mut holdings = one_has_both();
-        second_joins(&mut holdings, 12, &[1]).unwrap();
-        holdings.learn("t", T);
-        assert!(holdings.why_fenced(1, "t", PartitionIndex(1)).is_some());
-        holdings.sent_again(13 * SECOND, 1);
-        assert_eq!(holdings.why_fenced(1, "t", PartitionIndex(1)), None);
-        holdings.sent_again(SECOND, 1);
-        assert!(holdings.why_fenced(1, "t", PartitionIndex(1)).is_some(), "that was before");
+        let mut ownership = one_has_both();
+        second_joins(&mut ownership, 12, &[1]).unwrap();
+        ownership.add_topic("t", T);
+        assert!(ownership.why_fenced(1, "t", PartitionIndex(1)).is_some());
+        ownership.on_duplicate_join(13 * SECOND, 1);
+        assert_eq!(ownership.why_fenced(1, "t", PartitionIndex(1)), None);
+        ownership.on_duplicate_join(SECOND, 1);
+        assert!(
+            ownership.why_fenced(1, "t", PartitionIndex(1)).is_some(),
+            "the duplicate preceded the assignment"
+        );
     }
 
     #[test]
     fn a_member_that_revokes_late_may_be_evicted() {
         for (at, is_fine) in [(5, false), (7, true)] {
-            let mut holdings = one_has_both();
-            let told = heartbeat(1, 1, &[0, 1], 2);
-            holdings.sent(&told);
-            holdings.on_assignment(2 * SECOND, &told, 1, Some(&parts(&[0]))).unwrap();
+            let mut ownership = one_has_both();
+            let revoking = heartbeat(1, 1, &[0, 1], 2);
+            ownership.on_heartbeat(&revoking);
+            ownership.on_assignment(2 * SECOND, &revoking, 1, Some(&parts(&[0]))).unwrap();
             let again = heartbeat(1, 1, &[0, 1], 4);
-            holdings.sent(&again);
-            holdings.on_assignment(4 * SECOND, &again, 1, None).unwrap();
-            assert_eq!(second_joins(&mut holdings, at, &[1]).is_ok(), is_fine, "at {at}");
+            ownership.on_heartbeat(&again);
+            ownership.on_assignment(4 * SECOND, &again, 1, None).unwrap();
+            assert_eq!(second_joins(&mut ownership, at, &[1]).is_ok(), is_fine, "at {at}");
         }
     }
 
     #[test]
-    fn an_epoch_has_one_owner_and_none_goes_back() {
-        let mut holdings = one_has_both();
-        holdings.gone(1);
+    fn an_epoch_has_one_owner_and_member_epochs_never_decrease() {
+        let mut ownership = one_has_both();
+        ownership.remove_process(1);
         let join = heartbeat(3, 0, &[], 2);
-        holdings.on_assignment(2 * SECOND, &join, 1, Some(&parts(&[0]))).unwrap_err();
-        holdings.on_assignment(2 * SECOND, &heartbeat(3, 5, &[], 2), 4, None).unwrap_err();
+        ownership.on_assignment(2 * SECOND, &join, 1, Some(&parts(&[0]))).unwrap_err();
+        ownership.on_assignment(2 * SECOND, &heartbeat(3, 5, &[], 2), 4, None).unwrap_err();
     }
 
     #[test]
     fn a_late_response_does_not_conflict_with_a_newer_assignment() {
-        let mut holdings = one_has_both();
-        second_joins(&mut holdings, 20, &[1]).unwrap();
+        let mut ownership = one_has_both();
+        second_joins(&mut ownership, 20, &[1]).unwrap();
         let late = heartbeat(3, 0, &[], 3);
-        holdings.sent(&late);
-        holdings.given.get_mut(&(T, PartitionIndex(1))).unwrap().remove(&1);
-        holdings.on_assignment(21 * SECOND, &late, 1, Some(&parts(&[1]))).unwrap();
+        ownership.on_heartbeat(&late);
+        ownership.assignments.get_mut(&(T, PartitionIndex(1))).unwrap().remove(&1);
+        ownership.on_assignment(21 * SECOND, &late, 1, Some(&parts(&[1]))).unwrap();
     }
 }

@@ -85,7 +85,7 @@ impl LateJoin {
     /// Observes a response to the member, which is consuming. If it may request a revocation, the
     /// duplicate arrives immediately in half of the cases, which is the worst time.
     pub(crate) fn on_response(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
-        if matches!(response, Response::ConsumerGroupHeartbeat(answer) if answer.assignment.is_some())
+        if matches!(response, Response::ConsumerGroupHeartbeat(result) if result.assignment.is_some())
             && rng.random_bool(0.5)
         {
             self.at = now;
@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(
             subscription(&mut old, join(-1, &[])),
             join(-1, &[]),
-            "the first time it has nothing"
+            "the first join claims nothing"
         );
         assert_eq!(subscription(&mut old, join(4, &[1, 2])), join(4, &[1, 2]));
         for _ in 0..2 {
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(
             subscription(&mut old, join(-1, &[])),
             join(-1, &[]),
-            "it had given up everything"
+            "it had revoked all partitions"
         );
     }
 }

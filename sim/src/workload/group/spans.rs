@@ -9,7 +9,7 @@ pub struct Spans(BTreeMap<i64, i64>);
 impl Spans {
     /// Inserts an offset.
     pub fn add(&mut self, offset: i64) {
-        if self.holds(offset) {
+        if self.contains(offset) {
             return;
         }
         let end = self.0.remove(&(offset + 1)).unwrap_or(offset + 1);
@@ -21,7 +21,7 @@ impl Spans {
 
     /// Whether the set contains `offset`.
     #[must_use]
-    pub fn holds(&self, offset: i64) -> bool {
+    pub fn contains(&self, offset: i64) -> bool {
         self.0.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
     }
 }
@@ -31,13 +31,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_grow_and_join() {
+    fn adjacent_ranges_merge() {
         let mut spans = Spans::default();
         for offset in [1, 3, 2, 7, 6, 6] {
             spans.add(offset);
         }
         assert_eq!(spans, Spans([(1, 4), (6, 8)].into()));
-        let held: Vec<i64> = (0..10).filter(|offset| spans.holds(*offset)).collect();
+        let held: Vec<i64> = (0..10).filter(|offset| spans.contains(*offset)).collect();
         assert_eq!(held, [1, 2, 3, 6, 7]);
     }
 }

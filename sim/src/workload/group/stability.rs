@@ -6,7 +6,7 @@
 //! regardless of its subscription, and no rebalance starts (KIP-345, `GroupMetadataManager`).
 
 use super::ledger::Ledger;
-use super::offset_monitor::committed;
+use super::offset_monitor::offset_fetch_request;
 use super::tap::Tap;
 use crate::workload::connection::{Connection, ConnectionEvent, should_try_next_node};
 use crate::workload::{Book, place};
@@ -47,9 +47,9 @@ enum Step {
 }
 
 /// Watches all groups of a run.
-pub struct Watch {
+pub struct StabilityMonitor {
     connection: Connection,
-    book: Book,
+    shared: Book,
     groups: Vec<String>,
     keys: Vec<Key>,
     ends: SortedMap<TopicPartition, i64>,
@@ -57,27 +57,27 @@ pub struct Watch {
     /// Groups that are stable and have committed everything.
     settled: SortedSet<usize>,
     /// Whether all responses in this round were as expected.
-    good: bool,
+    is_round_ok: bool,
     pause: Option<Instant>,
     taps: Vec<Tap>,
     calls: u64,
     done: bool,
 }
 
-impl Watch {
+impl StabilityMonitor {
     /// Waits for these groups to reach the end of these keys.
     #[must_use]
-    pub fn new(at: Vec<Address>, groups: Vec<String>, keys: Vec<Key>, book: Book) -> Self {
+    pub fn new(at: Vec<Address>, groups: Vec<String>, keys: Vec<Key>, shared: Book) -> Self {
         Self {
             connection: Connection::new(at),
-            book,
+            shared,
             taps: vec![Tap::default(); groups.len()],
             groups,
             keys,
             ends: SortedMap::new(),
             step: Step::Ends,
             settled: SortedSet::new(),
-            good: true,
+            is_round_ok: true,
             pause: None,
             calls: 0,
             done: false,
@@ -87,10 +87,10 @@ impl Watch {
     fn send_request(&mut self, now: Now) {
         self.pause = None;
         let (version, request) = match self.step {
-            Step::Ends => (7, Request::ListOffsets(self.ends_wanted())),
-            Step::Removal(at) => (5, Request::LeaveGroup(self.removal_wanted(at))),
+            Step::Ends => (7, Request::ListOffsets(self.end_offsets_request())),
+            Step::Removal(at) => (5, Request::LeaveGroup(self.leave_request(at))),
             Step::Committed(at) => {
-                (7, Request::OffsetFetch(committed(&self.groups[at], &self.keys)))
+                (7, Request::OffsetFetch(offset_fetch_request(&self.groups[at], &self.keys)))
             }
             Step::Deletion(at) => (
                 2,
@@ -98,7 +98,7 @@ impl Watch {
                     groups_names: vec![self.groups[at].clone()],
                 }),
             ),
-            Step::State(at) if self.is_of_consumers(at) => {
+            Step::State(at) if self.uses_consumer_protocol(at) => {
                 // The group may have either type by now.
                 (5, Request::ListGroups(ListGroupsRequest::default()))
             }
@@ -114,7 +114,7 @@ impl Watch {
         if let Step::Committed(at) = self.step {
             let tap = &mut self.taps[at];
             let call = CallId(self.calls);
-            self.book.borrow_mut().with_group(&self.groups[at], |ledger| {
+            self.shared.borrow_mut().with_group(&self.groups[at], |ledger| {
                 tap.on_request(now.at.0, call, "", &request, ledger);
                 Ok(())
             });
@@ -122,10 +122,10 @@ impl Watch {
         self.connection.send_request(now, version, request);
     }
 
-    fn ends_wanted(&self) -> ListOffsetsRequest {
+    fn end_offsets_request(&self) -> ListOffsetsRequest {
         let mut topics: Vec<ListOffsetsTopic> = Vec::new();
         for key in &self.keys {
-            let (name, partition) = place(*key);
+            let (name, partition) = topic_partition_of(*key);
             if topics.last().is_none_or(|last| last.name != name) {
                 topics.push(ListOffsetsTopic { name, ..Default::default() });
             }
@@ -139,7 +139,7 @@ impl Watch {
         ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() }
     }
 
-    fn removal_wanted(&self, at: usize) -> LeaveGroupRequest {
+    fn leave_request(&self, at: usize) -> LeaveGroupRequest {
         let changed = self.changed(at).into_iter();
         let members = changed
             .map(|instance| MemberIdentity {
@@ -150,16 +150,16 @@ impl Watch {
         LeaveGroupRequest { group_id: self.groups[at].clone(), members, ..Default::default() }
     }
 
-    fn is_of_consumers(&self, at: usize) -> bool {
-        self.book
+    fn uses_consumer_protocol(&self, at: usize) -> bool {
+        self.shared
             .borrow()
             .groups
             .get(&self.groups[at])
-            .is_some_and(|ledger| ledger.holdings.is_some())
+            .is_some_and(|ledger| ledger.ownership.is_some())
     }
 
     fn changed(&self, at: usize) -> BTreeSet<String> {
-        self.book
+        self.shared
             .borrow()
             .groups
             .get(&self.groups[at])
@@ -167,13 +167,13 @@ impl Watch {
             .unwrap_or_default()
     }
 
-    fn answered(&mut self, now: Now, response: &Response) {
+    fn on_response(&mut self, now: Now, response: &Response) {
         match (self.step, response) {
-            (Step::Ends, Response::ListOffsets(response)) => self.ended(response),
-            (Step::Removal(at), Response::LeaveGroup(answer)) => {
-                self.good = answer.error_code == ErrorCode::NONE;
-                if self.good {
-                    self.book
+            (Step::Ends, Response::ListOffsets(response)) => self.on_end_offsets(response),
+            (Step::Removal(at), Response::LeaveGroup(data)) => {
+                self.is_round_ok = data.error_code == ErrorCode::NONE;
+                if self.is_round_ok {
+                    self.shared
                         .borrow_mut()
                         .groups
                         .entry(self.groups[at].clone())
@@ -181,21 +181,21 @@ impl Watch {
                         .changed
                         .clear();
                 }
-                self.set_status(at, format!("removing members returned {}", answer.error_code));
+                self.set_status(at, format!("removing members returned {}", data.error_code));
             }
-            (Step::Committed(at), Response::OffsetFetch(answer)) => {
+            (Step::Committed(at), Response::OffsetFetch(data)) => {
                 let tap = &mut self.taps[at];
                 let call = CallId(self.calls);
-                let listen =
+                let record =
                     |ledger: &mut Ledger| tap.on_response(now.at.0, call, response, ledger);
-                self.book.borrow_mut().with_group(&self.groups[at], listen);
-                self.committed(at, answer);
+                self.shared.borrow_mut().with_group(&self.groups[at], record);
+                self.on_committed_offsets(at, data);
             }
             (Step::State(at), Response::DescribeGroups(response)) => {
                 let state = response.groups.first().map(|group| {
                     (group.error_code, group.group_state.as_str(), group.members.len())
                 });
-                self.good &= matches!(state, Some((ErrorCode::NONE, "Stable", 1..)));
+                self.is_round_ok &= matches!(state, Some((ErrorCode::NONE, "Stable", 1..)));
                 let state = state.map(|(error, state, members)| {
                     format!("{error}, state {state}, {members} members")
                 });
@@ -207,17 +207,17 @@ impl Watch {
                     .iter()
                     .find(|group| group.group_id == self.groups[at])
                     .map(|group| &*group.group_state);
-                self.good &= state == Some("Stable");
+                self.is_round_ok &= state == Some("Stable");
                 self.set_status(at, format!("ListGroups returned state {}", show::or_none(state)));
             }
-            (Step::Deletion(at), Response::DeleteGroups(answer)) => {
-                let code = answer.results.first().map(|result| result.error_code);
+            (Step::Deletion(at), Response::DeleteGroups(data)) => {
+                let code = data.results.first().map(|result| result.error_code);
                 if code == Some(ErrorCode::NONE) {
                     let what =
                         format!("group {} was deleted although it had members", self.groups[at]);
-                    self.book.borrow_mut().violations.push(what);
+                    self.shared.borrow_mut().violations.push(what);
                 }
-                self.good = code == Some(ErrorCode::NON_EMPTY_GROUP);
+                self.is_round_ok = code == Some(ErrorCode::NON_EMPTY_GROUP);
                 self.set_status(at, format!("DeleteGroups returned {}", show::or_none(code)));
             }
             (
@@ -228,38 +228,38 @@ impl Watch {
                 | Step::Deletion(_),
                 _,
             ) => {
-                self.good = false;
+                self.is_round_ok = false;
             }
         }
         self.next(now);
     }
 
-    fn ended(&mut self, response: &ListOffsetsResponse) {
+    fn on_end_offsets(&mut self, response: &ListOffsetsResponse) {
         for topic in &response.topics {
-            for answer in &topic.partitions {
-                if answer.error_code == ErrorCode::NONE {
+            for result in &topic.partitions {
+                if result.error_code == ErrorCode::NONE {
                     self.ends.insert(
-                        TopicPartition::new(topic.name.as_str(), answer.partition_index.0),
-                        answer.offset.0,
+                        TopicPartition::new(topic.name.as_str(), result.partition_index.0),
+                        result.offset.0,
                     );
                 }
             }
         }
     }
 
-    fn committed(&mut self, at: usize, response: &OffsetFetchResponse) {
+    fn on_committed_offsets(&mut self, at: usize, response: &OffsetFetchResponse) {
         let mut behind = Vec::new();
         for topic in &response.topics {
-            for answer in &topic.partitions {
-                let part = TopicPartition::new(topic.name.as_str(), answer.partition_index.0);
+            for result in &topic.partitions {
+                let part = TopicPartition::new(topic.name.as_str(), result.partition_index.0);
                 let end = self.ends.get(&part).copied().unwrap_or(0);
                 // An empty partition needs no commit.
-                if answer.committed_offset.0.max(0) < end {
-                    behind.push(format!("{part} committed {} of {end}", answer.committed_offset));
+                if result.committed_offset.0.max(0) < end {
+                    behind.push(format!("{part} committed {} of {end}", result.committed_offset));
                 }
             }
         }
-        self.good &= response.error_code == ErrorCode::NONE && behind.is_empty();
+        self.is_round_ok &= response.error_code == ErrorCode::NONE && behind.is_empty();
         // Only the coordinator's response is worth reporting.
         if !should_try_next_node(response.error_code) {
             self.set_status(
@@ -274,7 +274,7 @@ impl Watch {
     }
 
     fn set_status(&self, at: usize, what: String) {
-        self.book.borrow_mut().group_statuses.insert(self.groups[at].clone(), what);
+        self.shared.borrow_mut().group_statuses.insert(self.groups[at].clone(), what);
     }
 
     fn restart_round(&mut self, now: Now) {
@@ -285,7 +285,7 @@ impl Watch {
 
     /// Advances to the next request.
     fn next(&mut self, now: Now) {
-        if !std::mem::replace(&mut self.good, true) {
+        if !std::mem::replace(&mut self.is_round_ok, true) {
             return self.restart_round(now);
         }
         match self.step {
@@ -313,25 +313,25 @@ impl Watch {
         match (0..self.groups.len()).find(|at| !self.settled.contains(at)) {
             Some(at) if self.changed(at).is_empty() => self.go_to(now, Step::Committed(at)),
             Some(at) => {
-                if let Some(Ledger { changed, holdings: Some(holdings), .. }) =
-                    self.book.borrow_mut().groups.get_mut(&self.groups[at])
+                if let Some(Ledger { changed, ownership: Some(ownership), .. }) =
+                    self.shared.borrow_mut().groups.get_mut(&self.groups[at])
                 {
                     for instance in changed {
-                        holdings.on_removal_requested(now.at.0, instance);
+                        ownership.on_removal_requested(now.at.0, instance);
                     }
                 }
                 self.go_to(now, Step::Removal(at));
             }
             None => {
                 self.done = true;
-                self.book.borrow_mut().groups_settled = true;
+                self.shared.borrow_mut().groups_settled = true;
                 self.connection.close();
             }
         }
     }
 }
 
-impl Actor for Watch {
+impl Actor for StabilityMonitor {
     fn handle(&mut self, now: Now, input: ToClient) {
         if self.done {
             return;
@@ -339,8 +339,8 @@ impl Actor for Watch {
         match self.connection.handle(now, input) {
             ConnectionEvent::Nothing => {}
             ConnectionEvent::Ready => self.send_request(now),
-            ConnectionEvent::Answer(response) => self.answered(now, &response),
-            ConnectionEvent::Broken => self.step = Step::Ends,
+            ConnectionEvent::Response(response) => self.on_response(now, &response),
+            ConnectionEvent::RequestLost => self.step = Step::Ends,
         }
         if self.pause.is_some_and(|at| at <= now.at) && self.connection.is_ready() {
             self.send_request(now);

@@ -1,7 +1,7 @@
 //! Records a member's requests to its coordinator and their responses in the group's ledger, so
 //! that the checks do not depend on the consumer state machine.
 
-use super::ledger::{Claim, CommitNo, CommitOutcome, Ledger, Member};
+use super::ledger::{Claim, CommitId, CommitOutcome, Ledger, Member};
 use super::ownership::{Heartbeat, Part};
 use klamm_protocol::assign::Assignor;
 use klamm_protocol::collections::SortedMap;
@@ -24,10 +24,10 @@ use std::collections::BTreeSet;
 
 /// A request whose response is checked.
 #[derive(Clone, Debug)]
-enum Asked {
+enum InFlight {
     Join,
-    Sync { who: Member, sent: u64 },
-    Commit { no: CommitNo, node: String },
+    Sync { identity: Member, sent: u64 },
+    Commit { commit_id: CommitId, node: String },
     Committed { sent: u64, node: String },
     Heartbeat(Heartbeat),
 }
@@ -37,7 +37,7 @@ enum Asked {
 pub struct Tap {
     process: u64,
     /// The requests in flight, each with the number of times that the group had been deleted.
-    asked: SortedMap<CallId, (Asked, u64)>,
+    in_flight: SortedMap<CallId, (InFlight, u64)>,
 }
 
 fn part(topic: &str, partition: PartitionIndex) -> TopicPartition {
@@ -48,7 +48,7 @@ impl Tap {
     /// Creates the tap for `process`.
     #[must_use]
     pub fn of(process: u64) -> Self {
-        Self { process, asked: SortedMap::new() }
+        Self { process, in_flight: SortedMap::new() }
     }
 
     /// The id of the process.
@@ -66,18 +66,18 @@ impl Tap {
         request: &Request,
         ledger: &mut Ledger,
     ) {
-        if let (Request::JoinGroup(request), Some(holdings)) = (request, &mut ledger.holdings) {
-            let said = request.protocols.first().and_then(|protocol| {
+        if let (Request::JoinGroup(request), Some(ownership)) = (request, &mut ledger.ownership) {
+            let subscription = request.protocols.first().and_then(|protocol| {
                 ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
             });
-            let owned = said
+            let owned = subscription
                 .iter()
-                .flat_map(|said| &said.owned_partitions)
+                .flat_map(|subscription| &subscription.owned_partitions)
                 .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
             let owner =
                 request.group_instance_id.clone().unwrap_or_else(|| request.member_id.clone());
-            let owned = Some(holdings.known(owned));
-            holdings.sent(&Heartbeat {
+            let owned = Some(ownership.resolve(owned));
+            ownership.on_heartbeat(&Heartbeat {
                 process: self.process,
                 owner,
                 epoch: 1,
@@ -88,34 +88,37 @@ impl Tap {
             });
         }
         if let Request::JoinGroup(_) = request {
-            self.asked.insert(call, (Asked::Join, ledger.deletions));
+            self.in_flight.insert(call, (InFlight::Join, ledger.deletions));
         } else if let Request::SyncGroup(request) = request {
-            self.asked.insert(
-                call,
-                (Asked::Sync { who: syncing(request, self.process), sent: now }, ledger.deletions),
-            );
-        } else if let Request::OffsetCommit(request) = request {
-            self.asked.insert(
+            self.in_flight.insert(
                 call,
                 (
-                    Asked::Commit {
-                        no: commit(now, request, self.process, ledger),
+                    InFlight::Sync { identity: member_of(request, self.process), sent: now },
+                    ledger.deletions,
+                ),
+            );
+        } else if let Request::OffsetCommit(request) = request {
+            self.in_flight.insert(
+                call,
+                (
+                    InFlight::Commit {
+                        commit_id: commit(now, request, self.process, ledger),
                         node: node.to_owned(),
                     },
                     ledger.deletions,
                 ),
             );
         } else if let Request::OffsetFetch(_) = request {
-            self.asked.insert(
+            self.in_flight.insert(
                 call,
-                (Asked::Committed { sent: now, node: node.to_owned() }, ledger.deletions),
+                (InFlight::Committed { sent: now, node: node.to_owned() }, ledger.deletions),
             );
-        } else if let (Request::ConsumerGroupHeartbeat(request), Some(holdings)) =
-            (request, &mut ledger.holdings)
+        } else if let (Request::ConsumerGroupHeartbeat(request), Some(ownership)) =
+            (request, &mut ledger.ownership)
         {
             let heartbeat = heartbeat(now, node, request, self.process);
-            holdings.sent(&heartbeat);
-            self.asked.insert(call, (Asked::Heartbeat(heartbeat), ledger.deletions));
+            ownership.on_heartbeat(&heartbeat);
+            self.in_flight.insert(call, (InFlight::Heartbeat(heartbeat), ledger.deletions));
         }
     }
 
@@ -130,44 +133,44 @@ impl Tap {
         response: &Response,
         ledger: &mut Ledger,
     ) -> Result<(), String> {
-        if let (Response::Metadata(response), Some(holdings)) = (response, &mut ledger.holdings) {
-            for (topic, id) in learned(response) {
-                holdings.learn(topic, id);
+        if let (Response::Metadata(response), Some(ownership)) = (response, &mut ledger.ownership) {
+            for (topic, id) in topic_ids(response) {
+                ownership.add_topic(topic, id);
             }
         }
-        let Some((asked, deletions)) = self.asked.remove(&call) else { return Ok(()) };
-        match (asked, response) {
+        let Some((in_flight, deletions)) = self.in_flight.remove(&call) else { return Ok(()) };
+        match (in_flight, response) {
             // The response may be from the deleted group or from its successor.
-            (Asked::Heartbeat(_) | Asked::Join | Asked::Sync { .. }, _)
+            (InFlight::Heartbeat(_) | InFlight::Join | InFlight::Sync { .. }, _)
                 if deletions != ledger.deletions =>
             {
                 ledger.forget_assignments();
                 Ok(())
             }
-            (Asked::Heartbeat(heartbeat), Response::ConsumerGroupHeartbeat(response)) => {
+            (InFlight::Heartbeat(heartbeat), Response::ConsumerGroupHeartbeat(response)) => {
                 on_heartbeat_response(now, &heartbeat, response, ledger)
             }
-            (Asked::Join, Response::JoinGroup(response)) => {
+            (InFlight::Join, Response::JoinGroup(response)) => {
                 let is_cooperative =
                     response.protocol_name.as_deref() == Some(Assignor::CooperativeSticky.name());
                 // A static leader that rejoins a stable group receives the members but assigns
                 // nothing (KIP-814).
                 if is_cooperative && !response.members.is_empty() && !response.skip_assignment {
-                    ledger.led(
+                    ledger.record_claims(
                         response.generation_id,
                         response.members.iter().filter_map(claim).collect(),
                     );
                 }
                 Ok(())
             }
-            (Asked::Sync { who, sent }, Response::SyncGroup(response)) => {
-                synced(now, sent, &who, response, ledger)
+            (InFlight::Sync { identity, sent }, Response::SyncGroup(response)) => {
+                on_sync_response(now, sent, &identity, response, ledger)
             }
-            (Asked::Commit { no, node }, Response::OffsetCommit(response)) => {
-                committed(now, no, &node, response, ledger)
+            (InFlight::Commit { commit_id, node }, Response::OffsetCommit(response)) => {
+                on_offset_commit_response(now, commit_id, &node, response, ledger)
             }
-            (Asked::Committed { sent, node }, Response::OffsetFetch(response)) => {
-                fetched(now, sent, &node, response, ledger)
+            (InFlight::Committed { sent, node }, Response::OffsetFetch(response)) => {
+                on_offset_fetch_response(now, sent, &node, response, ledger)
             }
             _ => Ok(()),
         }
@@ -176,16 +179,16 @@ impl Tap {
 
 /// A member's owned partitions, as reported to the group leader.
 fn claim(member: &JoinGroupResponseMember) -> Option<(String, Claim)> {
-    let said = ConsumerProtocolSubscription::decode(member.metadata.clone()).ok()?;
-    let topics = said.owned_partitions.iter();
+    let subscription = ConsumerProtocolSubscription::decode(member.metadata.clone()).ok()?;
+    let topics = subscription.owned_partitions.iter();
     let parts = topics
         .flat_map(|topic| topic.partitions.iter().map(|index| part(&topic.topic, *index)))
         .collect();
     let name = member.group_instance_id.clone().unwrap_or_else(|| member.member_id.clone());
-    Some((name, Claim { generation: said.generation_id, parts }))
+    Some((name, Claim { generation: subscription.generation_id, parts }))
 }
 
-fn learned(response: &MetadataResponse) -> impl Iterator<Item = (&str, Uuid)> {
+fn topic_ids(response: &MetadataResponse) -> impl Iterator<Item = (&str, Uuid)> {
     response
         .topics
         .iter()
@@ -227,34 +230,37 @@ fn on_heartbeat_response(
 ) -> Result<(), String> {
     let may_be_recreated =
         ledger.may_be_recreated && heartbeat.epoch == 0 && ledger.accepted() == 0;
-    let Some(holdings) = &mut ledger.holdings else { return Ok(()) };
+    let Some(ownership) = &mut ledger.ownership else { return Ok(()) };
     match response.error_code {
         ErrorCode::NONE => {
             if may_be_recreated && response.member_epoch == 1 {
-                holdings.reset();
+                ownership.reset();
             }
             let assigned =
                 response.assignment.as_ref().map(|assignment| parts(&assignment.topic_partitions));
-            holdings.on_assignment(now, heartbeat, response.member_epoch, assigned.as_ref())
+            ownership.on_assignment(now, heartbeat, response.member_epoch, assigned.as_ref())
         }
         // A coordinator that remains active sends this error with a custom message, to request a
         // full heartbeat.
         error @ ErrorCode::NOT_COORDINATOR
-            if response.error_message.as_deref().is_none_or(|words| words == error.message()) =>
+            if response
+                .error_message
+                .as_deref()
+                .is_none_or(|message| message == error.message()) =>
         {
-            holdings.resigned(&heartbeat.node);
+            ownership.on_resigned(&heartbeat.node);
             Ok(())
         }
         // The coordinator may have moved, or may recover.
         error if error.is_retriable() => Ok(()),
         _ => {
-            holdings.gone(heartbeat.process);
+            ownership.remove_process(heartbeat.process);
             Ok(())
         }
     }
 }
 
-fn syncing(request: &SyncGroupRequest, process: u64) -> Member {
+fn member_of(request: &SyncGroupRequest, process: u64) -> Member {
     Member {
         member: request.member_id.clone(),
         instance: request.group_instance_id.clone(),
@@ -263,10 +269,10 @@ fn syncing(request: &SyncGroupRequest, process: u64) -> Member {
     }
 }
 
-fn synced(
+fn on_sync_response(
     now: u64,
     sent: u64,
-    who: &Member,
+    identity: &Member,
     response: &SyncGroupResponse,
     ledger: &mut Ledger,
 ) -> Result<(), String> {
@@ -274,32 +280,32 @@ fn synced(
         return Ok(());
     }
     let assignment = ConsumerProtocolAssignment::decode(response.assignment.clone())
-        .map_err(|bad| format!("cannot decode the assignment sent to [{who}]: {bad}"))?;
-    if let Some(holdings) = &mut ledger.holdings {
+        .map_err(|bad| format!("cannot decode the assignment sent to [{identity}]: {bad}"))?;
+    if let Some(ownership) = &mut ledger.ownership {
         let named = assignment
             .assigned_partitions
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
-        let assigned = holdings.known(named);
-        let owner = who.instance.clone().unwrap_or_else(|| who.member.clone());
+        let assigned = ownership.resolve(named);
+        let owner = identity.instance.clone().unwrap_or_else(|| identity.member.clone());
         let heartbeat = Heartbeat {
-            process: who.process,
+            process: identity.process,
             owner,
-            epoch: who.generation,
+            epoch: identity.generation,
             is_classic: true,
             sent,
             ..Heartbeat::default()
         };
-        return holdings.on_assignment(now, &heartbeat, who.generation, Some(&assigned));
+        return ownership.on_assignment(now, &heartbeat, identity.generation, Some(&assigned));
     }
     let topics = assignment.assigned_partitions.iter();
     let parts = topics
         .flat_map(|topic| topic.partitions.iter().map(|partition| part(&topic.topic, *partition)));
-    ledger.assigned(now, sent, who, parts)
+    ledger.on_assignment(now, sent, identity, parts)
 }
 
-fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Ledger) -> CommitNo {
-    let who = Member {
+fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Ledger) -> CommitId {
+    let identity = Member {
         member: request.member_id.clone(),
         instance: request.group_instance_id.clone(),
         generation: request.generation_id_or_member_epoch,
@@ -309,25 +315,30 @@ fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Le
         topic
             .partitions
             .iter()
-            .map(|asked| (part(&topic.name, asked.partition_index), asked.committed_offset.0))
+            .map(|it| (part(&topic.name, it.partition_index), it.committed_offset.0))
     });
-    ledger.commit(now, who, offsets)
+    ledger.commit(now, identity, offsets)
 }
 
-fn committed(
+fn on_offset_commit_response(
     now: u64,
-    no: CommitNo,
+    commit_id: CommitId,
     node: &str,
     response: &OffsetCommitResponse,
     ledger: &mut Ledger,
 ) -> Result<(), String> {
     for topic in &response.topics {
-        for answer in &topic.partitions {
-            let outcome = outcome(answer.error_code);
+        for result in &topic.partitions {
+            let outcome = outcome(result.error_code);
             if outcome == CommitOutcome::Accepted {
-                ledger.coordinated(now, no, node);
+                ledger.record_coordinator(now, commit_id, node);
             }
-            ledger.answered(now, no, &part(&topic.name, answer.partition_index), outcome)?;
+            ledger.on_commit_response(
+                now,
+                commit_id,
+                &part(&topic.name, result.partition_index),
+                outcome,
+            )?;
         }
     }
     Ok(())
@@ -349,7 +360,7 @@ fn outcome(error: ErrorCode) -> CommitOutcome {
     }
 }
 
-fn fetched(
+fn on_offset_fetch_response(
     now: u64,
     sent: u64,
     node: &str,
@@ -359,16 +370,16 @@ fn fetched(
     if response.error_code != ErrorCode::NONE {
         return Ok(());
     }
-    let knows_all = ledger.knows_all(node, sent);
+    let is_up_to_date = ledger.is_up_to_date(node, sent);
     for topic in &response.topics {
-        for answer in topic.partitions.iter().filter(|answer| answer.error_code == ErrorCode::NONE)
+        for result in topic.partitions.iter().filter(|result| result.error_code == ErrorCode::NONE)
         {
-            ledger.fetched(
+            ledger.check_fetched(
                 now,
                 sent,
-                knows_all,
-                &part(&topic.name, answer.partition_index),
-                answer.committed_offset.0,
+                is_up_to_date,
+                &part(&topic.name, result.partition_index),
+                result.committed_offset.0,
             )?;
         }
     }

@@ -25,7 +25,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     )?;
     leader.sync(cluster, node, &joined).await?;
     rebalance(cluster, node, &mut leader, &mut follower).await?;
-    reject_strangers(cluster, node, &leader).await?;
+    reject_invalid_members(cluster, node, &leader).await?;
 
     let generation = follower.generation;
     let again = follower.join(cluster, node).await?;
@@ -123,7 +123,7 @@ async fn rebalance(
 }
 
 /// None of these requests may disturb the stable group.
-async fn reject_strangers(cluster: &Cluster, node: u32, member: &ClassicMember) -> Outcome {
+async fn reject_invalid_members(cluster: &Cluster, node: u32, member: &ClassicMember) -> Outcome {
     for generation in [member.generation - 1, member.generation + 1] {
         require(
             "a heartbeat of another generation",
@@ -136,10 +136,10 @@ async fn reject_strangers(cluster: &Cluster, node: u32, member: &ClassicMember) 
             E::ILLEGAL_GENERATION,
         )?;
     }
-    for stranger in [("stranger", member.generation), ("", -1)] {
+    for invalid_member in [("stranger", member.generation), ("", -1)] {
         require(
             "a commit of a stranger",
-            cluster.commit(node, GROUP, stranger, TOPIC, 1).await?,
+            cluster.commit(node, GROUP, invalid_member, TOPIC, 1).await?,
             E::UNKNOWN_MEMBER_ID,
         )?;
     }

@@ -39,11 +39,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         )
         .await?;
     await_partitions(cluster, node, &mut first, 4).await?;
-    reject_strangers(cluster, node, &first).await?;
+    reject_invalid_members(cluster, node, &first).await?;
 
     let mut second = ConsumerMember::new(GROUP, "second", TOPIC, rebalance);
     require_ok("a join", second.heartbeat(cluster, node).await?)?;
-    first.is_stubborn = true;
+    first.ignores_revocations = true;
     let since = cluster.now();
     require_ok("a heartbeat", first.heartbeat(cluster, node).await?)?;
     require(
@@ -95,18 +95,18 @@ async fn await_partitions(
     require_ok("a heartbeat", member.heartbeat(cluster, node).await?)
 }
 
-async fn reject_strangers(cluster: &Cluster, node: u32, member: &ConsumerMember) -> Outcome {
+async fn reject_invalid_members(cluster: &Cluster, node: u32, member: &ConsumerMember) -> Outcome {
     let (mut ahead, mut unknown) = (member.clone(), member.clone());
     ahead.request.member_epoch += 1;
     unknown.request.member_id = "unknown".to_owned();
     let mut invalid = ConsumerMember::new(GROUP, "invalid", TOPIC, cluster.bounds.slack);
     invalid.request.subscribed_topic_regex = Some("(".to_owned());
-    for (mut stranger, code) in [
+    for (mut invalid_member, code) in [
         (ahead, E::FENCED_MEMBER_EPOCH),
         (unknown, E::UNKNOWN_MEMBER_ID),
         (invalid, E::INVALID_REGULAR_EXPRESSION),
     ] {
-        require("a heartbeat of a stranger", stranger.heartbeat(cluster, node).await?, code)?;
+        require("a heartbeat of a stranger", invalid_member.heartbeat(cluster, node).await?, code)?;
         require_ok("a heartbeat", member.clone().heartbeat(cluster, node).await?)?;
     }
     Ok(())

@@ -131,13 +131,13 @@ impl Scenario {
         self,
         client: ClientId,
         plan: &Plan,
-        book: &Book,
+        shared: &Book,
         Start { image, controller, entry, silent }: Start,
     ) -> Box<dyn Actor> {
         let plan = plan.clone();
         let Self(name, run) = self;
-        book.borrow_mut().scenarios += 1;
-        Box::new(ScriptActor::new(book, TIMEOUT, move |script| async move {
+        shared.borrow_mut().scenarios += 1;
+        Box::new(ScriptActor::new(shared, TIMEOUT, move |script| async move {
             let cluster = Cluster {
                 script,
                 client,
@@ -149,11 +149,11 @@ impl Scenario {
                 silent,
             };
             let outcome = run(&cluster).await;
-            let book = &mut *cluster.book().borrow_mut();
+            let shared = &mut *cluster.book().borrow_mut();
             if let Err(what) = outcome {
-                book.violations.push(format!("{}: {what}", name.replace('_', "-")));
+                shared.violations.push(format!("{}: {what}", name.replace('_', "-")));
             }
-            book.scenarios -= 1;
+            shared.scenarios -= 1;
         }))
     }
 }

@@ -126,9 +126,9 @@ pub(crate) struct ConsumerMember {
     /// The heartbeat template, with the current member epoch.
     pub(crate) request: ConsumerGroupHeartbeatRequest,
     pub(crate) assigned: Vec<(Uuid, i32)>,
-    /// The partitions that it reports as owned. They follow `assigned` unless it `is_stubborn`.
+    /// The partitions that it reports as owned. They follow `assigned` unless it `ignores_revocations`.
     owned: Vec<(Uuid, i32)>,
-    pub(crate) is_stubborn: bool,
+    pub(crate) ignores_revocations: bool,
 }
 
 impl ConsumerMember {
@@ -140,7 +140,7 @@ impl ConsumerMember {
             subscribed_topic_names: Some(vec![topic.to_owned()]),
             ..Default::default()
         };
-        Self { request, assigned: Vec::new(), owned: Vec::new(), is_stubborn: false }
+        Self { request, assigned: Vec::new(), owned: Vec::new(), ignores_revocations: false }
     }
 
     pub(crate) async fn heartbeat(&mut self, script: &Script, node: u32) -> Outcome<ErrorCode> {
@@ -168,7 +168,7 @@ impl ConsumerMember {
                 .collect();
             self.assigned.shared_sort();
         }
-        if !self.is_stubborn {
+        if !self.ignores_revocations {
             self.owned.clone_from(&self.assigned);
         }
         Ok(ErrorCode::NONE)

@@ -57,7 +57,7 @@ impl Io {
 /// time.
 pub(crate) struct Script {
     io: Rc<RefCell<Io>>,
-    book: Book,
+    shared: Book,
     connections: RefCell<SortedMap<(u32, u16), ConnId>>,
     timeout: Duration,
 }
@@ -67,14 +67,14 @@ impl Script {
     pub(crate) fn fork(&self) -> Self {
         Self {
             io: self.io.clone(),
-            book: self.book.clone(),
+            shared: self.shared.clone(),
             connections: RefCell::default(),
             timeout: self.timeout,
         }
     }
 
     pub(crate) fn book(&self) -> &Book {
-        &self.book
+        &self.shared
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -82,7 +82,7 @@ impl Script {
     }
 
     pub(crate) fn wall(&self) -> Timestamp {
-        Timestamp(self.io.borrow().now.wall.0 + self.book.borrow().wall_offset_ms)
+        Timestamp(self.io.borrow().now.wall.0 + self.shared.borrow().wall_offset_ms)
     }
 
     pub(crate) async fn sleep(&self, duration: Duration) {
@@ -221,13 +221,17 @@ pub(crate) struct ScriptActor {
 impl ScriptActor {
     /// Each request of the script fails after `timeout`.
     pub(crate) fn new<F: Future<Output = ()> + 'static>(
-        book: &Book,
+        shared: &Book,
         timeout: Duration,
         main: impl FnOnce(Script) -> F,
     ) -> Self {
         let io = Rc::new(RefCell::new(Io { wake_at: Some(Instant::default()), ..Io::default() }));
-        let script =
-            Script { io: io.clone(), book: book.clone(), connections: RefCell::default(), timeout };
+        let script = Script {
+            io: io.clone(),
+            shared: shared.clone(),
+            connections: RefCell::default(),
+            timeout,
+        };
         Self { io, main: Some(Box::pin(main(script))) }
     }
 }

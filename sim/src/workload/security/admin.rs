@@ -38,7 +38,7 @@ const OPERATIONS: [Operation; 5] = [
 
 pub(super) struct Admin {
     knobs: SecurityKnobs,
-    book: Book,
+    shared: Book,
     rng: Rng,
     next: Instant,
     changes: u32,
@@ -48,10 +48,10 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, book: Book) -> Self {
+    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, shared: Book) -> Self {
         Self {
             knobs,
-            book,
+            shared,
             rng: rng::stream(plan.seed, "security admin"),
             next: Instant::default(),
             changes: 0,
@@ -170,7 +170,7 @@ impl Admin {
 
 impl Task for Admin {
     fn next(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
@@ -185,7 +185,7 @@ impl Task for Admin {
         let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND
             || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);
         if !(code.is_none() || code.is_retriable() || is_expected) {
-            self.book
+            self.shared
                 .borrow_mut()
                 .violations
                 .push(format!("security: a change by a super user failed with {code}"));

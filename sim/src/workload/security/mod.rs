@@ -30,7 +30,11 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.random_range(0..choices.len())]
 }
 
-pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
+pub(crate) fn clients(
+    plan: &Plan,
+    at: &[Address],
+    shared: &Book,
+) -> Vec<(ClientId, Box<dyn Actor>)> {
     let Some(knobs) = plan.security() else { return Vec::new() };
     let with_sasl: Vec<Address> =
         at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
@@ -45,10 +49,10 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
     let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
     clients.push((
         ClientId(ADMIN),
-        Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, book.clone()))),
+        Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, shared.clone()))),
     ));
     for (id, at) in users {
-        clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, book.clone()))));
+        clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, shared.clone()))));
     }
     clients
 }

@@ -43,7 +43,7 @@ enum Session {
     Starting {
         client: Client,
         message: Secret,
-        is_honest: bool,
+        has_right_password: bool,
         has_sent_handshake: bool,
     },
     /// The server's timer began no later than the client's.
@@ -56,7 +56,7 @@ enum Session {
 pub(super) struct User {
     name: &'static str,
     knobs: SecurityKnobs,
-    book: Book,
+    shared: Book,
     rng: Rng,
     connection: Connection,
     session: Session,
@@ -74,7 +74,7 @@ impl User {
         at: Vec<Address>,
         seed: u64,
         knobs: SecurityKnobs,
-        book: Book,
+        shared: Book,
     ) -> Self {
         let name = user_of(id).expect("it is one of the users");
         let mut rng = rng::stream(seed, &format!("user {id}"));
@@ -88,7 +88,7 @@ impl User {
         Self {
             name,
             knobs,
-            book,
+            shared,
             rng,
             connection: Connection::new(at),
             session,
@@ -100,7 +100,7 @@ impl User {
     }
 
     fn violation(&self, what: &str) {
-        self.book.borrow_mut().violations.push(format!("security: {what} [user {}]", self.name));
+        self.shared.borrow_mut().violations.push(format!("security: {what} [user {}]", self.name));
     }
 
     fn send_request(&mut self, now: Now) {
@@ -124,7 +124,7 @@ impl User {
             self.session = Session::Starting {
                 client,
                 message,
-                is_honest: self.rng.random_ratio(5, 6),
+                has_right_password: self.rng.random_ratio(5, 6),
                 has_sent_handshake: false,
             };
             return self.continue_login(now);
@@ -242,7 +242,8 @@ impl User {
     }
 
     fn on_login_response(&mut self, now: Now, response: &Response) {
-        let Session::Starting { client, message, is_honest, .. } = &mut self.session else {
+        let Session::Starting { client, message, has_right_password, .. } = &mut self.session
+        else {
             return;
         };
         let Response::SaslAuthenticate(response) = response else { return };
@@ -252,12 +253,12 @@ impl User {
             self.next = now.at.after(THINK_MAX);
             return;
         }
-        let is_honest = *is_honest;
+        let has_right_password = *has_right_password;
         match client.step_with(&response.auth_bytes, |_, _, salt, _| {
-            salted_password(if is_honest { salt } else { b"typo" })
+            salted_password(if has_right_password { salt } else { b"typo" })
         }) {
             Ok(Some(next)) => *message = next,
-            Ok(None) if is_honest => {
+            Ok(None) if has_right_password => {
                 let lifetime = Duration::from_millis(response.session_lifetime_ms.unsigned_abs());
                 self.session = Session::Started { since: now.at, lifetime };
             }
@@ -271,18 +272,18 @@ impl User {
     }
 
     fn due(&self) -> Option<Instant> {
-        (!self.book.borrow().draining).then_some(self.next)
+        (!self.shared.borrow().draining).then_some(self.next)
     }
 }
 
 impl Actor for User {
     fn handle(&mut self, now: Now, input: ToClient) {
         match self.connection.handle(now, input) {
-            ConnectionEvent::Answer(response) => self.on_response(now, &response),
+            ConnectionEvent::Response(response) => self.on_response(now, &response),
             ConnectionEvent::Ready if !matches!(self.session, Session::NotNeeded) => {
                 (self.session, self.throttled_until) = (Session::None, now.at)
             }
-            ConnectionEvent::Ready | ConnectionEvent::Nothing | ConnectionEvent::Broken => {}
+            ConnectionEvent::Ready | ConnectionEvent::Nothing | ConnectionEvent::RequestLost => {}
         }
         if self.connection.is_ready() && self.due().is_some_and(|at| at <= now.at) {
             self.send_request(now);

@@ -30,7 +30,7 @@ const CONFIGS: [(&str, &str); 5] = [
     ("share.partition.max.record.locks", "100"),
 ];
 
-pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
+pub(crate) fn clients(plan: &Plan, shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     if !plan.has_share_group() {
         return Vec::new();
     }
@@ -39,7 +39,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
         let topic = TOPICS[id as usize % TOPICS.len()];
         (
             ClientId(id),
-            Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| {
+            Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| {
                 run(script, plan, id, topic)
             })),
         )
@@ -70,9 +70,9 @@ fn choose_ack(rng: &mut Rng, is_erratic: bool) -> Option<Ack> {
     }
 }
 
-fn report(book: &Book, verdict: Outcome) {
+fn report(shared: &Book, verdict: Outcome) {
     if let Err(what) = verdict {
-        book.borrow_mut().violations.push(format!("share group: {what}"));
+        shared.borrow_mut().violations.push(format!("share group: {what}"));
     }
 }
 
@@ -123,19 +123,19 @@ impl Consumer {
         let Self { script, topic, rng, member: Some(member), .. } = self else {
             unreachable!("`find_leader` has created it")
         };
-        let (book, sent) = (script.book(), script.now());
-        book.borrow_mut().share.on_fetch_sent(topic);
+        let (shared, sent) = (script.book(), script.now());
+        shared.borrow_mut().share.on_fetch_sent(topic);
         let fetched = member
             .fetch(node, if is_erratic { rng.random_range(1..8) } else { 50 }, rng.random())
             .await?;
-        let verdict = book.borrow_mut().share.on_fetched(
+        let verdict = shared.borrow_mut().share.on_fetched(
             topic,
             node,
             (sent, epoch),
             script.now(),
             fetched.as_deref().unwrap_or_default(),
         );
-        report(book, verdict);
+        report(shared, verdict);
 
         let received = script.now();
         let earlier = locks.len();
@@ -158,7 +158,7 @@ impl Consumer {
             .map(|(offset, _)| *offset)
             .collect();
         if !acks.is_empty() {
-            book.borrow_mut().share.on_processed(topic, &done);
+            shared.borrow_mut().share.on_processed(topic, &done);
             require_ok(
                 "ShareAcknowledge",
                 member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?,
@@ -166,14 +166,14 @@ impl Consumer {
         }
         // The node's current epoch is at least the one in which it accepted the acknowledgements.
         let (leader, latest) = script.leader(node, (topic, 0)).await?;
-        book.borrow_mut().share.on_confirmed(topic, (script.now(), latest.max(epoch)), &done);
+        shared.borrow_mut().share.on_confirmed(topic, (script.now(), latest.max(epoch)), &done);
         if (leader, latest) == (node, epoch) {
             // The fetch has continued the session, so the earlier locks had not been released when
             // it was sent.
             let verdict = locks[..earlier]
                 .iter()
-                .try_for_each(|lock| book.borrow().share.check_lock(topic, lock, sent));
-            report(book, verdict);
+                .try_for_each(|lock| shared.borrow().share.check_lock(topic, lock, sent));
+            report(shared, verdict);
             self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
         }
         self.is_assigned &= !rng.random_ratio(1, 20);

@@ -147,10 +147,11 @@ impl StreamsMember {
             tasks: self.running.clone(),
             until: self.lease_until.unwrap_or_default(),
         };
-        let book = &mut *self.script.book().borrow_mut();
-        let verdict = book.streams.claim(self.script.now(), (self.group, self.name.clone()), claim);
+        let shared = &mut *self.script.book().borrow_mut();
+        let verdict =
+            shared.streams.claim(self.script.now(), (self.group, self.name.clone()), claim);
         if let Err(what) = verdict {
-            book.violations.push(format!("streams group: {what}"));
+            shared.violations.push(format!("streams group: {what}"));
         }
     }
 

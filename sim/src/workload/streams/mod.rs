@@ -23,7 +23,7 @@ const FIRST_CLIENT: u32 = 695;
 const PROCESSES: [&str; 4] = ["a", "a", "b", "c"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
+pub(crate) fn clients(plan: &Plan, shared: &Book) -> Vec<(ClientId, BoxedActor)> {
     if !plan.has_streams_group() {
         return Vec::new();
     }
@@ -31,7 +31,7 @@ pub(crate) fn clients(plan: &Plan, book: &Book) -> Vec<(ClientId, BoxedActor)> {
         let plan = plan.clone();
         (
             ClientId(id),
-            Box::new(ScriptActor::new(book, REQUEST_TIMEOUT, move |script| {
+            Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| {
                 run(script, plan, id, process)
             })),
         )

@@ -1,6 +1,6 @@
 //! Begins transactions with ids that are never used again, so that only their timeout can end them.
 
-use super::Setting;
+use super::Context;
 use crate::plan::current::Plan;
 use crate::plan::transactions::INPUT;
 use crate::workload::script::{Outcome, Script, ScriptActor, Transactor};
@@ -11,19 +11,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of a transaction, and the time until the next. One is open during most failovers.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
-    let book = setting.book.clone();
+pub(super) fn client(context: Context, plan: &Plan) -> Box<dyn Actor> {
+    let shared = context.shared.clone();
     let brokers = plan.brokers().collect::<Vec<_>>();
     let main = move |script: Script| async move {
         for (number, source) in
-            brokers.into_iter().cycle().enumerate().take_while(|_| !setting.is_draining())
+            brokers.into_iter().cycle().enumerate().take_while(|_| !context.is_draining())
         {
-            let has_begun = setting.book.borrow().topics_made
+            let has_begun = context.shared.borrow().topics_created
                 && begin(&script, source, &format!("abandoned-{number}")).await.is_ok();
             script.sleep(if has_begun { TIMEOUT } else { TIMEOUT / 4 }).await;
         }
     };
-    Box::new(ScriptActor::new(&book, REQUEST_TIMEOUT, main))
+    Box::new(ScriptActor::new(&shared, REQUEST_TIMEOUT, main))
 }
 
 /// It writes no record, which would hold back the other clients' `read_committed` consumers.

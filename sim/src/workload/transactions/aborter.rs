@@ -4,7 +4,7 @@
 //! It has no rival, so little can fence it. The oracle checks its responses, and no
 //! `read_committed` reader may see its records.
 
-use super::Setting;
+use super::Context;
 use crate::plan::PARTITIONS;
 use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED};
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LEAD: Duration = Duration::from_millis(400);
 const NEW_INSTANCE: (ProducerId, ProducerEpoch) = (ProducerId::NONE, ProducerEpoch(-1));
 
-pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
+pub(super) fn client(context: Context, plan: &Plan) -> Box<dyn Actor> {
     let delays = plan
         .faults
         .iter()
@@ -41,18 +41,18 @@ pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
         .map(|(at, _)| Instant(*at));
     let delays = delays.collect();
     let brokers = plan.brokers().collect();
-    let book = setting.book.clone();
-    let rng = rng::stream(setting.seed, "transactional aborter");
+    let shared = context.shared.clone();
+    let rng = rng::stream(context.seed, "transactional aborter");
     let main = move |script| {
-        Aborter { script, setting, rng, delays, producer: NEW_INSTANCE, is_epoch_unused: false }
+        Aborter { script, context, rng, delays, producer: NEW_INSTANCE, is_epoch_unused: false }
             .run(brokers)
     };
-    Box::new(ScriptActor::new(&book, REQUEST_TIMEOUT, main))
+    Box::new(ScriptActor::new(&shared, REQUEST_TIMEOUT, main))
 }
 
 struct Aborter {
     script: Script,
-    setting: Setting,
+    context: Context,
     rng: Rng,
     delays: Vec<Instant>,
     producer: (ProducerId, ProducerEpoch),
@@ -64,9 +64,9 @@ impl Aborter {
     async fn run(mut self, brokers: Vec<u32>) {
         let batches = self.script.fork();
         let mut source = 0;
-        while !self.setting.is_draining() {
-            let has_topics = self.setting.book.borrow().topics_made;
-            let rest = self.setting.book.borrow().rest;
+        while !self.context.is_draining() {
+            let has_topics = self.context.shared.borrow().topics_created;
+            let rest = self.context.shared.borrow().rest;
             if has_topics && self.transact(&batches, brokers[source % brokers.len()]).await.is_err()
             {
                 source += 1;
@@ -163,7 +163,7 @@ impl Aborter {
     async fn bump(&mut self, coordinator: u32) -> Outcome {
         let request = InitProducerIdRequest {
             transactional_id: Some(ID.to_owned()),
-            transaction_timeout_ms: i32::try_from(self.setting.knobs.timeout.as_millis())
+            transaction_timeout_ms: i32::try_from(self.context.knobs.timeout.as_millis())
                 .expect("a few seconds"),
             producer_id: self.producer.0,
             producer_epoch: self.producer.1,

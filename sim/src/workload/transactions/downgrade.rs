@@ -1,7 +1,7 @@
 //! An operator that switches transaction version 2 off, while the first producers may already use
 //! it.
 
-use super::Setting;
+use super::Context;
 use crate::plan::current::Plan;
 use crate::workload::script::{Script, ScriptActor};
 use crate::world::actor::Actor;
@@ -13,8 +13,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
 const SAFE_DOWNGRADE: i8 = 2;
 
-pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
-    let book = setting.book.clone();
+pub(super) fn client(context: Context, plan: &Plan) -> Box<dyn Actor> {
+    let shared = context.shared.clone();
     let brokers = plan.brokers().collect::<Vec<_>>();
     let update = FeatureUpdateKey {
         feature: TRANSACTION_FEATURE.to_owned(),
@@ -23,7 +23,7 @@ pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
     };
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
     let main = move |script: Script| async move {
-        for broker in brokers.into_iter().cycle().take_while(|_| !setting.is_draining()) {
+        for broker in brokers.into_iter().cycle().take_while(|_| !context.is_draining()) {
             if script
                 .call(broker, request.clone())
                 .await
@@ -34,5 +34,5 @@ pub(super) fn client(setting: Setting, plan: &Plan) -> Box<dyn Actor> {
             script.sleep(RETRY).await;
         }
     };
-    Box::new(ScriptActor::new(&book, REQUEST_TIMEOUT, main))
+    Box::new(ScriptActor::new(&shared, REQUEST_TIMEOUT, main))
 }

@@ -28,7 +28,7 @@ impl RecordId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Status {
     /// No commit has been requested.
     Open,
     /// The commit may or may not have succeeded.
@@ -40,7 +40,7 @@ pub(super) enum Fate {
 
 #[derive(Debug)]
 struct Transaction {
-    fate: Fate,
+    status: Status,
     /// The key of each record that goes to `KEYED`. The others go to `INPUT`.
     records: Vec<Option<u32>>,
 }
@@ -79,14 +79,14 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(super) fn begin(&mut self, records: Vec<Option<u32>>) -> usize {
-        self.transactions.push(Transaction { fate: Fate::Open, records });
+        self.transactions.push(Transaction { status: Status::Open, records });
         self.transactions.len() - 1
     }
 
     /// Records a writer's new knowledge of its transaction's outcome.
-    pub(super) fn set_fate(&mut self, txn: usize, fate: Fate) -> Result<(), String> {
-        match (std::mem::replace(&mut self.transactions[txn].fate, fate), fate) {
-            (Fate::Committed, Fate::Aborted) => Err(format!(
+    pub(super) fn set_status(&mut self, txn: usize, status: Status) -> Result<(), String> {
+        match (std::mem::replace(&mut self.transactions[txn].status, status), status) {
+            (Status::Committed, Status::Aborted) => Err(format!(
                 "aborted read: transaction {txn} was read, but its writer was told that it is \
                  aborted"
             )),
@@ -125,21 +125,21 @@ impl Ledger {
         };
         let id = RecordId::parse(text)
             .filter(is_known)
-            .ok_or_else(|| format!("{topic} has the record {text:?}, which nobody wrote"))?;
+            .ok_or_else(|| format!("{topic} has the record {text:?}, which was never produced"))?;
         let txn = &mut self.transactions[id.txn];
-        match txn.fate {
-            Fate::Open => {
+        match txn.status {
+            Status::Open => {
                 return Err(format!(
                     "uncommitted read: {topic} shows record {id}, whose writer has not committed \
                      it"
                 ));
             }
-            Fate::Aborted => {
+            Status::Aborted => {
                 return Err(format!(
                     "aborted read: {topic} shows record {id}, whose transaction was aborted"
                 ));
             }
-            Fate::Committing | Fate::Committed => txn.fate = Fate::Committed,
+            Status::Committing | Status::Committed => txn.status = Status::Committed,
         }
         let is_new = match (topic, txn.records[id.at]) {
             (INPUT, None) => reading.input.insert(id),
@@ -184,7 +184,7 @@ impl Ledger {
             return Some(format!("writer {writer} has not ended its transaction"));
         }
         let committed =
-            self.transactions.iter().enumerate().filter(|(_, txn)| txn.fate == Fate::Committed);
+            self.transactions.iter().enumerate().filter(|(_, txn)| txn.status == Status::Committed);
         let mut records = committed.flat_map(|(txn, known)| {
             known.records.iter().enumerate().map(move |(at, key)| (RecordId { txn, at }, *key))
         });
@@ -214,21 +214,21 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn ledger(fate: Fate) -> Ledger {
+    fn ledger(status: Status) -> Ledger {
         let mut ledger = Ledger { is_processed: true, ..Ledger::default() };
         let txn = ledger.begin(vec![None, None, Some(3)]);
-        ledger.set_fate(txn, fate).unwrap();
+        ledger.set_status(txn, status).unwrap();
         ledger
     }
 
     #[test]
     fn only_transactions_whose_commit_was_requested_may_be_read_and_only_once() {
-        let read = |fate| {
-            ledger(fate).on_read(&mut Reading::default(), (INPUT, PartitionIndex(0)), 0, "0.1")
+        let read = |status| {
+            ledger(status).on_read(&mut Reading::default(), (INPUT, PartitionIndex(0)), 0, "0.1")
         };
-        assert!(read(Fate::Open).unwrap_err().starts_with("uncommitted read"));
-        assert!(read(Fate::Aborted).unwrap_err().starts_with("aborted read"));
-        let mut ledger = ledger(Fate::Committing);
+        assert!(read(Status::Open).unwrap_err().starts_with("uncommitted read"));
+        assert!(read(Status::Aborted).unwrap_err().starts_with("aborted read"));
+        let mut ledger = ledger(Status::Committing);
         let mut reading = Reading::default();
         ledger.on_read(&mut reading, (OUTPUT, PartitionIndex(0)), 0, "0.1").unwrap();
         assert!(
@@ -237,12 +237,12 @@ mod tests {
                 .unwrap_err()
                 .starts_with("not exactly once")
         );
-        assert!(ledger.set_fate(0, Fate::Aborted).unwrap_err().starts_with("aborted read"));
+        assert!(ledger.set_status(0, Status::Aborted).unwrap_err().starts_with("aborted read"));
     }
 
     #[test]
     fn one_visible_record_requires_the_whole_transaction_and_its_output() {
-        let mut ledger = ledger(Fate::Committing);
+        let mut ledger = ledger(Status::Committing);
         let mut reading = Reading::default();
         assert_eq!(ledger.missing(&reading, false), None);
         for (topic, text) in [(INPUT, "0.0"), (INPUT, "0.1"), (OUTPUT, "0.0"), (OUTPUT, "0.1")] {

@@ -19,7 +19,7 @@ mod writers;
 
 pub(crate) use ledger::Ledger;
 
-use super::{Book, topics_made};
+use super::{Book, topics_created};
 use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::random::Random as _;
@@ -37,9 +37,9 @@ const LAST_READER: u32 = 480;
 
 /// The context of each process in the workload.
 #[derive(Clone)]
-struct Setting {
+struct Context {
     knobs: TransactionKnobs,
-    book: Book,
+    shared: Book,
     seed: u64,
     /// Distinguishes the processes of one kind.
     number: u32,
@@ -49,11 +49,11 @@ struct Setting {
     is_trimmed: bool,
 }
 
-impl Setting {
-    fn of(plan: &Plan, book: &Book, number: u32) -> Option<Self> {
+impl Context {
+    fn of(plan: &Plan, shared: &Book, number: u32) -> Option<Self> {
         Some(Self {
             knobs: plan.transactions()?,
-            book: book.clone(),
+            shared: shared.clone(),
             seed: plan.seed,
             number,
             rack: plan.rack_of(number),
@@ -70,14 +70,14 @@ impl Setting {
     }
 
     fn is_draining(&self) -> bool {
-        self.book.borrow().draining
+        self.shared.borrow().draining
     }
 
     /// Applies `act` to the ledger, and records its error as a violation.
     fn check(&self, act: impl FnOnce(&mut Ledger) -> Result<(), String>) {
-        let book = &mut *self.book.borrow_mut();
-        if let Err(what) = act(&mut book.transactions) {
-            book.violations.push(format!("transactions: {what}"));
+        let shared = &mut *self.shared.borrow_mut();
+        if let Err(what) = act(&mut shared.transactions) {
+            shared.violations.push(format!("transactions: {what}"));
         }
     }
 
@@ -91,7 +91,7 @@ impl Setting {
         let name = format!("{role} {}", self.number);
         let seed = self.seed;
         let percent = self.knobs.duplicates;
-        let gate = topics_made(&self.book);
+        let gate = topics_made(&self.shared);
         let process = Supervisor::new(
             &name,
             Box::new(move |it| Box::pin(main(it, self.clone()))),
@@ -112,21 +112,26 @@ async fn pause(it: &Process, rng: &mut Rng, most: Duration) {
 }
 
 /// The clients that run during the load. Processes 2 and 3 of a kind are the rivals of 0 and 1.
-pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId, Box<dyn Actor>)> {
+pub(crate) fn clients(
+    plan: &Plan,
+    at: &[Address],
+    shared: &Book,
+) -> Vec<(ClientId, Box<dyn Actor>)> {
     let count = plan.transactions().map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
-    let settings = |count| (0..count).filter_map(|number| Setting::of(plan, book, number));
+    let contexts = |count| (0..count).filter_map(|number| Context::of(plan, shared, number));
     let writers =
-        settings(count).map(|setting| setting.spawn("writer", plan.load, at, writers::write));
-    let processors = settings(count.min(3))
-        .map(|setting| setting.spawn("processor", plan.load, at, writers::process));
-    let readers = settings(2).map(|setting| setting.spawn("reader", 0, at, readers::read_along));
+        contexts(count).map(|context| context.spawn("writer", plan.load, at, writers::write));
+    let processors = contexts(count.min(3))
+        .map(|context| context.spawn("processor", plan.load, at, writers::process));
+    let readers =
+        contexts(2).map(|context| context.spawn("reader", 0, at, readers::read_continuously));
     let watcher =
-        settings(1).map(|setting| setting.spawn("offset watcher", 0, at, readers::watch_offsets));
-    let aborter = settings(1).map(|setting| aborter::client(setting, plan));
-    let abandoner = settings(1).map(|setting| abandoner::client(setting, plan));
-    let operator = settings(1)
-        .filter(|setting| setting.knobs.is_downgraded)
-        .map(|setting| downgrade::client(setting, plan));
+        contexts(1).map(|context| context.spawn("offset watcher", 0, at, readers::watch_offsets));
+    let aborter = contexts(1).map(|context| aborter::client(context, plan));
+    let abandoner = contexts(1).map(|context| abandoner::client(context, plan));
+    let operator = contexts(1)
+        .filter(|context| context.knobs.is_downgraded)
+        .map(|context| downgrade::client(context, plan));
     (FIRST..)
         .map(ClientId)
         .zip(
@@ -145,10 +150,10 @@ pub(crate) fn clients(plan: &Plan, at: &[Address], book: &Book) -> Vec<(ClientId
 pub(crate) fn last_reader(
     plan: &Plan,
     at: &[Address],
-    book: &Book,
+    shared: &Book,
 ) -> Option<(ClientId, Box<dyn Actor>)> {
     Some((
         ClientId(LAST_READER),
-        Setting::of(plan, book, 0)?.spawn("last reader", 0, at, readers::read_all),
+        Context::of(plan, shared, 0)?.spawn("last reader", 0, at, readers::read_all),
     ))
 }

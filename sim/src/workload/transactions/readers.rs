@@ -2,7 +2,7 @@
 
 use super::ledger::Reading;
 use super::writers::GROUP;
-use super::{Setting, pause};
+use super::{Context, pause};
 use crate::plan::PARTITIONS;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
@@ -29,10 +29,10 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(it: &Process, setting: &Setting, rng: &mut Rng) -> Self {
+    fn new(it: &Process, context: &Context, rng: &mut Rng) -> Self {
         let mut consumer = it.consumer_with(|config| {
             config.isolation = Isolation::ReadCommitted;
-            config.rack = setting.rack.clone().unwrap_or_default();
+            config.rack = context.rack.clone().unwrap_or_default();
             config.common.request_timeout = Duration::from_secs(3);
             config.common.metadata_max_age = Duration::from_secs(5);
             config.partition_max_bytes = if rng.random() { 1 << 20 } else { 600 };
@@ -46,7 +46,7 @@ impl Reader {
 
     /// Reads until the simulated time `until`. Returns the number of records, or `None` if a batch
     /// is corrupt.
-    async fn read(&mut self, it: &Process, setting: &Setting, until: Duration) -> Option<usize> {
+    async fn read(&mut self, it: &Process, context: &Context, until: Duration) -> Option<usize> {
         let mut count = 0;
         loop {
             if !std::mem::replace(&mut self.is_polling, true) {
@@ -78,7 +78,7 @@ impl Reader {
                 }
                 let text =
                     String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
-                setting.check(|ledger| {
+                context.check(|ledger| {
                     ledger.on_read(
                         &mut self.reading,
                         (&part.topic, part.partition),
@@ -92,40 +92,40 @@ impl Reader {
     }
 }
 
-pub(super) async fn read_along(it: Process, setting: Setting) {
-    let rng = &mut setting.rng(&it, "reader");
-    while !setting.is_draining() {
+pub(super) async fn read_continuously(it: Process, context: Context) {
+    let rng = &mut context.rng(&it, "reader");
+    while !context.is_draining() {
         let until = it.elapsed() + ROUND.mul_f64(rng.random());
-        Reader::new(&it, &setting, rng).read(&it, &setting, until).await;
+        Reader::new(&it, &context, rng).read(&it, &context, until).await;
         pause(&it, rng, Duration::from_millis(200)).await;
     }
 }
 
-pub(super) async fn read_all(it: Process, setting: Setting) {
-    let rng = &mut setting.rng(&it, "last reader");
-    let mut reader = Reader::new(&it, &setting, rng);
+pub(super) async fn read_all(it: Process, context: Context) {
+    let rng = &mut context.rng(&it, "last reader");
+    let mut reader = Reader::new(&it, &context, rng);
     let mut complete_since = it.elapsed();
     while it.elapsed() < complete_since + LINGER {
-        let count = reader.read(&it, &setting, it.elapsed() + Duration::from_millis(500)).await;
+        let count = reader.read(&it, &context, it.elapsed() + Duration::from_millis(500)).await;
         if count.is_none() {
             it.sleep(Duration::from_millis(200)).await;
-            reader = Reader::new(&it, &setting, rng);
+            reader = Reader::new(&it, &context, rng);
         }
-        let ledger = &mut setting.book.borrow_mut().transactions;
+        let ledger = &mut context.shared.borrow_mut().transactions;
         ledger.read += count.unwrap_or(0);
-        ledger.missing = ledger.missing(&reader.reading, setting.is_trimmed);
+        ledger.missing = ledger.missing(&reader.reading, context.is_trimmed);
         if ledger.missing.is_some() {
             complete_since = it.elapsed();
         }
     }
-    setting.book.borrow_mut().finished += 1;
+    context.shared.borrow_mut().finished += 1;
 }
 
 /// Repeatedly starts consumers at the processors' offsets, so that some of them fetch the offsets
 /// while a transaction is committing them.
-pub(super) async fn watch_offsets(it: Process, setting: Setting) {
-    let rng = &mut setting.rng(&it, "offset watcher");
-    while !setting.is_draining() {
+pub(super) async fn watch_offsets(it: Process, context: Context) {
+    let rng = &mut context.rng(&it, "offset watcher");
+    while !context.is_draining() {
         let mut consumer = it.consumer_with(|config| {
             config.isolation = Isolation::ReadCommitted;
             config.group = Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) });

@@ -1,8 +1,8 @@
 //! The processes that run transactions: writers, and processors that copy their records exactly
 //! once.
 
-use super::ledger::{Fate, RecordId};
-use super::{Setting, pause};
+use super::ledger::{RecordId, Status};
+use super::{Context, pause};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
 use crate::world::process::{Consumer, Process, TransactionalProducer};
@@ -27,11 +27,11 @@ struct Instance {
 }
 
 impl Instance {
-    async fn start(it: &Process, setting: &Setting, rng: &mut Rng, role: &str) -> Option<Self> {
-        let id = format!("{role}-{}", setting.number % 2);
-        let started = setting.book.borrow_mut().transactions.tick();
+    async fn start(it: &Process, context: &Context, rng: &mut Rng, role: &str) -> Option<Self> {
+        let id = format!("{role}-{}", context.number % 2);
+        let started = context.shared.borrow_mut().transactions.tick();
         let mut producer = it.transactional_producer_with(&id, |config| {
-            config.transaction_timeout = setting.knobs.timeout;
+            config.transaction_timeout = context.knobs.timeout;
             config.allows_v2 = rng.random();
             config.producer.common.request_timeout =
                 Duration::from_millis(if rng.random() { 1_000 } else { 3_000 });
@@ -39,20 +39,20 @@ impl Instance {
             config.producer.linger = Duration::from_millis(rng.random_range(0..3));
         });
         producer.ready().await.ok()?;
-        let ready = setting.book.borrow_mut().transactions.on_ready(&id, started);
+        let ready = context.shared.borrow_mut().transactions.on_ready(&id, started);
         Some(Self { producer, id, ready })
     }
 
     /// Commits a transaction that has records.
     async fn commit(
         &mut self,
-        setting: &Setting,
+        context: &Context,
         offsets: Option<GroupOffsets>,
     ) -> Result<(), TransactionError> {
-        let is_fenced = setting.book.borrow().transactions.is_fenced(&self.id, self.ready);
+        let is_fenced = context.shared.borrow().transactions.is_fenced(&self.id, self.ready);
         let outcome = self.producer.commit(offsets).await;
         if is_fenced && outcome.is_ok() {
-            setting.check(|_| {
+            context.check(|_| {
                 Err(format!("a producer of {} committed after its successor was ready", self.id))
             });
         }
@@ -61,59 +61,59 @@ impl Instance {
 }
 
 /// Waits before a producer starts. Returns `false` if the process should end instead.
-async fn await_start(it: &Process, setting: &Setting, rng: &mut Rng, outlives_load: bool) -> bool {
-    let is_rival = setting.number >= 2;
+async fn await_start(it: &Process, context: &Context, rng: &mut Rng, outlives_load: bool) -> bool {
+    let is_rival = context.number >= 2;
     pause(it, rng, if is_rival { RIVAL_RESTART } else { RESTART }).await;
-    !setting.is_draining() || (outlives_load && !is_rival)
+    !context.is_draining() || (outlives_load && !is_rival)
 }
 
-pub(super) async fn write(it: Process, setting: Setting) {
-    let rng = &mut setting.rng(&it, "writer");
-    setting.book.borrow_mut().transactions.writers.remove(&setting.number);
-    while await_start(&it, &setting, rng, false).await {
-        let Some(mut instance) = Instance::start(&it, &setting, rng, "writer").await else {
+pub(super) async fn write(it: Process, context: Context) {
+    let rng = &mut context.rng(&it, "writer");
+    context.shared.borrow_mut().transactions.writers.remove(&context.number);
+    while await_start(&it, &context, rng, false).await {
+        let Some(mut instance) = Instance::start(&it, &context, rng, "writer").await else {
             continue;
         };
-        setting.book.borrow_mut().transactions.writers.insert(setting.number);
-        while !setting.is_draining() && transact(&it, &setting, rng, &mut instance).await {
-            let rest = setting.book.borrow().rest;
-            pause(&it, rng, setting.knobs.think + rest).await;
+        context.shared.borrow_mut().transactions.writers.insert(context.number);
+        while !context.is_draining() && transact(&it, &context, rng, &mut instance).await {
+            let rest = context.shared.borrow().rest;
+            pause(&it, rng, context.knobs.think + rest).await;
         }
-        setting.book.borrow_mut().transactions.writers.remove(&setting.number);
+        context.shared.borrow_mut().transactions.writers.remove(&context.number);
     }
 }
 
 /// Runs one transaction. Returns whether the producer can run another.
-async fn transact(it: &Process, setting: &Setting, rng: &mut Rng, instance: &mut Instance) -> bool {
+async fn transact(it: &Process, context: &Context, rng: &mut Rng, instance: &mut Instance) -> bool {
     let records: Vec<Option<u32>> = (0..rng.random_range(1..6))
         .map(|_| rng.random_bool(0.4).then(|| rng.random_range(0..KEYS)))
         .collect();
-    let txn = setting.book.borrow_mut().transactions.begin(records.clone());
+    let txn = context.shared.borrow_mut().transactions.begin(records.clone());
     for (at, key) in records.into_iter().enumerate() {
         let value = RecordId { txn, at }.to_string();
         let (topic, key) = key.map_or((INPUT, value.clone()), |key| (KEYED, key.to_string()));
         instance.producer.send(topic, Some(&key), &value);
         // Some transactions span many of the others, and some time out.
         let most = if rng.random_ratio(1, 40) {
-            setting.knobs.timeout * 3 / 2
+            context.knobs.timeout * 3 / 2
         } else {
             Duration::from_millis(20)
         };
         pause(it, rng, most).await;
     }
-    let fate = |fate| setting.check(|ledger| ledger.set_fate(txn, fate));
+    let status = |status| context.check(|ledger| ledger.set_status(txn, status));
     match rng.random_range(0..100) {
         0..2 => false,
         2..30 => {
-            fate(Fate::Aborted);
+            status(Status::Aborted);
             instance.producer.abort().await.is_ok()
         }
         _ => {
-            fate(Fate::Committing);
-            let outcome = instance.commit(setting, None).await;
+            status(Status::Committing);
+            let outcome = instance.commit(context, None).await;
             match outcome {
-                Ok(()) => fate(Fate::Committed),
-                Err(TransactionError::Aborted(_)) => fate(Fate::Aborted),
+                Ok(()) => status(Status::Committed),
+                Err(TransactionError::Aborted(_)) => status(Status::Aborted),
                 Err(TransactionError::Fatal(_)) => return false,
             }
             true
@@ -121,15 +121,15 @@ async fn transact(it: &Process, setting: &Setting, rng: &mut Rng, instance: &mut
     }
 }
 
-pub(super) async fn process(it: Process, setting: Setting) {
-    let rng = &mut setting.rng(&it, "processor");
-    setting.book.borrow_mut().transactions.is_processed |= setting.number < 2;
-    while await_start(&it, &setting, rng, true).await {
-        let Some(mut instance) = Instance::start(&it, &setting, rng, "processor").await else {
+pub(super) async fn process(it: Process, context: Context) {
+    let rng = &mut context.rng(&it, "processor");
+    context.shared.borrow_mut().transactions.is_processed |= context.number < 2;
+    while await_start(&it, &context, rng, true).await {
+        let Some(mut instance) = Instance::start(&it, &context, rng, "processor").await else {
             continue;
         };
         let mut consumer = it.consumer_with(|config| {
-            let protocol = if setting.has_consumer_protocol {
+            let protocol = if context.has_consumer_protocol {
                 Protocol::Consumer { assignor: None }
             } else {
                 Protocol::Classic
@@ -149,7 +149,7 @@ pub(super) async fn process(it: Process, setting: Setting) {
             config.common.request_timeout = Duration::from_secs(3);
         });
         consumer.subscribe(&[INPUT]);
-        while copy(&it, &setting, rng, &mut instance, &mut consumer).await {}
+        while copy(&it, &context, rng, &mut instance, &mut consumer).await {}
         consumer.close().await;
     }
 }
@@ -158,7 +158,7 @@ pub(super) async fn process(it: Process, setting: Setting) {
 /// the group's offsets.
 async fn copy(
     it: &Process,
-    setting: &Setting,
+    context: &Context,
     rng: &mut Rng,
     instance: &mut Instance,
     consumer: &mut Consumer,
@@ -168,7 +168,7 @@ async fn copy(
     for text in records.iter().map(crate::world::process::Received::text) {
         instance.producer.send(OUTPUT, Some(&text), &text);
     }
-    if !setting.is_draining() {
+    if !context.is_draining() {
         // A pause may outlast its membership, and make it a zombie.
         let most = if rng.random_ratio(1, 30) {
             Duration::from_secs(5)
@@ -177,5 +177,5 @@ async fn copy(
         };
         pause(it, rng, most).await;
     }
-    instance.commit(setting, Some(offsets)).await.is_ok()
+    instance.commit(context, Some(offsets)).await.is_ok()
 }

@@ -25,7 +25,7 @@ struct Session {
     epoch: i64,
     is_fenced: bool,
     is_stopping: bool,
-    heard: Since,
+    last_contact: Since,
     /// The end of its penalty, once it has been fenced for a refused connection.
     penalty: Option<Instant>,
 }
@@ -38,7 +38,7 @@ impl Fencing {
         let sessions =
             step.view.image().brokers().iter().filter(|(id, _)| **id != step.view.id()).map(
                 |(id, it)| {
-                    let heard = Since::exactly(if voters.contains(id) {
+                    let last_contact = Since::exactly(if voters.contains(id) {
                         step.now
                     } else {
                         step.now.after(grace)
@@ -49,7 +49,7 @@ impl Fencing {
                             epoch: it.epoch,
                             is_fenced: it.is_fenced,
                             is_stopping: it.is_stopping,
-                            heard,
+                            last_contact,
                             penalty: None,
                         },
                     )
@@ -67,13 +67,13 @@ impl Fencing {
         if let Record::RegisterBroker(it) = record
             && it.broker_id != step.view.id()
         {
-            let heard = Since::exactly(step.now);
+            let last_contact = Since::exactly(step.now);
             let penalty = self.0.get(&it.broker_id).and_then(|session| session.penalty);
             let session = Session {
                 epoch: it.broker_epoch,
                 is_fenced: it.fenced,
                 is_stopping: it.in_controlled_shutdown,
-                heard,
+                last_contact,
                 penalty,
             };
             self.0.insert(it.broker_id, session);
@@ -91,15 +91,15 @@ impl Fencing {
 impl Session {
     fn on_change(&mut self, step: Step<'_>, change: &BrokerRegistrationChangeRecord) -> Verdict {
         let id = change.broker_id;
-        let silence = step.now.since(self.heard.earliest);
-        let has_asked = heartbeats(step, id, self.epoch)
+        let silence = step.now.since(self.last_contact.earliest);
+        let has_requested = heartbeats(step, id, self.epoch)
             .any(|it| it.want_fence || it.want_shut_down || self.is_stopping);
         self.is_fenced = if change.fenced == 0 { self.is_fenced } else { change.fenced > 0 };
         self.is_stopping |= change.in_controlled_shutdown > 0;
         if change.fenced > 0 && step.events.refused.contains(&id) {
             self.penalty =
                 Some(self.penalty.map_or(step.now, |_| step.now.after(FLAPPING_PENALTY)));
-        } else if change.fenced > 0 && !has_asked && silence < step.bounds.session {
+        } else if change.fenced > 0 && !has_requested && silence < step.bounds.session {
             return Err(format!(
                 "fenced a broker whose session has not expired [broker {id}, after {silence:?}]"
             ));
@@ -107,7 +107,7 @@ impl Session {
             return Err(format!(
                 "unfenced a broker without a heartbeat that allows it [broker {id}]"
             ));
-        } else if change.in_controlled_shutdown > 0 && !has_asked {
+        } else if change.in_controlled_shutdown > 0 && !has_requested {
             return Err(format!(
                 "began a controlled shutdown that was not requested [broker {id}]"
             ));
@@ -122,10 +122,10 @@ impl Session {
             .iter()
             .any(|(_, it)| matches!(it, Request::BrokerRegistration(it) if it.broker_id == id));
         if has_registered || step.view.is_metadata_stalled() {
-            self.heard.latest = self.heard.latest.max(step.now);
+            self.last_contact.latest = self.last_contact.latest.max(step.now);
         }
         if let Some(heartbeat) = heartbeats(step, id, self.epoch).last() {
-            self.heard = Since::exactly(step.now);
+            self.last_contact = Since::exactly(step.now);
             if self.is_fenced
                 && !self.is_stopping
                 && is_ready(heartbeat)
@@ -142,7 +142,7 @@ impl Session {
                 ));
             }
         }
-        let silence = step.now.since(self.heard.latest);
+        let silence = step.now.since(self.last_contact.latest);
         if !self.is_fenced && silence > step.bounds.session {
             return Err(format!(
                 "did not fence a broker whose session has expired [broker {id}, after {silence:?}]"

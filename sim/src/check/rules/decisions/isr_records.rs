@@ -117,9 +117,9 @@ fn is_reported(step: Step<'_>, broker: BrokerId) -> bool {
 
 fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId], may_omit: bool) -> bool {
     // An expansion that completes a reassignment also removes the former replicas.
-    let matches = |asked: Vec<BrokerId>| {
-        isr.iter().all(|it| asked.contains(it))
-            && (asked.len() == isr.len() || may_omit || changes_assignment(step, id))
+    let matches = |requested: Vec<BrokerId>| {
+        isr.iter().all(|it| requested.contains(it))
+            && (requested.len() == isr.len() || may_omit || changes_assignment(step, id))
     };
     let requests =
         step.events.requests.iter().filter_map(|(_, it)| {

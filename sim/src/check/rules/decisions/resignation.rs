@@ -17,7 +17,7 @@ pub(super) struct Resignation {
     /// The epoch that the node led after the previous step.
     epoch: Option<LeaderEpoch>,
     /// When each voter last fetched in that epoch, or else since when it could have.
-    heard: SortedMap<BrokerId, Since>,
+    last_contact: SortedMap<BrokerId, Since>,
     /// When it last began to save its election state. The timeout of a winner may run from then.
     elected: Instant,
 }
@@ -38,7 +38,7 @@ impl Resignation {
             let has_resigned = self.epoch.is_none()
                 && metadata.and_then(Partition::follower).map(|it| it.epoch) == led;
             let had_majority = self.has_majority(step, voters, |since| since.earliest);
-            self.heard.clear();
+            self.last_contact.clear();
             if has_resigned
                 && had_majority
                 && voters.get(view.id()).is_some()
@@ -49,21 +49,22 @@ impl Resignation {
             }
         }
         let Some(epoch) = self.epoch else { return Ok(()) };
-        self.heard.retain(|id, _| voters.get(*id).is_some());
+        self.last_contact.retain(|id, _| voters.get(*id).is_some());
         let earliest = if led == self.epoch { step.now } else { self.elected };
         for voter in voters.iter() {
-            self.heard.entry(voter.id).or_insert(Since { earliest, latest: step.now });
+            self.last_contact.entry(voter.id).or_insert(Since { earliest, latest: step.now });
         }
         for (_, request) in &step.events.requests {
             let sender =
                 fetcher(request).filter(|(replica, of)| *of == epoch && voters.contains(*replica));
-            let Some(heard) = sender.and_then(|((id, _), _)| self.heard.get_mut(&id)) else {
+            let Some(last_contact) = sender.and_then(|((id, _), _)| self.last_contact.get_mut(&id))
+            else {
                 continue;
             };
-            heard.latest = step.now;
+            last_contact.latest = step.now;
             // The request for a snapshot that is gone need not count.
             if matches!(request, Request::Fetch(_)) {
-                heard.earliest = step.now;
+                last_contact.earliest = step.now;
             }
         }
         if self.has_majority(step, voters, |since| since.latest) {
@@ -80,7 +81,7 @@ impl Resignation {
         voters
             .iter()
             .filter(|voter| {
-                voter.id == step.view.id() || self.heard.get(&voter.id).is_none_or(is_recent)
+                voter.id == step.view.id() || self.last_contact.get(&voter.id).is_none_or(is_recent)
             })
             .count()
             > voters.len() / 2
