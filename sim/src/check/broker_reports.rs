@@ -10,14 +10,14 @@ use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
 
-/// A broker registers with the claim that it has lost nothing since the registration `presented`.
-/// In page-cache mode, no process may claim that for a registration under which it `crashed_epoch`, or for
-/// any earlier one (KIP-966).
+/// A broker registers with the claim that it has lost nothing since `claimed_epoch`.
+/// In page-cache mode, no process may claim that for a registration under which it crashed
+/// (`crashed_epoch`), or for any earlier one (KIP-966).
 pub(super) fn check_registration(claimed_epoch: i64, crashed_epoch: Option<i64>) -> Verdict {
     match crashed_epoch.filter(|crashed_epoch| (0..=*crashed_epoch).contains(&claimed_epoch)) {
         Some(crashed_epoch) => Err(format!(
-            "the broker claims a clean shutdown in broker epoch {claimed_epoch}, but crashed in epoch \
-             {crashed_epoch}"
+            "the broker claims a clean shutdown in broker epoch {claimed_epoch}, but crashed in \
+             epoch {crashed_epoch}"
         )),
         None => Ok(()),
     }

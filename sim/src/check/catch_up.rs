@@ -58,8 +58,7 @@ impl Oracle {
     ) -> Verdict {
         let id = partition.id;
         let may_lose = self.may_lose(view.image(), id);
-        let committed =
-            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high);
+        let committed = self.committed_high(id);
         let deleted_below = self
             .nodes
             .values()

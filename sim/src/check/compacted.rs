@@ -534,7 +534,7 @@ fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
 #[cfg(test)]
 mod tests {
     use super::super::replica::Kind;
-    use super::super::tests::{T, compacting, following, keyed, says};
+    use super::super::tests::{T, assert_violation, compacting, following, keyed};
     use super::*;
     use klamm_protocol::id::LeaderEpoch;
     use klamm_protocol::time::Timestamp;

@@ -115,10 +115,7 @@ impl Oracle {
                 .partition(id)
                 .is_some_and(|state| state.directory(view.id()) == Some(directory::LOST))
         {
-            let committed = self
-                .committed_logs
-                .get(&id)
-                .map_or(Offset::ZERO, |committed_log| committed_log.high);
+            let committed = self.committed_high(id);
             let node_state = self.node_mut(node);
             let held = node_state.replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable);
             node_state.replacing.entry(id).or_insert(held.min(committed));

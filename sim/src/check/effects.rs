@@ -37,10 +37,10 @@ impl Oracle {
         if let Input::Request { body: Request::DeleteRecords(request), .. } = input {
             self.on_delete_records(node, request);
         }
-        if let Input::Closed { conn } = input {
-            if let Some(rules) = &mut self.rules {
-                rules.on_closed(node, *conn);
-            }
+        if let Input::Closed { conn } = input
+            && let Some(rules) = &mut self.rules
+        {
+            rules.on_closed(node, *conn);
         }
         if let Input::Request { conn, header, body: Request::InitProducerId(request), .. } = input {
             self.producer_ids.on_request((node, *conn, header.correlation), request);
@@ -48,7 +48,6 @@ impl Oracle {
     }
 
     /// A node emits an effect.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other effects concern no invariant")]
     pub(crate) fn on_effect(
         &mut self,
         node: u32,
@@ -71,6 +70,11 @@ impl Oracle {
         if let Effect::Halt { .. } = effect {
             self.on_exit(node);
         }
+        self.check_effect(node, view, effect);
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other effects concern no invariant")]
+    fn check_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
         match effect {
             Effect::Close { conn, .. } => {
                 if let Some(rules) = &mut self.rules {
@@ -96,15 +100,15 @@ impl Oracle {
             Effect::Reply { body: Response::DeleteRecords(response), .. } => {
                 self.on_records_deleted(node, view, response)
             }
-            Effect::Call { body: Request::BrokerRegistration(asked), .. } => {
+            Effect::Call { body: Request::BrokerRegistration(request), .. } => {
                 let verdict = broker_reports::check_registration(
-                    asked.previous_broker_epoch,
+                    request.previous_broker_epoch,
                     self.node_mut(node).crashed_epoch,
                 );
                 self.report(node, verdict);
             }
-            Effect::Call { body: Request::AssignReplicasToDirs(told), .. } => {
-                self.report(node, broker_reports::check_assignment(view, told))
+            Effect::Call { body: Request::AssignReplicasToDirs(request), .. } => {
+                self.report(node, broker_reports::check_assignment(view, request))
             }
             Effect::Call { body: Request::Fetch(fetch), .. } => {
                 self.report(node, kafka_compat::check_fetch(fetch))
@@ -116,8 +120,10 @@ impl Oracle {
                 self.node_mut(node).stopped =
                     view.partitions().filter_map(|p| Some((p.id, p.open_log()?.start()))).collect();
             }
-            Effect::Reply { conn, correlation, body: Response::InitProducerId(given), .. } => {
-                let verdict = self.producer_ids.on_response((node, *conn, *correlation), given);
+            Effect::Reply {
+                conn, correlation, body: Response::InitProducerId(response), ..
+            } => {
+                let verdict = self.producer_ids.on_response((node, *conn, *correlation), response);
                 self.report(node, verdict);
             }
             _ => {}
@@ -234,8 +240,8 @@ impl Oracle {
 
     pub(super) fn check_election(&mut self, node: u32, election: Election) {
         let directory = self.node_mut(node).directory;
-        let risen = self.voter_epochs.reach(directory, election.epoch.0);
-        self.report(node, risen);
+        let verdict = self.voter_epochs.reach(directory, election.epoch.0);
+        self.report(node, verdict);
         if let Some(voted) = election.voted {
             let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
                 let first =

@@ -87,8 +87,8 @@ fn check_partition(view: View<'_>, partition: &Partition, result: &PartitionData
         || broker.is_none_or(|broker| broker.is_fenced)
     {
         return Err(format!(
-            "preferred read replica {preferred} is the leader itself, fenced, unregistered or not in \
-             the ISR {}",
+            "preferred read replica {preferred} is the leader itself, fenced, unregistered or not \
+             in the ISR {}",
             show::list(isr.confirmed())
         ));
     }
@@ -97,7 +97,7 @@ fn check_partition(view: View<'_>, partition: &Partition, result: &PartitionData
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{broker, following, leading, says};
+    use super::super::tests::{assert_violation, broker, following, leading};
     use super::*;
     use klamm_log::partition::isr::Isr;
     use klamm_log::partition::leader::Commit;

@@ -167,7 +167,8 @@ fn check_new_partition(images: [&Image; 2], id: PartitionId, state: &PartitionSt
 
 /// Whether a sufficient ISR must have an empty ELR after this step: the leader expanded the ISR, or
 /// only `min.insync.replicas` changed. After a change by the controller the ELR stays until the
-/// leader confirms the ISR, and `check_electable_replicas` checks that nothing is committed without it.
+/// leader confirms the ISR, and `check_electable_replicas` checks that nothing is committed
+/// without it.
 fn must_be_confirmed(before: &PartitionState, after: &PartitionState) -> bool {
     let is_expanded = before.leader == after.leader && before.isr.len() < after.isr.len();
     before == after || (is_expanded && after.partition_epoch == before.partition_epoch + 1)

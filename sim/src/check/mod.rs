@@ -80,7 +80,7 @@ struct Fingerprint {
     end: Offset,
     durable: Offset,
     high: Offset,
-    /// For a leader: its epoch, the partition epoch, and a bit mask of the counted and proposed ISR.
+    /// A leader's epoch, the partition epoch, and a bit mask of the counted and the proposed ISR.
     leadership: Option<(LeaderEpoch, i32, u64)>,
     /// `None` while the start of a tiered log is unknown.
     log_start: Option<Offset>,
@@ -317,6 +317,11 @@ impl Oracle {
         }
         self.violations.extend(self.stores.take_findings());
         std::mem::take(&mut self.violations)
+    }
+
+    /// The offset below which a partition's records are known to be committed.
+    fn committed_high(&self, id: PartitionId) -> Offset {
+        self.committed_logs.get(&id).map_or(Offset::ZERO, |log| log.high)
     }
 
     fn node_mut(&mut self, node: u32) -> &mut NodeState {

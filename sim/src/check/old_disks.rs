@@ -66,10 +66,7 @@ impl Oracle {
     }
 
     fn knows_quorum_state_of(&self, other: &NodeState, victim: &NodeState) -> bool {
-        let high = self
-            .committed_logs
-            .get(&View::METADATA)
-            .map_or(Offset::ZERO, |committed_log| committed_log.high);
+        let high = self.committed_high(View::METADATA);
         let log = |node_state: &NodeState| {
             node_state
                 .replicas

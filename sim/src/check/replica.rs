@@ -68,11 +68,16 @@ pub(super) type Voters = BTreeSet<Voter>;
 /// The voter set in a batch of the metadata log, if any.
 fn voters_of(batch: &Batch) -> Option<Voters> {
     let records = batch.header().is_control().then(|| ControlRecord::all(batch).ok()).flatten()?;
-    let record_of = |record| {
-        if let ControlRecord::KRaftVoters(record_of) = record { Some(record_of) } else { None }
-    };
-    let record_of = records.into_iter().find_map(record_of)?;
-    Some(record_of.voters.iter().map(|voter| (voter.voter_id, voter.voter_directory_id)).collect())
+    let voters_record = records.into_iter().find_map(|record| {
+        if let ControlRecord::KRaftVoters(it) = record { Some(it) } else { None }
+    })?;
+    Some(
+        voters_record
+            .voters
+            .iter()
+            .map(|voter| (voter.voter_id, voter.voter_directory_id))
+            .collect(),
+    )
 }
 
 /// Which parts of a log's batches are checked.

@@ -30,9 +30,7 @@ impl Oracle {
         let durable = |of: &u32| {
             self.nodes[of].replicas.get(&id).map_or(Offset::ZERO, |replica| replica.durable)
         };
-        let needed = durable(&node).min(
-            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high),
-        );
+        let needed = durable(&node).min(self.committed_high(id));
         let holders: Vec<u32> = self
             .nodes
             .keys()

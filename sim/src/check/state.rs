@@ -85,10 +85,10 @@ impl Oracle {
         self.track_process(node, process_id, view);
         self.advance_wall_clock(self.expiry_time(view));
         self.report(node, self.check_time(view));
-        if !self.node_mut(node).has_exited {
-            if let Some(rules) = &mut self.rules {
-                rules.on_view(node, view, &self.image);
-            }
+        if !self.node_mut(node).has_exited
+            && let Some(rules) = &mut self.rules
+        {
+            rules.on_view(node, view, &self.image);
         }
         // Its leaderships may come from metadata that it has just applied.
         let applied = view.applied();
@@ -102,13 +102,8 @@ impl Oracle {
         for partition in view.touched() {
             self.check_touched(node, view, partition);
         }
-        self.violations.extend(
-            self.access.take_violations(
-                self.committed_logs
-                    .get(&View::METADATA)
-                    .map_or(Offset::ZERO, |committed_log| committed_log.high),
-            ),
-        );
+        let committed = self.committed_high(View::METADATA);
+        self.violations.extend(self.access.take_violations(committed));
         self.check_coordinators(node, |it, oracle| it.after_event(oracle, node, view));
         if let Some(epoch) = view.quorum_led() {
             self.check_quorum_leader(node, epoch);
@@ -178,8 +173,7 @@ impl Oracle {
     ) -> Verdict {
         let (id, high) = (partition.id, partition.high());
         let log = view.log(partition).expect("a replica with a fingerprint has a log");
-        let committed =
-            self.committed_logs.get(&id).map_or(Offset::ZERO, |committed_log| committed_log.high);
+        let committed = self.committed_high(id);
         if led && log.start() > committed && !self.may_lose(view.image(), id) {
             // It was committed and deleted within one event.
             self.check_committed(node, partition, log.start().min(high), led)?;
@@ -234,8 +228,8 @@ impl Oracle {
         if high > committed && !is_metadata { self.check_electable_replicas(id) } else { Ok(()) }
     }
 
-    /// A batch that has become durable from `before` on must equal that of every other replica in its
-    /// epoch. An append that failed is rolled back, and its offsets are reassigned.
+    /// A batch that has become durable from `before` on must equal that of every other replica in
+    /// its epoch. An append that failed is rolled back, and its offsets are reassigned.
     fn check_durable_batches(&mut self, node: u32, id: PartitionId, before: Offset) -> Verdict {
         let replica = &self.nodes[&node].replicas[&id];
         for (base, entry) in

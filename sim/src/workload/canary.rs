@@ -132,7 +132,7 @@ impl Canary {
                 let keeps_source =
                     std::mem::take(&mut self.state.has_coordinator) && first == AT_THE_END;
                 is_retry = true;
-                self.source = self.source + usize::from(!keeps_source);
+                self.source += usize::from(!keeps_source);
                 self.script.sleep(BACKOFF).await;
             }
             self.script.sleep(if is_over() { Duration::ZERO } else { pause }).await;

@@ -321,8 +321,8 @@ fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
     let keyed = topic_configs(&Plan { segment_bytes, ..plan.clone() }, knobs);
     let policy = if plan.compaction.is_some() { "compact,delete" } else { "delete" };
     [
-        topic(INPUT, guaranteed_retention(), "delete"),
-        topic(OUTPUT, guaranteed_retention(), "delete"),
+        topic(INPUT, unlimited(), "delete"),
+        topic(OUTPUT, unlimited(), "delete"),
         topic(KEYED, keyed, policy),
     ]
 }
@@ -465,11 +465,12 @@ fn dir_movers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, Boxe
     (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
 }
 
+fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
+    Box::new(TaskClient::new(at.to_vec(), task))
+}
+
 /// The clients that send one request at a time.
 fn task_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
-    fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
-        Box::new(TaskClient::new(at.to_vec(), task))
-    }
     let think = Duration::from_millis(400);
     let mut all = vec![
         (ClientId(600), client(at, TimeLookups::new(keys(plan), think, shared.clone(), plan.seed))),
@@ -521,23 +522,26 @@ fn task_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, Bo
     if plan.shares_topics {
         all.push((ClientId(631), client(at, MixedClient::new(plan, shared.clone()))));
     }
-    if let Some(every) = plan.operator.map(Duration::from_nanos) {
-        let topics = (0..plan.keys.div_ceil(PARTITIONS))
-            .map(|topic| format!("t{topic}"))
-            .chain(plan.shared_topic().map(str::to_owned))
-            .collect();
-        all.extend(
-            SessionReader::of_seed(plan.seed, shared.clone())
-                .map(|reader| (ClientId(630), client(at, reader))),
-        );
-        all.push((
-            ClientId(602),
-            client(at, Operator::new(topics, every, shared.clone(), plan.seed)),
-        ));
-        let least = if plan.loses_a_copy() { 2 } else { 1 };
-        let churn = TopicChurn::new(every, least..=plan.replication, shared.clone(), plan.seed);
-        all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
-    }
+    all.extend(operator_clients(plan, at, shared));
+    all
+}
+
+/// The clients that only a plan with an operator has.
+fn operator_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+    let Some(every) = plan.operator.map(Duration::from_nanos) else { return Vec::new() };
+    let mut all = Vec::new();
+    let topics = (0..plan.keys.div_ceil(PARTITIONS))
+        .map(|topic| format!("t{topic}"))
+        .chain(plan.shared_topic().map(str::to_owned))
+        .collect();
+    all.extend(
+        SessionReader::of_seed(plan.seed, shared.clone())
+            .map(|reader| (ClientId(630), client(at, reader))),
+    );
+    all.push((ClientId(602), client(at, Operator::new(topics, every, shared.clone(), plan.seed))));
+    let least = if plan.loses_a_copy() { 2 } else { 1 };
+    let churn = TopicChurn::new(every, least..=plan.replication, shared.clone(), plan.seed);
+    all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
     all
 }
 

@@ -3,7 +3,7 @@
 //! responds only in its own epoch.
 
 use super::partition_name;
-use super::{Book, key_of, place};
+use super::{Book, key_of, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;

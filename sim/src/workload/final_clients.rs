@@ -1,14 +1,15 @@
 //! The clients that start after the faults have ended, and what they must have seen.
 
 use super::clients::{
-    group_name, groups_with_members, kept, keys, non_idempotent_reader_keys, rack_readers, reading,
+    group_name, groups_with_members, guaranteed_retention, keys, keys_per_reader,
+    non_idempotent_reader_keys, rack_readers,
 };
 use super::compacted::reader::Reader as KeyReader;
 use super::group::stability::StabilityMonitor;
 use super::reader::{Options as ReaderOptions, ReaderActor};
 use super::recovery::RecoveryMonitor;
 use super::task::TaskClient;
-use super::{Book, PARTITIONS, partition_name, place, transactions};
+use super::{Book, PARTITIONS, partition_name, topic_partition_of, transactions};
 use crate::plan::CompactionKnobs;
 use crate::plan::current::Plan;
 use crate::world::actor::{BoxedActor, ClientId};
@@ -101,12 +102,12 @@ pub(crate) fn unshown(shared: &Book, non_idempotent: &Book) -> String {
         return format!("liveness: a minute after all faults ended, {missing}");
     }
     let seen = shared.borrow().last_responses.clone();
-    let of_side = non_idempotent.borrow().last_responses.clone();
+    let of_non_idempotent = non_idempotent.borrow().last_responses.clone();
     format!(
         "liveness: consumers made no progress for a minute after all faults ended {}",
         show::list(
             seen.iter()
-                .chain(&of_side)
+                .chain(&of_non_idempotent)
                 .map(|(key, last)| format!("{}: {last}", partition_name(*key)))
         )
     )

@@ -2,7 +2,7 @@
 //! together they keep several batches in flight.
 
 use super::partition_name;
-use super::{Book, encode, place};
+use super::{Book, encode, topic_partition_of};
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{Action, Completion, Key, Offset, Process, Value};

@@ -3,7 +3,7 @@
 
 use super::partition_name;
 use super::replica_selection::{Racks, ReplicaSelection, leader_in, leader_request};
-use super::{Book, decode, place};
+use super::{Book, decode, topic_partition_of};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{self, Action, Completion, Key, Polled, Process, Record};
 use klamm_explore::show;

@@ -5,7 +5,7 @@
 //! Each fetch carries the newest known leader epoch (KIP-320), so the reader never trusts a deposed
 //! leader.
 
-use super::place;
+use super::topic_partition_of;
 use klamm_checker::history::Key;
 use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;

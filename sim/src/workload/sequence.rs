@@ -108,7 +108,7 @@ impl Sequences {
             6 if self.epoch > 0 => InFlight::Zombie(Sent { epoch: self.epoch - 1, ..newest }),
             7 => InFlight::Gap(Sent { sequence: self.sequence + 7, ..fresh }),
             8 => {
-                self.epoch = self.epoch + 1;
+                self.epoch += 1;
                 self.sequence = 0;
                 self.acknowledged.clear();
                 self.begin(Sent { epoch: self.epoch, sequence: 0, ..fresh })

@@ -1,7 +1,7 @@
 //! Looks up the end of a log, and then an offset by time in the same leader epoch. The reference
 //! model checks the responses.
 
-use super::{Book, place};
+use super::{Book, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;

@@ -3,7 +3,7 @@
 //! records anyway, it deletes all committed ones.
 
 use super::partition_name;
-use super::{Book, place};
+use super::{Book, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;

@@ -215,13 +215,12 @@ impl Voters {
     /// Chooses the next request after the cluster is healed, or `None` when finished.
     fn choose_after_faults(&mut self) -> Option<InFlight> {
         let Some((voters, _)) = self.seen.take() else { return Some(InFlight::Describe) };
-        let stale_voter = self.without_disk(&voters);
-        if let Some(stale_voter) = stale_voter {
+        if let Some(stale_voter) = self.without_disk(&voters) {
             return Some(InFlight::Remove(stale_voter, Defect::None));
         }
-        let non_voters =
-            self.non_voters(&voters).into_iter().next().filter(|_| self.knobs.restores);
-        if let Some(next) = non_voters {
+        if let Some(&next) = self.non_voters(&voters).first()
+            && self.knobs.restores
+        {
             return Some(InFlight::Add(next, Defect::None));
         }
         self.is_done = true;

@@ -200,9 +200,9 @@ impl Transactions {
         id: &str,
         resolve: impl Fn(&str, PartitionIndex) -> Option<PartitionId>,
     ) -> Verdict {
-        let registration =
+        let prepared =
             self.history(id).last().filter(|state| matches!(state.status, Status::Prepare { .. }));
-        let state = registration.ok_or_else(|| {
+        let state = prepared.ok_or_else(|| {
             format!("the transaction of {id} was completed before its decision was committed")
         })?;
         let (producer, epoch) = state.producer();

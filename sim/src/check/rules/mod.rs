@@ -238,5 +238,6 @@ impl Rules {
 }
 
 fn is_replica_fetch(request: &Request) -> bool {
-    matches!(request, Request::Fetch(fetch) if fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0)
+    let Request::Fetch(fetch) = request else { return false };
+    fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0
 }

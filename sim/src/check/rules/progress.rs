@@ -217,7 +217,8 @@ fn is_possible(facts: Facts<'_>, operation: &Operation) -> bool {
         .iter()
         .filter_map(|name| partition(facts, *name)?.leader.map(node_of))
         .collect();
-    let are_apart = matches!((outage, &leaders[..]), (Outage::Cut(..), [one, other]) if outage.separates(*one, *other));
+    let are_apart = matches!(outage, Outage::Cut(..))
+        && matches!(leaders[..], [one, other] if outage.separates(one, other));
     let has_brokers = facts.plan.brokers().any(|node| outage.victim() != Some(node));
     operation.partitions.iter().all(has_enough) && has_brokers && !are_apart
 }

@@ -80,7 +80,10 @@ struct Refusal<'a> {
 impl Refusals {
     pub(super) fn on_input(&mut self, now: u64, input: &Input) {
         // `Gone` reports that the log has changed, and is no fault of the disk.
-        let is_disk_fault = matches!(input, Input::Stored { outcome: Err(fault), .. } if *fault != StoreFault::Gone);
+        let is_disk_fault = matches!(
+            input,
+            Input::Stored { outcome: Err(fault), .. } if *fault != StoreFault::Gone
+        );
         if is_disk_fault || matches!(input, Input::Remote { outcome: Err(_), .. }) {
             self.last_storage_fault = now;
         }
@@ -131,6 +134,8 @@ impl Refusals {
                 Ok(())
             }
         };
+        let is_from_client =
+            matches!(&exchange.request, Request::ListOffsets(it) if it.replica_id.0 < 0);
         match response {
             Response::Produce(produce) => produce.responses.iter().try_for_each(|topic| {
                 let mut partitions = topic.partition_responses.iter();
@@ -148,7 +153,7 @@ impl Refusals {
                     check((&topic.topic, topic.topic_id), it.partition_index, it.error_code, false)
                 })
             }),
-            Response::ListOffsets(list) if matches!(&exchange.request, Request::ListOffsets(it) if it.replica_id.0 < 0) => {
+            Response::ListOffsets(list) if is_from_client => {
                 list.topics.iter().try_for_each(|topic| {
                     topic.partitions.iter().try_for_each(|it| {
                         check((&topic.name, Uuid::ZERO), it.partition_index, it.error_code, false)

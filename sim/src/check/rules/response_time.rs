@@ -4,6 +4,7 @@
 use super::facts::{Facts, ns};
 use super::{Exchange, Rule};
 use crate::plan::tiering::LIST_OFFSETS_TIMEOUT;
+use crate::world::health::Outage;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::{Request, Response};
@@ -27,7 +28,10 @@ impl Rule for ResponseTime {
             return Ok(());
         }
         // A node that is cut off from the others still has its timers.
-        let is_isolated = matches!(facts.health.outage(), Some((_, crate::world::health::Outage::Isolation(node))) if node == exchange.node);
+        let is_isolated = matches!(
+            facts.health.outage(),
+            Some((_, Outage::Isolation(node))) if node == exchange.node
+        );
         if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
             return Ok(());
         }
@@ -64,7 +68,8 @@ impl Rule for ResponseTime {
 
 /// Only a log's end is known without the bucket.
 fn may_read_bucket(request: &Request) -> bool {
-    matches!(request, Request::ListOffsets(list) if list.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.timestamp.0 != -1))
+    let Request::ListOffsets(list) = request else { return false };
+    list.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.timestamp.0 != -1)
 }
 
 /// How long the request may wait, if that does not depend on other nodes or clients.

@@ -98,7 +98,7 @@ impl File {
         let frame = synced
             .get(range.clone())
             .filter(|frame| is_next && visible.get(range) == Some(frame))?;
-        self.position = self.position + frame.len();
+        self.position += frame.len();
         self.generation = Some(generation);
         let mut body = Bytes::copy_from_slice(&frame[HEADER_BYTES..]);
         while let Some((folder, place, data)) = next_entry(&mut body) {

@@ -44,6 +44,15 @@ struct Cached {
 }
 
 impl Cached {
+    /// A throttled response has no records, and so does not count.
+    fn count_skip(&mut self, is_skipped: bool, is_throttled: bool) {
+        if !is_skipped {
+            self.skipped = 0;
+        } else if !is_throttled {
+            self.skipped += 1;
+        }
+    }
+
     fn take_records(&mut self) -> Bytes {
         let records = self.result.as_mut().and_then(|result| result.records.take());
         records.as_ref().and_then(Records::bytes).unwrap_or_default()
@@ -75,8 +84,8 @@ impl Sessions {
         for ((name, index), cached) in &mut session.partitions {
             let records = cached.take_records();
             let (batches, rest) = Batch::readable(&records);
-            bytes = bytes + records.len();
-            count = count + batches.len();
+            bytes += records.len();
+            count += batches.len();
             let Some(id) = responder.partition(&cached.topic.0, cached.topic.1, *index) else {
                 continue;
             };
@@ -97,11 +106,7 @@ impl Sessions {
             let is_skipped = records.is_empty()
                 && read.has_readable_records()
                 && cached.wanted.fetch_offset >= responder.uploaded(id);
-            cached.skipped = if is_skipped {
-                cached.skipped + usize::from(response.throttle_time_ms == 0)
-            } else {
-                0
-            };
+            cached.count_skip(is_skipped, response.throttle_time_ms != 0);
             // A partition that returns records moves to the end of the session, so each of the
             // others comes first at most once.
             if cached.skipped > session.peak + EMPTY_READS_MAX {

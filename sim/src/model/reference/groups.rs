@@ -86,7 +86,8 @@ struct Pending {
 impl Pending {
     fn is_offset_of(&self, group: &str, topic: &str, index: PartitionIndex) -> bool {
         let record = Record::decode(self.payload.key.clone().unwrap_or_default(), None);
-        matches!(record, Ok(Some(Record::OffsetCommit(key, _))) if key.group == group && key.topic == topic && key.partition == index)
+        let Ok(Some(Record::OffsetCommit(key, _))) = record else { return false };
+        key.group == group && key.topic == topic && key.partition == index
     }
 }
 
@@ -282,8 +283,8 @@ impl Groups {
                 Ok(())
             } else {
                 Err(format!(
-                    "group {name}: OffsetFetch returned {returned} for {topic}-{index}, which was not \
-                     its committed offset"
+                    "group {name}: OffsetFetch returned {returned} for {topic}-{index}, which was \
+                     not its committed offset"
                 ))
             }
         };

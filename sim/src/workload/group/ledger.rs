@@ -308,7 +308,8 @@ impl Ledger {
                 let Commit { identity, fenced, fenced_of, sent } = &self.commits[commit_id.0];
                 if let Some(why) = fenced.as_ref().or_else(|| fenced_of.get(part)) {
                     return Err(format!(
-                        "a commit for {part} by [{identity}] sent at {sent} was accepted although {why}"
+                        "a commit for {part} by [{identity}] sent at {sent} was accepted \
+                         although {why}"
                     ));
                 }
             }

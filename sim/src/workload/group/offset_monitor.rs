@@ -6,7 +6,7 @@ use super::tap::Tap;
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
-use crate::workload::{Book, place};
+use crate::workload::{Book, topic_partition_of};
 use klamm_checker::history::Key;
 use klamm_protocol::id::{CallId, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};

@@ -85,7 +85,8 @@ impl LateJoin {
     /// Observes a response to the member, which is consuming. If it may request a revocation, the
     /// duplicate arrives immediately in half of the cases, which is the worst time.
     pub(crate) fn on_response(&mut self, now: Instant, response: &Response, rng: &mut Rng) {
-        if matches!(response, Response::ConsumerGroupHeartbeat(result) if result.assignment.is_some())
+        if let Response::ConsumerGroupHeartbeat(heartbeat) = response
+            && heartbeat.assignment.is_some()
             && rng.random_bool(0.5)
         {
             self.at = now;

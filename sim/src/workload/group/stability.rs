@@ -9,7 +9,7 @@ use super::ledger::Ledger;
 use super::offset_monitor::offset_fetch_request;
 use super::tap::Tap;
 use crate::workload::connection::{Connection, ConnectionEvent, should_try_next_node};
-use crate::workload::{Book, place};
+use crate::workload::{Book, topic_partition_of};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::Key;
 use klamm_explore::show;

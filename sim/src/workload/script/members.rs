@@ -126,7 +126,8 @@ pub(crate) struct ConsumerMember {
     /// The heartbeat template, with the current member epoch.
     pub(crate) request: ConsumerGroupHeartbeatRequest,
     pub(crate) assigned: Vec<(Uuid, i32)>,
-    /// The partitions that it reports as owned. They follow `assigned` unless it `ignores_revocations`.
+    /// The partitions that it reports as owned. They follow `assigned` unless it
+    /// `ignores_revocations`.
     owned: Vec<(Uuid, i32)>,
     pub(crate) ignores_revocations: bool,
 }

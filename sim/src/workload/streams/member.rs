@@ -162,7 +162,7 @@ impl StreamsMember {
         self.epoch = -1;
         self.lease_until = None;
         let request = self.request();
-        self.incarnation = self.incarnation + 1;
+        self.incarnation += 1;
         self.epoch = 0;
         self.report();
         require_ok(

@@ -19,7 +19,7 @@ mod writers;
 
 pub(crate) use ledger::Ledger;
 
-use super::{Book, topics_created};
+use super::{Book, topics_made};
 use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::random::Random as _;

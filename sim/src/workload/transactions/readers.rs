@@ -6,7 +6,7 @@ use super::{Context, pause};
 use crate::plan::PARTITIONS;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
-use crate::workload::visitor;
+use crate::workload::mixed_client;
 use crate::world::process::{Consumer, Process};
 use klamm_client::consumer::{Command, Event, GroupConfig, Isolation};
 use klamm_protocol::rng::Rng;

@@ -138,8 +138,9 @@ fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId], may_omit: boo
 
 fn changes_assignment(step: Step<'_>, id: PartitionId) -> bool {
     step.events.records.iter().any(|record| {
-        matches!(record, Record::PartitionChange(it)
-            if (it.topic_id, it.partition_id) == (id.topic, id.index) && (it.replicas.is_some() || it.directories.is_some()))
+        let Record::PartitionChange(it) = record else { return false };
+        (it.topic_id, it.partition_id) == (id.topic, id.index)
+            && (it.replicas.is_some() || it.directories.is_some())
     })
 }
 
