@@ -178,7 +178,7 @@ fn batches_of(
 
 impl Oracle {
     /// Gives the run a bucket, if its plan has one.
-    pub(crate) fn follow_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
+    pub(crate) fn enable_bucket(&mut self, plan: &Plan, uploaded: Uploaded) {
         let Some(knobs) = plan.tiering else { return };
         uploaded.add_bucket();
         // Nothing else frees space.
@@ -568,7 +568,7 @@ impl Oracle {
     }
 
     /// The objects that the bucket lacks or should not have, once all writes have stopped.
-    pub(crate) fn unsettled_bucket(&self) -> Option<String> {
+    pub(crate) fn unconverged_bucket(&self) -> Option<String> {
         let tiering = self.tiering.as_ref()?;
         let image = &self.image;
         let live: LiveTopics<'_> = image.tiered_topics().map(|(name, id)| (id, name)).collect();

@@ -378,7 +378,7 @@ impl Oracle {
     }
 
     /// The log that a node has cleaned, if the completed store operation was a cleaning.
-    pub fn cleaned(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
+    pub fn take_cleaned_log(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
         self.node_mut(node).cleaning.remove(&ticket)
     }
 

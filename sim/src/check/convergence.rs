@@ -2,7 +2,7 @@
 
 use super::committed_log::CommittedLog;
 use super::replica::Replica;
-use super::{NodeState, Oracle, is_at_hand};
+use super::{NodeState, Oracle, is_in_known_directory};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
 use klamm_explore::show;
@@ -25,7 +25,7 @@ pub struct Progress {
 
 impl Progress {
     /// Takes the current log end offsets of the replicas as the goal.
-    pub fn towards(ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> Self {
+    pub fn with_goals(ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>) -> Self {
         let mut progress = Self::default();
         for (id, _, end) in ends {
             let goal = progress.goals.entry(id).or_default();
@@ -35,7 +35,7 @@ impl Progress {
     }
 
     /// Counts the records that all of them have by now.
-    pub fn look(
+    pub fn update(
         &mut self,
         ends: impl IntoIterator<Item = (PartitionId, BrokerId, Offset)>,
     ) -> usize {
@@ -60,11 +60,13 @@ impl Oracle {
     /// Whether this node may lose its disk: all committed records are also on another electable
     /// replica.
     #[must_use]
-    pub fn can_spare(&self, node: u32) -> bool {
+    pub fn can_lose_disk(&self, node: u32) -> bool {
         let image = &self.image;
         // A replica that is removed at the end of a reassignment keeps nothing.
         let keeps = |p: &PartitionState, member: BrokerId| {
-            member.0 as u32 != node && !p.removing.contains(&member) && is_at_hand(image, p, member)
+            member.0 as u32 != node
+                && !p.removing.contains(&member)
+                && is_in_known_directory(image, p, member)
         };
         let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
         // A topic that allows unclean elections has no guarantees.
@@ -80,7 +82,7 @@ impl Oracle {
                 .is_none_or(|node_state| !node_state.missing.contains(&id))
         };
         let mut held = partitions.filter(|(_, p)| p.replicas.contains(&BrokerId(node as i32)));
-        !self.is_loss_untold(node)
+        !self.has_unreported_loss(node)
             && held.all(|(id, p)| {
                 p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member))
             })
@@ -92,16 +94,16 @@ impl Oracle {
         let image = &self.image;
         let me = BrokerId(node as i32);
         let is_held = |p: &PartitionState| {
-            p.isr
-                .iter()
-                .chain(&p.elr)
-                .any(|it| *it != me && !p.removing.contains(it) && is_at_hand(image, p, *it))
+            p.isr.iter().chain(&p.elr).any(|it| {
+                *it != me && !p.removing.contains(it) && is_in_known_directory(image, p, *it)
+            })
         };
         let partitions = image
             .topics()
             .flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (topic, *index, p)));
-        let replicated = partitions
-            .filter(|(.., p)| p.replicas.contains(&me) && is_held(p) && !self.is_loss_untold(node));
+        let replicated = partitions.filter(|(.., p)| {
+            p.replicas.contains(&me) && is_held(p) && !self.has_unreported_loss(node)
+        });
         replicated
             .map(|(topic, index, _)| {
                 (format!("{}-{index}", topic.name), PartitionId { topic: topic.id, index })
@@ -111,7 +113,7 @@ impl Oracle {
 
     /// Whether another node has lost data, and the controller does not know yet.
     #[must_use]
-    pub(crate) fn is_loss_untold(&self, node: u32) -> bool {
+    pub(crate) fn has_unreported_loss(&self, node: u32) -> bool {
         let has_lost = |id, node_state: &NodeState| {
             (node_state.has_lost || !node_state.lost.is_empty())
                 && self.awaits_registration(id, node_state)
@@ -124,7 +126,7 @@ impl Oracle {
     /// Partitions that have no electable replica until an operator chooses one, with their topic
     /// names: every ISR or ELR member may have lost data, and the last leader has a new disk.
     #[must_use]
-    pub(crate) fn stranded(&self) -> BTreeMap<PartitionId, String> {
+    pub(crate) fn unelectable_partitions(&self) -> BTreeMap<PartitionId, String> {
         let has_lost = |id, member: &BrokerId| {
             self.nodes
                 .get(&(member.0 as u32))
@@ -172,13 +174,13 @@ impl Oracle {
     }
 
     /// An operator accepts any data loss in a partition.
-    pub fn give_up(&mut self, id: PartitionId) {
+    pub fn accept_data_loss(&mut self, id: PartitionId) {
         self.accepted_losses.insert(id);
     }
 
     /// Partitions that a broker holds while another one is in sync.
     #[must_use]
-    pub(crate) fn held_with_others(&self, broker: BrokerId) -> Vec<PartitionId> {
+    pub(crate) fn partitions_with_other_isr(&self, broker: BrokerId) -> Vec<PartitionId> {
         let is_selected = |p: &PartitionState| {
             p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker)
         };
@@ -201,7 +203,7 @@ impl Oracle {
     /// What has not converged yet. In the end all brokers are active, and all replicas are in sync
     /// and equal.
     #[must_use]
-    pub(crate) fn unsettled(&self, brokers: &[u32]) -> Vec<String> {
+    pub(crate) fn unconverged(&self, brokers: &[u32]) -> Vec<String> {
         let mut found = self.incomplete(brokers);
         // Replica contents are compared only when all are in sync, because that is slow and this is
         // called often.
@@ -349,7 +351,7 @@ impl Oracle {
     ///
     /// # Errors
     /// The metadata differs.
-    pub fn replayed(&self) -> Result<(), String> {
+    pub fn check_metadata_replay(&self) -> Result<(), String> {
         let Some(committed_log) = self.committed_logs.get(&View::METADATA) else { return Ok(()) };
         if committed_log.content.first_key_value().is_none_or(|(base, _)| *base > Offset::ZERO) {
             return Ok(());

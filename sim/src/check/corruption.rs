@@ -77,7 +77,7 @@ impl Oracle {
             node,
             Corruption { folder: folder.to_owned(), offsets: Offset::ZERO..Offset::ZERO },
         );
-        self.lost(node, Uuid::ZERO, [id].into());
+        self.on_disk_lost(node, Uuid::ZERO, [id].into());
         self.destroyed.insert(id);
     }
 
@@ -191,7 +191,7 @@ mod tests {
                 node,
                 &format!("{log} is corrupt at offset 3: bad checksum"),
             );
-            assert_eq!(oracle.found().len(), violations, "{log} on node {node}");
+            assert_eq!(oracle.take_violations().len(), violations, "{log} on node {node}");
         }
         assert_eq!(
             [2, 3, 5].map(|from| oracle.is_corrupt(1, "t-1", Offset(from)..Offset(from + 1))),

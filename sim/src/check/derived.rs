@@ -16,7 +16,7 @@ const TIME_ENTRY: usize = 12;
 
 /// What is wrong with the indexes and the producer snapshots on this disk.
 #[must_use]
-pub fn wrong(disk: &Disk) -> Vec<String> {
+pub fn violations(disk: &Disk) -> Vec<String> {
     let paths: Vec<String> = disk.files().into_iter().map(|(path, _)| path).collect();
     // The indexes of a cleaned segment get their names before it does.
     let replaced: Vec<&str> = paths

@@ -19,7 +19,7 @@ use klamm_protocol::{Request, Response};
 
 impl Oracle {
     /// A node is about to get an input.
-    pub(crate) fn input(&mut self, node: u32, input: &Input) {
+    pub(crate) fn on_input(&mut self, node: u32, input: &Input) {
         if let Input::Request { conn, header, body, .. } = input {
             self.access.on_request(node, *conn, header);
             self.features.on_request((node, &self.image), header.version, body);
@@ -202,7 +202,7 @@ impl Oracle {
     }
 
     /// A node's store has completed an operation.
-    pub fn stored(&mut self, node: u32, ticket: Ticket, is_ok: bool) {
+    pub fn on_store_completed(&mut self, node: u32, ticket: Ticket, is_ok: bool) {
         let node_state = self.node_mut(node);
         node_state.has_failed |= !is_ok;
         node_state.last_saves.on_completed(ticket, is_ok);
@@ -224,7 +224,7 @@ impl Oracle {
 
     /// A node has recovered from this disk. A vote that is durable there counts, even if the
     /// process that saved it crashed before the save completed.
-    pub fn opened(&mut self, node: u32, disk: &Disk) {
+    pub fn on_disk_opened(&mut self, node: u32, disk: &Disk) {
         if let Some(path) =
             corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path))
         {

@@ -39,7 +39,13 @@ impl Snapshot {
 impl Oracle {
     /// A node's store has completed an operation. If it saved a snapshot, checks the leader epoch
     /// checkpoint.
-    pub(crate) fn see_epochs(&mut self, node: u32, ticket: Ticket, is_ok: bool, disks: &[Disk]) {
+    pub(crate) fn check_epoch_checkpoint(
+        &mut self,
+        node: u32,
+        ticket: Ticket,
+        is_ok: bool,
+        disks: &[Disk],
+    ) {
         let node_state = self.node_mut(node);
         let Some(Snapshot { partition, dir, folder, at }) =
             node_state.snapshots.remove(&ticket).filter(|_| is_ok)

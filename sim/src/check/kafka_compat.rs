@@ -53,7 +53,7 @@ impl LastSaves {
 impl Oracle {
     /// A broker halts cleanly, and its store is about to write the marker after which Kafka trusts
     /// the files of each log.
-    pub(crate) fn see_clean_halt(&mut self, node: u32, view: View<'_>, disks: &[Disk]) {
+    pub(crate) fn check_clean_shutdown(&mut self, node: u32, view: View<'_>, disks: &[Disk]) {
         if self.rules.is_none() {
             return;
         }

@@ -2,7 +2,7 @@
 //! changes keep the invariants of brokers and partitions.
 
 use super::replica::Replica;
-use super::{IMAGES_COMPARED_UP_TO, MIN_ISR, Oracle, is_at_hand, min_isr};
+use super::{IMAGES_COMPARED_UP_TO, MIN_ISR, Oracle, is_in_known_directory, min_isr};
 use klamm_explore::show;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Partition as PartitionState;
@@ -125,7 +125,7 @@ impl Oracle {
             };
             // A replica in a directory that its broker no longer has cannot be elected.
             if self.has_lost(*member, node_state, id)
-                || (node_state.lost.contains(&id) && !is_at_hand(image, state, *member))
+                || (node_state.lost.contains(&id) && !is_in_known_directory(image, state, *member))
             {
                 continue;
             }

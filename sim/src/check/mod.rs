@@ -252,7 +252,7 @@ impl Oracle {
     }
 
     /// A node's disk is formatted as `directory`. All of its previous content is gone.
-    pub fn formatted(&mut self, node: u32, directory: Uuid) {
+    pub fn on_formatted(&mut self, node: u32, directory: Uuid) {
         let has_lost = self.image.brokers().contains_key(&BrokerId(node as i32));
         self.access.on_formatted(node);
         let before =
@@ -266,7 +266,7 @@ impl Oracle {
     }
 
     /// A node has lost these replicas, along with the disk that held them.
-    pub fn lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
+    pub fn on_disk_lost(&mut self, node: u32, directory: Uuid, replicas: BTreeSet<PartitionId>) {
         let node_state = self.node_mut(node);
         node_state.lost_directories.insert(directory);
         node_state.missing.extend(&replicas);
@@ -275,7 +275,7 @@ impl Oracle {
     }
 
     /// A process crashes in this state.
-    pub(crate) fn dies(&mut self, node: u32, view: View<'_>) {
+    pub(crate) fn on_crash_in_state(&mut self, node: u32, view: View<'_>) {
         self.on_crash(node, view.broker_epoch());
     }
 
@@ -288,7 +288,7 @@ impl Oracle {
     }
 
     /// A machine has lost power, and with it the data that page-cache durability does not protect.
-    pub(crate) fn without_power(&mut self, node: u32) {
+    pub(crate) fn on_power_loss(&mut self, node: u32) {
         if self.durability == Durability::Fsync {
             return;
         }
@@ -311,7 +311,7 @@ impl Oracle {
     }
 
     /// The violations found since the last call.
-    pub fn found(&mut self) -> Vec<String> {
+    pub fn take_violations(&mut self) -> Vec<String> {
         if let Some(rules) = &mut self.rules {
             self.violations.append(&mut rules.violations);
         }
@@ -349,7 +349,11 @@ impl Oracle {
 }
 
 /// Whether a replica is in a directory that its broker has, according to the metadata.
-pub(crate) fn is_at_hand(image: &Image, state: &PartitionState, member: BrokerId) -> bool {
+pub(crate) fn is_in_known_directory(
+    image: &Image,
+    state: &PartitionState,
+    member: BrokerId,
+) -> bool {
     let known = image.brokers().get(&member).zip(state.directory(member));
     known.is_none_or(|(broker, dir)| broker.has_directory(dir))
 }

@@ -24,9 +24,9 @@ impl Oracle {
     }
 
     /// The node is down, and keeps its directory ids.
-    pub(crate) fn on_disks_put_back(&mut self, node: u32, copied: CopiedReplicas) {
+    pub(crate) fn on_disks_rolled_back(&mut self, node: u32, copied: CopiedReplicas) {
         let directory = self.node_mut(node).directory;
-        self.formatted(node, directory);
+        self.on_formatted(node, directory);
         self.voter_epochs.forget(&directory);
         let node_state = self.node_mut(node);
         node_state.replicas = copied.0;

@@ -37,7 +37,7 @@ impl Oracle {
 
     /// Whether the committed metadata log records a voter set.
     #[must_use]
-    pub(crate) fn names_voters(&self) -> bool {
+    pub(crate) fn has_voters_record(&self) -> bool {
         self.committed_logs
             .get(&View::METADATA)
             .is_some_and(|committed_log| !committed_log.voters.is_empty())
@@ -166,8 +166,8 @@ impl Oracle {
     }
 
     /// A voter's durable end offset, also on a lost disk: a leader may learn of it only after the
-    /// loss, and is right to count it. A majority keeps its disks (`can_spare_voter`), and cannot
-    /// elect a member that lacks records that another member has.
+    /// loss, and is right to count it. A majority keeps its disks (`can_lose_voter_disk`), and
+    /// cannot elect a member that lacks records that another member has.
     pub(super) fn durable_of(&self, voter: &Voter) -> Option<Offset> {
         let lost = self.lost_disks.get(voter).copied();
         match self.node_with_disk(voter) {
@@ -192,7 +192,7 @@ impl Oracle {
     /// data. In the committed voter set, and in any uncommitted one in some log, no voter has lost
     /// a disk yet and a majority keeps theirs.
     #[must_use]
-    pub(crate) fn can_spare_voter(&self, node: u32) -> bool {
+    pub(crate) fn can_lose_voter_disk(&self, node: u32) -> bool {
         let committed_log = self.committed_logs.get(&View::METADATA);
         let high = committed_log.map_or(Offset::ZERO, |committed_log| committed_log.high);
         let committed = committed_log

@@ -1,19 +1,24 @@
 //! Passes client requests and responses to the reference model, along with the responding node.
 
 use super::Oracle;
-use crate::model::reference::{Moment, Question, Responder};
+use crate::model::reference::{Moment, PendingRequest, Responder};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::{Request, Response};
 
 impl Oracle {
     /// A client sends a request.
-    pub(crate) fn asked(&mut self, request: &Request) -> Option<Question> {
+    pub(crate) fn on_client_request(&mut self, request: &Request) -> Option<PendingRequest> {
         self.reference.on_request(request)
     }
 
     /// A client receives a node's response.
-    pub(crate) fn answered(&mut self, node: u32, pending: &Question, response: &Response) {
+    pub(crate) fn on_client_response(
+        &mut self,
+        node: u32,
+        pending: &PendingRequest,
+        response: &Response,
+    ) {
         let mut reference = std::mem::take(&mut self.reference);
         let verdict = reference.check_response(
             pending,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 impl Oracle {
     /// Switches the rules on.
-    pub(crate) fn follow(&mut self, plan: &Plan, operations: Operations) {
+    pub(crate) fn enable_rules(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
         self.loses_page_cache = plan.durability == Durability::PageCache
             && plan.faults.iter().any(|(_, fault)| fault.takes_power());
@@ -87,7 +87,7 @@ impl Oracle {
     }
 
     pub(crate) fn health(&mut self) -> &mut Health {
-        &mut self.rules.as_mut().expect("runners call `follow` first").run.health
+        &mut self.rules.as_mut().expect("runners call `enable_rules` first").run.health
     }
 
     /// The active controller, and the voters that it knows.

@@ -67,7 +67,7 @@ impl Oracle {
     /// Whether this response may report a higher high watermark than any leader was seen to have.
     /// The leader's log may go offline before the event is over.
     #[must_use]
-    pub(crate) fn tells_news(&self, response: &Response) -> bool {
+    pub(crate) fn may_reveal_high_watermark(&self, response: &Response) -> bool {
         let Response::Fetch(response) = response else { return true };
         let is_more = |topic: Uuid, data: &PartitionData| {
             let known =
@@ -81,7 +81,7 @@ impl Oracle {
     }
 
     /// Checks a node's state after an event, for the replicas that may have changed.
-    pub fn look(&mut self, node: u32, process_id: u64, view: View<'_>) {
+    pub fn check_node(&mut self, node: u32, process_id: u64, view: View<'_>) {
         self.track_process(node, process_id, view);
         self.advance_wall_clock(self.expiry_time(view));
         self.report(node, self.check_time(view));

@@ -284,10 +284,10 @@ fn a_tombstone_is_removable_after_its_delete_horizon() {
 fn records_on_a_lost_voter_disk_count_towards_the_majority() {
     let disk = |number| (BrokerId(3), Uuid([number; 16]));
     let mut oracle = Oracle::new([disk(1)].into(), Durability::Fsync);
-    oracle.formatted(3, disk(1).1);
+    oracle.on_formatted(3, disk(1).1);
     oracle.node_mut(3).replicas.insert(View::METADATA, replica());
     assert_eq!(oracle.durable_of(&disk(1)), Some(Offset(5)));
-    oracle.formatted(3, disk(2).1);
+    oracle.on_formatted(3, disk(2).1);
     assert_eq!(oracle.durable_of(&disk(1)), Some(Offset(5)));
     assert_eq!(oracle.durable_of(&disk(2)), None);
 }
@@ -338,10 +338,10 @@ fn only_a_process_started_after_a_loss_reports_it() {
     };
     let has_lost =
         |oracle: &Oracle| oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA);
-    oracle.formatted(2, Uuid([8; 16]));
+    oracle.on_formatted(2, Uuid([8; 16]));
     register(&mut oracle, 1, 10);
     assert!(!has_lost(&oracle));
-    oracle.formatted(2, Uuid([9; 16]));
+    oracle.on_formatted(2, Uuid([9; 16]));
     assert!(has_lost(&oracle));
     register(&mut oracle, 1, 20);
     assert!(has_lost(&oracle));
@@ -354,7 +354,7 @@ fn only_a_process_started_after_a_loss_reports_it() {
 fn only_a_process_that_could_not_open_the_new_disk_may_register_the_lost_one() {
     let [first, lost, new] = [7, 8, 9].map(|number| Uuid([number; 16]));
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
-    oracle.lost(2, lost, [View::METADATA].into());
+    oracle.on_disk_lost(2, lost, [View::METADATA].into());
     oracle.node_mut(2).processes_with_lost_disk.insert(Uuid([1; 16]));
     for (process, second, is_untold) in
         [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)]
@@ -478,7 +478,7 @@ pub(super) fn oracle() -> Oracle {
 
 /// The violations that the oracle has found since the last call.
 fn last_violation(oracle: &mut Oracle) -> Verdict {
-    oracle.found().pop().map_or(Ok(()), Err)
+    oracle.take_violations().pop().map_or(Ok(()), Err)
 }
 
 fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
@@ -720,7 +720,7 @@ fn a_node_uses_the_voter_set_in_its_log() {
 fn a_new_quorum_leader_has_all_committed_records() {
     let elected = |end| {
         let mut oracle = oracle();
-        oracle.formatted(1, DISK);
+        oracle.on_formatted(1, DISK);
         oracle.votes.give((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
         oracle
             .committed_logs
@@ -814,10 +814,10 @@ fn replaying_the_metadata_log_gives_the_image_of_the_nodes() {
         .insert(Offset::ZERO, LogEntry::of(&batch));
     oracle.applied = Offset(1);
     oracle.image = image(&[topic()]);
-    oracle.replayed().unwrap();
+    oracle.check_metadata_replay().unwrap();
     oracle.image = Image::default();
     assert_violation(
         "replaying the metadata log up to offset 1 gives a different image",
-        oracle.replayed(),
+        oracle.check_metadata_replay(),
     );
 }

@@ -46,7 +46,7 @@ impl TrueTime {
 
 impl Oracle {
     /// Switches these checks on, for a run that began at `origin`.
-    pub(crate) fn follow_time(&mut self, plan: &Plan, origin: Timestamp) {
+    pub(crate) fn enable_time_checks(&mut self, plan: &Plan, origin: Timestamp) {
         self.time = Some(TrueTime {
             origin_ms: origin.0,
             offset_ms: 0,

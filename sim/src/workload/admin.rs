@@ -1,6 +1,6 @@
 //! Creates the run's topics, and retries until they exist.
 
-use super::Book;
+use super::SharedState;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
@@ -33,7 +33,7 @@ pub struct NewTopic {
 pub struct AdminActor {
     at: Vec<Address>,
     topics: Vec<NewTopic>,
-    shared: Book,
+    shared: SharedState,
     conn: ConnId,
     calls: u64,
     /// When to retry on a new connection.
@@ -44,7 +44,7 @@ pub struct AdminActor {
 impl AdminActor {
     /// Creates a client that will create `topics`.
     #[must_use]
-    pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, shared: Book) -> Self {
+    pub fn new(at: Vec<Address>, topics: Vec<NewTopic>, shared: SharedState) -> Self {
         Self {
             at,
             topics,

@@ -1,7 +1,7 @@
 //! Well-behaved clients that each repeat one operation, retry it until it succeeds, and report it
 //! to the `progress` check.
 
-use super::Book;
+use super::SharedState;
 use super::script::{
     ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch,
     produce_request, require, require_ok,
@@ -54,7 +54,11 @@ impl Plan {
 }
 
 /// The canaries with ids from `first` on. Those of the load stop with it.
-pub(crate) fn clients(plan: &Plan, shared: &Book, first: u32) -> Vec<(ClientId, Box<dyn Actor>)> {
+pub(crate) fn clients(
+    plan: &Plan,
+    shared: &SharedState,
+    first: u32,
+) -> Vec<(ClientId, Box<dyn Actor>)> {
     let client = |(id, number): (u32, usize)| -> (ClientId, Box<dyn Actor>) {
         let brokers: Vec<u32> = plan.brokers().collect();
         let pause = Duration::from_millis(if first == DURING_LOAD { 600 } else { 200 });
@@ -99,7 +103,7 @@ struct State {
 impl Canary {
     async fn run(mut self, number: usize, pause: Duration, first: u32) {
         let (name, needs, partitions, requests) = KINDS[number];
-        let shared = self.script.book().clone();
+        let shared = self.script.shared().clone();
         let operations = shared.borrow().operations.clone();
         let is_over = || first == DURING_LOAD && shared.borrow().draining;
         let update = |change: &dyn Fn(&mut Operation)| {

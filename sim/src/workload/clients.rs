@@ -7,9 +7,9 @@ use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKn
 use crate::random::Random as _;
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
+use crate::workload::deleted_records::{DeletedRecords, Retention};
 use crate::workload::dir_moves::DirMoves;
 use crate::workload::end_offsets::EndOffsetChecker;
-use crate::workload::gone::{Gone, Retention};
 use crate::workload::group::member::{MemberActor, Options as MemberOptions};
 use crate::workload::group::offset_monitor::OffsetMonitor;
 use crate::workload::group::ownership::Ownership;
@@ -28,7 +28,9 @@ use crate::workload::time_lookups::TimeLookups;
 use crate::workload::topic_churn::TopicChurn;
 use crate::workload::trim::Trim;
 use crate::workload::voters::Voters;
-use crate::workload::{Book, PARTITIONS, canary, security, share, streams, tiering, transactions};
+use crate::workload::{
+    PARTITIONS, SharedState, canary, security, share, streams, tiering, transactions,
+};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
 use crate::world::chance::{Chance, Matter};
@@ -63,13 +65,13 @@ const LIGHT_RECORD_EVERY: Duration = Duration::from_millis(40);
 pub(crate) fn initial(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
-    non_idempotent: &Book,
+    shared: &SharedState,
+    non_idempotent: &SharedState,
     chance: &Chance,
 ) -> Vec<(ClientId, BoxedActor)> {
     for shared in [shared, non_idempotent] {
         let shared = &mut *shared.borrow_mut();
-        shared.gone = deleted_records(plan);
+        shared.deleted = deleted_records(plan);
         shared.may_reject_timestamps = may_reject_timestamps(plan);
     }
     non_idempotent.borrow_mut().uploaded = shared.borrow().uploaded.clone();
@@ -129,8 +131,8 @@ pub(crate) fn initial(
 fn readers(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
-    non_idempotent: &Book,
+    shared: &SharedState,
+    non_idempotent: &SharedState,
     chance: &Chance,
 ) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
@@ -178,7 +180,7 @@ fn readers(
 }
 
 /// The members of all groups. Also sets up each group's ledger.
-fn group_members(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn group_members(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in groups_with_members(plan) {
         let knobs = &plan.groups[number];
@@ -206,7 +208,7 @@ fn group_members(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, B
 
 /// The ids of the clients that a plan starts with, and of the idle phases.
 pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
-    let (shared, non_idempotent) = (Book::default(), Book::default());
+    let (shared, non_idempotent) = (SharedState::default(), SharedState::default());
     let at: Vec<Address> = plan.brokers().map(node_address).collect();
     let idle_phases = Some(IDLE_PHASES).filter(|id| !plan.absent.contains(id));
     initial(plan, &at, &shared, &non_idempotent, &Chance::of_seed(plan.seed))
@@ -220,7 +222,7 @@ pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
 pub(super) fn rack_readers(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
     (think, max_wait): (Duration, Duration),
     until_end: bool,
     first: u32,
@@ -382,11 +384,11 @@ fn max_drift_ms(plan: &Plan) -> i64 {
     (plan.load / 1_000_000) as i64 * DRIFT_MAX / 1_000_000
 }
 
-fn deleted_records(plan: &Plan) -> Gone {
+fn deleted_records(plan: &Plan) -> DeletedRecords {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(by) if *by > 0));
     let drifted = if drifts { max_drift_ms(plan) } else { 0 };
     let skew_ms = plan.believed_clock_error_ms() + plan.dated_ahead_ms() + drifted;
-    Gone::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
+    DeletedRecords::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
 /// The guaranteed retention of the compacted topic. One node may set a tombstone's delete horizon
@@ -412,7 +414,11 @@ pub(super) fn guaranteed_retention(
 }
 
 /// The writers and continuous readers of the compacted topic.
-fn compacted_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn compacted_clients(
+    plan: &Plan,
+    at: &[Address],
+    shared: &SharedState,
+) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.compaction else { return Vec::new() };
     let (knobs, slower) = if plan.is_light {
         (CompactionKnobs { think_ms: knobs.think_ms.max(300), ..knobs }, 8)
@@ -434,7 +440,11 @@ fn compacted_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientI
 }
 
 /// One client per broker that checks its end offsets.
-fn end_offset_checkers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn end_offset_checkers(
+    plan: &Plan,
+    at: &[Address],
+    shared: &SharedState,
+) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
         let think = Duration::from_millis(300);
@@ -451,7 +461,7 @@ fn end_offset_checkers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(Clien
 }
 
 /// Clients that move replicas between the disks of each broker.
-fn dir_movers(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn dir_movers(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
     let mover = |(node, at): (u32, &Address)| -> (ClientId, BoxedActor) {
         (
@@ -470,7 +480,7 @@ fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
 }
 
 /// The clients that send one request at a time.
-fn task_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn task_clients(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     let think = Duration::from_millis(400);
     let mut all = vec![
         (ClientId(600), client(at, TimeLookups::new(keys(plan), think, shared.clone(), plan.seed))),
@@ -527,7 +537,11 @@ fn task_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, Bo
 }
 
 /// The clients that only a plan with an operator has.
-fn operator_clients(plan: &Plan, at: &[Address], shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+fn operator_clients(
+    plan: &Plan,
+    at: &[Address],
+    shared: &SharedState,
+) -> Vec<(ClientId, BoxedActor)> {
     let Some(every) = plan.operator.map(Duration::from_nanos) else { return Vec::new() };
     let mut all = Vec::new();
     let topics = (0..plan.keys.div_ceil(PARTITIONS))

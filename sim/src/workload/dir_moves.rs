@@ -2,7 +2,7 @@
 //! their placement.
 
 use super::sequence;
-use super::{Book, PARTITIONS, compacted};
+use super::{PARTITIONS, SharedState, compacted};
 use crate::plan::LOG_DIRS;
 use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
@@ -35,7 +35,7 @@ pub struct DirMoves {
     /// too short to overlap with a compaction.
     burst: usize,
     every: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
 }
@@ -43,7 +43,7 @@ pub struct DirMoves {
 impl DirMoves {
     /// Sends a request to broker `node` at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, shared: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, node: u32, every: Duration, shared: SharedState) -> Self {
         let mut topics: Vec<String> = (0..plan.topics.len()).map(|at| format!("t{at}")).collect();
         topics.extend([sequence::TOPIC.to_owned(), "__consumer_offsets".to_owned()]);
         topics.extend(plan.transaction_topics().map(str::to_owned));
@@ -108,7 +108,7 @@ impl Task for DirMoves {
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
-        let is_late = self.shared.borrow().calm_from.is_some();
+        let is_late = self.shared.borrow().healed_since.is_some();
         if !self.shared.borrow().topics_created || is_late {
             return;
         }

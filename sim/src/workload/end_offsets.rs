@@ -3,7 +3,7 @@
 //! responds only in its own epoch.
 
 use super::partition_name;
-use super::{Book, key_of, topic_partition_of};
+use super::{SharedState, key_of, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
@@ -46,7 +46,7 @@ struct InFlight {
 pub struct EndOffsetChecker {
     keys: Vec<Key>,
     think: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     /// The leader epochs in this node's metadata.
@@ -57,7 +57,7 @@ pub struct EndOffsetChecker {
 impl EndOffsetChecker {
     /// Queries one node about `keys`, with pauses of up to `think`.
     #[must_use]
-    pub fn new(keys: Vec<Key>, think: Duration, shared: Book, rng: Rng) -> Self {
+    pub fn new(keys: Vec<Key>, think: Duration, shared: SharedState, rng: Rng) -> Self {
         Self {
             keys,
             think,

@@ -9,7 +9,7 @@ use super::group::stability::StabilityMonitor;
 use super::reader::{Options as ReaderOptions, ReaderActor};
 use super::recovery::RecoveryMonitor;
 use super::task::TaskClient;
-use super::{Book, PARTITIONS, partition_name, topic_partition_of, transactions};
+use super::{PARTITIONS, SharedState, partition_name, topic_partition_of, transactions};
 use crate::plan::CompactionKnobs;
 use crate::plan::current::Plan;
 use crate::world::actor::{BoxedActor, ClientId};
@@ -20,11 +20,11 @@ use klamm_protocol::topic::TopicPartition;
 use std::time::Duration;
 
 /// The client that waits for all groups to settle, if the plan has any.
-pub(crate) fn watch(
+pub(crate) fn stability_monitor(
     plan: &Plan,
     round: u32,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
 ) -> Option<(ClientId, BoxedActor)> {
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if groups.is_empty() {
@@ -39,7 +39,11 @@ pub(crate) fn watch(
 }
 
 /// The client that waits until all brokers and replicas are back. A single node has none.
-pub(crate) fn whole(plan: &Plan, at: &[Address], shared: &Book) -> Option<(ClientId, BoxedActor)> {
+pub(crate) fn recovery_monitor(
+    plan: &Plan,
+    at: &[Address],
+    shared: &SharedState,
+) -> Option<(ClientId, BoxedActor)> {
     if plan.nodes == 1 {
         return None;
     }
@@ -52,11 +56,11 @@ pub(crate) fn whole(plan: &Plan, at: &[Address], shared: &Book) -> Option<(Clien
 pub(crate) fn last_readers(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
-    non_idempotent: &Book,
+    shared: &SharedState,
+    non_idempotent: &SharedState,
 ) -> Vec<(ClientId, BoxedActor)> {
     let (think, max_wait) = (Duration::from_millis(1), Duration::from_millis(100));
-    let reader = |(part, (keys, shared)): (usize, (Vec<Key>, &Book))| {
+    let reader = |(part, (keys, shared)): (usize, (Vec<Key>, &SharedState))| {
         let retention = plan.trim.is_some();
         let from_followers = false;
         let options = ReaderOptions {
@@ -97,7 +101,7 @@ pub(crate) fn last_readers(
 }
 
 /// Describes where the readers are stuck.
-pub(crate) fn unshown(shared: &Book, non_idempotent: &Book) -> String {
+pub(crate) fn describe_stuck_readers(shared: &SharedState, non_idempotent: &SharedState) -> String {
     if let Some(missing) = &shared.borrow().transactions.missing {
         return format!("liveness: a minute after all faults ended, {missing}");
     }
@@ -114,14 +118,14 @@ pub(crate) fn unshown(shared: &Book, non_idempotent: &Book) -> String {
 }
 
 /// The number of records that the final readers have received.
-pub(crate) fn shown(shared: &Book, non_idempotent: &Book) -> usize {
+pub(crate) fn records_read(shared: &SharedState, non_idempotent: &SharedState) -> usize {
     let records =
-        |shared: &Book| shared.borrow().final_offsets.values().map(Vec::len).sum::<usize>();
+        |shared: &SharedState| shared.borrow().final_offsets.values().map(Vec::len).sum::<usize>();
     records(shared) + records(non_idempotent) + shared.borrow().transactions.read
 }
 
 /// Reports the groups that did not stabilize or that skipped records.
-pub(crate) fn unsettled(shared: &Book) -> Vec<String> {
+pub(crate) fn group_violations(shared: &SharedState) -> Vec<String> {
     let shared = shared.borrow();
     if !shared.groups_settled {
         return vec![format!(

@@ -1,7 +1,7 @@
 //! The workload of the large cluster: it creates many topics, and writes one record to each of them
 //! in every phase.
 
-use super::Book;
+use super::SharedState;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request, require_ok};
 use crate::world::actor::Actor;
 use klamm_protocol::collections::SortedMap;
@@ -25,14 +25,14 @@ fn name(number: u32) -> String {
 
 /// Creates the topics `new` through the broker `entry`, and then writes to all topics up to their
 /// end with acks=all.
-pub(crate) fn client(shared: &Book, entry: u32, new: Range<u32>) -> Box<dyn Actor> {
+pub(crate) fn client(shared: &SharedState, entry: u32, new: Range<u32>) -> Box<dyn Actor> {
     shared.borrow_mut().scenarios += 1;
     Box::new(ScriptActor::new(shared, TIMEOUT, move |script| async move {
         let outcome = async {
             create(&script, entry, new.clone()).await.and(write(&script, entry, new.end).await)
         }
         .await;
-        let shared = &mut *script.book().borrow_mut();
+        let shared = &mut *script.shared().borrow_mut();
         if let Err(what) = outcome {
             shared.violations.push(format!("many-topics: {what}"));
         }

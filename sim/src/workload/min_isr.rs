@@ -4,7 +4,7 @@
 //! All minimums are raised while a node has stale metadata. They are lowered when followers begin
 //! to lag, to leave room for that.
 
-use super::Book;
+use super::SharedState;
 use crate::plan::TopicKnobs;
 use crate::plan::current::{Fault, Plan};
 use crate::random::Random as _;
@@ -30,7 +30,7 @@ pub struct MinIsrOperator {
     /// The topics, each with its range of allowed values.
     topics: Vec<(String, RangeInclusive<i16>)>,
     every: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     /// When to set all topics at once, and how far below the replication factor. The next change is
@@ -41,7 +41,7 @@ pub struct MinIsrOperator {
 impl MinIsrOperator {
     /// Changes one topic at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: SharedState) -> Self {
         // If a node may lose acknowledged records, they must also be on another one.
         let least = |knobs: &TopicKnobs| {
             if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) {

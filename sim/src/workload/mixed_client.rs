@@ -4,7 +4,7 @@
 //! It looks up offsets and fetches from them. It also writes plain records between the transactions
 //! of the plan's shared topic, and deletes its records.
 
-use super::Book;
+use super::SharedState;
 use super::connection::Connection;
 use super::task::Task;
 use crate::plan::PARTITIONS;
@@ -36,7 +36,7 @@ const THINK_MAX: Duration = Duration::from_millis(400);
 const WITH_TOPIC_IDS: i16 = 13;
 
 pub(super) struct MixedClient {
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     shared_topic: Option<&'static str>,
@@ -49,7 +49,7 @@ pub(super) struct MixedClient {
 }
 
 impl MixedClient {
-    pub(super) fn new(plan: &Plan, shared: Book) -> Self {
+    pub(super) fn new(plan: &Plan, shared: SharedState) -> Self {
         let shared_topic = plan.shared_topic();
         let deletes = plan.trim.is_some_and(|trim| trim.every.is_some());
         let rng = rng::stream(plan.seed, "visitor");

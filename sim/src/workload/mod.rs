@@ -5,11 +5,11 @@ pub(crate) mod canary;
 pub(crate) mod clients;
 pub mod compacted;
 pub(crate) mod connection;
+pub mod deleted_records;
 pub mod dir_moves;
 pub mod elect;
 pub mod end_offsets;
 pub(crate) mod final_clients;
-pub mod gone;
 pub mod group;
 pub(crate) mod group_deletions;
 pub(crate) mod many_topics;
@@ -40,7 +40,7 @@ pub(crate) mod transactions;
 pub mod trim;
 pub mod voters;
 
-use gone::Gone;
+use deleted_records::DeletedRecords;
 use group::Ledger;
 use klamm_checker::history::{Key, Offset, Process, Recorder, Value};
 use klamm_metadata::quorum::Replica as Voter;
@@ -57,7 +57,7 @@ pub use crate::plan::PARTITIONS;
 
 /// The state that all clients of a run share: the history, and the values allocated so far.
 #[derive(Debug, Default)]
-pub struct Shared {
+pub struct WorkloadState {
     /// The history so far.
     pub recorder: Recorder,
     next_process: u32,
@@ -65,15 +65,15 @@ pub struct Shared {
     /// Sends that were acknowledged under acks=all.
     pub acknowledged: u64,
     /// The highest offset acknowledged under acks=all, by key.
-    pub reached: BTreeMap<Key, Offset>,
+    pub acknowledged_offsets: BTreeMap<Key, Offset>,
     /// The invariant violations that clients have observed.
     pub violations: Vec<String>,
     /// Whether the topics have been created.
     pub topics_created: bool,
     /// The number of sends in flight.
-    pub open: u32,
+    pub sends_in_flight: u32,
     /// Batches of the compacted topic that are not acknowledged. Their writers never give up.
-    pub writing: u32,
+    pub compacted_batches_in_flight: u32,
     /// Whether clients have stopped starting new sends.
     pub draining: bool,
     /// The final reader's last response for each key, reported if the reader is stuck.
@@ -81,15 +81,15 @@ pub struct Shared {
     /// The number of readers that have reached the end of all their logs.
     pub finished: u32,
     /// Which records may have been deleted.
-    pub gone: Gone,
+    pub deleted: DeletedRecords,
     /// The timestamps of the records that readers saw, by key and offset.
     pub times: BTreeMap<Key, BTreeMap<i64, i64>>,
     /// The end offsets that nodes have reported, by key and leader epoch.
     pub ends: BTreeMap<Key, BTreeMap<LeaderEpoch, i64>>,
     /// Sends that begin at or after this time must succeed, because the cluster is healed.
-    pub calm_from: Option<u64>,
+    pub healed_since: Option<u64>,
     /// An additional pause between a producer's sends.
-    pub rest: Duration,
+    pub extra_pause: Duration,
     /// Whether a node's clock may be so wrong that it correctly rejects timestamps.
     pub may_reject_timestamps: bool,
     /// The offsets that the final reader saw, by key.
@@ -127,9 +127,9 @@ pub struct Shared {
 }
 
 /// Shared by the clients of one run, which all run on one thread.
-pub type Book = Rc<RefCell<Shared>>;
+pub type SharedState = Rc<RefCell<WorkloadState>>;
 
-impl Shared {
+impl WorkloadState {
     /// Allocates a new process number.
     pub fn process(&mut self) -> Process {
         let process = Process::Client(self.next_process);
@@ -161,13 +161,13 @@ impl Shared {
     #[must_use]
     pub(crate) fn may_be_deleted(&self, key: Key, offset: i64) -> bool {
         let time = self.times.get(&key).and_then(|times| times.get(&offset)).copied();
-        self.gone.may_be_deleted(key, offset, time)
+        self.deleted.may_be_deleted(key, offset, time)
     }
 
     /// Whether the cluster has been healed for a while at time `at`.
     #[must_use]
     pub(crate) fn is_healed(&self, at: Instant) -> bool {
-        self.calm_from.is_some_and(|from| at.0 >= from)
+        self.healed_since.is_some_and(|from| at.0 >= from)
     }
 
     /// Whether the node on this connection may be a deposed leader that does not know it yet. Such
@@ -189,7 +189,7 @@ impl Shared {
 }
 
 /// Lets processes start once the topics exist.
-pub(crate) fn topics_made(shared: &Book) -> crate::world::process::Gate {
+pub(crate) fn topics_created(shared: &SharedState) -> crate::world::process::Gate {
     let shared = shared.clone();
     Box::new(move || shared.borrow().topics_created)
 }

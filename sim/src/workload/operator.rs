@@ -1,7 +1,7 @@
 //! An operator that changes topic configs, verifies the changes and adds partitions while clients
 //! are running.
 
-use super::{Book, PARTITIONS};
+use super::{PARTITIONS, SharedState};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
@@ -46,7 +46,7 @@ enum InFlight {
 pub struct Operator {
     topics: Vec<String>,
     every: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     in_flight: Option<InFlight>,
@@ -57,7 +57,7 @@ pub struct Operator {
 impl Operator {
     /// Makes a change at intervals of about `every`.
     #[must_use]
-    pub fn new(topics: Vec<String>, every: Duration, shared: Book, seed: u64) -> Self {
+    pub fn new(topics: Vec<String>, every: Duration, shared: SharedState, seed: u64) -> Self {
         let rng = rng::stream(seed, "operator actor");
         let next = Instant::default().after(every);
         Self { topics, every, shared, rng, next, in_flight: None, count: PARTITIONS as i32 }

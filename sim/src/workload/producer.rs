@@ -2,7 +2,7 @@
 //! together they keep several batches in flight.
 
 use super::partition_name;
-use super::{Book, encode, topic_partition_of};
+use super::{SharedState, encode, topic_partition_of};
 use crate::random::Random as _;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{Action, Completion, Key, Offset, Process, Value};
@@ -59,7 +59,7 @@ struct Sending {
 pub struct ProducerActor {
     machine: Producer,
     options: Options,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     error_rng: Rng,
     idle: Vec<(Instant, Process)>,
@@ -71,7 +71,7 @@ pub struct ProducerActor {
 impl ProducerActor {
     /// Creates a producer client.
     #[must_use]
-    pub fn new(options: Options, shared: Book, seed: u64) -> Self {
+    pub fn new(options: Options, shared: SharedState, seed: u64) -> Self {
         let idle = (0..options.processes)
             .map(|_| (Instant::default(), shared.borrow_mut().process()))
             .collect();
@@ -105,7 +105,7 @@ impl ProducerActor {
             let value = self.shared.borrow_mut().value(key);
             {
                 let mut shared = self.shared.borrow_mut();
-                shared.open += 1;
+                shared.sends_in_flight += 1;
                 shared.recorder.invoke(now.at.0, process, Action::send(key, value));
             }
             let token = Token(self.next_token);
@@ -119,7 +119,7 @@ impl ProducerActor {
             let by_key = if topic == "t0" { None } else { ["21", "abc"].get(partition as usize) };
             self.shared
                 .borrow_mut()
-                .gone
+                .deleted
                 .on_sent(key, value.len() + by_key.map_or(0, |key| key.len()));
             let record = NewRecord {
                 token,
@@ -173,7 +173,7 @@ impl ProducerActor {
     /// written, whereas klamm waits for enough replicas.
     fn inject_error(&mut self, response: &mut Response) {
         let Response::Produce(response) = response else { return };
-        if self.options.injected_error_percent == 0 || self.shared.borrow().calm_from.is_some() {
+        if self.options.injected_error_percent == 0 || self.shared.borrow().healed_since.is_some() {
             return;
         }
         for result in response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses)
@@ -228,7 +228,7 @@ impl ProducerActor {
             return;
         }
         if self.options.config.acks == Acks::All
-            && shared.calm_from.is_some_and(|from| sending.begun >= from)
+            && shared.healed_since.is_some_and(|from| sending.begun >= from)
         {
             let Sending { key, value, begun, .. } = sending;
             let what = format!(
@@ -254,7 +254,7 @@ impl ProducerActor {
         let mut shared = self.shared.borrow_mut();
         shared.acknowledged += 1;
         if let Some(offset) = offset {
-            let reached = shared.reached.entry(sending.key).or_insert(offset);
+            let reached = shared.acknowledged_offsets.entry(sending.key).or_insert(offset);
             *reached = offset.max(*reached);
         }
         Completion::ok(seen)
@@ -263,7 +263,7 @@ impl ProducerActor {
     fn end(&mut self, now: Now, token: Token, completion: Completion) {
         let Some(sending) = self.sending.remove(&token) else { return };
         let mut shared = self.shared.borrow_mut();
-        shared.open -= 1;
+        shared.sends_in_flight -= 1;
         shared.recorder.complete(now.at.0, sending.process, completion);
         // A process number is not reused after an unknown outcome.
         let process = if shared.recorder.is_retired(sending.process) {
@@ -275,7 +275,7 @@ impl ProducerActor {
         let from = self.options.burst_interval.map_or(now.at, |burst_interval| {
             Instant(now.at.0.next_multiple_of(burst_interval.as_nanos() as u64))
         });
-        self.idle.push((from.after(think + shared.rest), process));
+        self.idle.push((from.after(think + shared.extra_pause), process));
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::partition_name;
 use super::replica_selection::{Racks, ReplicaSelection, leader_in, leader_request};
-use super::{Book, decode, topic_partition_of};
+use super::{SharedState, decode, topic_partition_of};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{self, Action, Completion, Key, Polled, Process, Record};
 use klamm_explore::show;
@@ -75,7 +75,7 @@ struct Position {
 /// A reader.
 pub struct ReaderActor {
     options: Options,
-    shared: Book,
+    shared: SharedState,
     process: Process,
     state: State,
     conn: ConnId,
@@ -100,7 +100,7 @@ pub struct ReaderActor {
 impl ReaderActor {
     /// Creates a reader at offset 0.
     #[must_use]
-    pub fn new(options: Options, shared: Book) -> Self {
+    pub fn new(options: Options, shared: SharedState) -> Self {
         let positions = options.keys.iter().map(|key| (*key, Position::default())).collect();
         let process = shared.borrow_mut().process();
         let state = State::Idle { until: Instant::default() };
@@ -501,12 +501,12 @@ impl ReaderActor {
         }
         // A follower's log start offset may lag behind the leader's.
         if self.options.until_end && self.selection.is_none() {
-            self.shared.borrow_mut().gone.set_start(key, start);
+            self.shared.borrow_mut().deleted.set_start(key, start);
         }
         position.high = high;
         position.start = start;
         let shared = self.shared.borrow();
-        let reached = shared.reached.get(&key).map_or(0, |offset| offset.0 + 1);
+        let reached = shared.acknowledged_offsets.get(&key).map_or(0, |offset| offset.0 + 1);
         position.ended = shared.draining && position.next >= high.max(reached);
     }
 
@@ -648,7 +648,7 @@ fn offset_of(record: &Record) -> i64 {
 
 impl Actor for ReaderActor {
     fn handle(&mut self, now: Now, input: ToClient) {
-        self.shared.borrow_mut().gone.advance(now.wall);
+        self.shared.borrow_mut().deleted.advance(now.wall);
         self.begin(now);
         match (self.state, input) {
             (State::Idle { until }, ToClient::Tick) if until <= now.at => self.connect(now),
@@ -711,7 +711,7 @@ mod tests {
     use klamm_protocol::wire::api::fetch::FetchableTopicResponse;
     use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
-    fn reader(nodes: u32, shared: &Book) -> ReaderActor {
+    fn reader(nodes: u32, shared: &SharedState) -> ReaderActor {
         let options = Options {
             from: (1..=nodes).map(Mesh::address).collect(),
             keys: vec![Key(0)],
@@ -777,7 +777,7 @@ mod tests {
 
     #[test]
     fn fetches_carry_the_newest_epoch_and_its_leader_must_have_the_records_read() {
-        let shared = Book::default();
+        let shared = SharedState::default();
         let mut reader = reader(3, &shared);
         let visits = [
             (11, ErrorCode::NOT_LEADER_OR_FOLLOWER, 11, 0),
@@ -795,7 +795,7 @@ mod tests {
 
     #[test]
     fn in_a_cluster_it_does_not_fetch_before_it_knows_an_epoch() {
-        let mut reader = reader(3, &Book::default());
+        let mut reader = reader(3, &SharedState::default());
         let now = arrive(&mut reader, 0);
         respond(&mut reader, now, Response::Metadata(MetadataResponse::default()));
         assert_eq!((named(&mut reader), reader.at), (vec![], 1));
@@ -803,7 +803,7 @@ mod tests {
 
     #[test]
     fn a_single_node_must_have_the_records_read() {
-        let shared = Book::default();
+        let shared = SharedState::default();
         let mut reader = reader(1, &shared);
         let now = arrive(&mut reader, 0);
         assert_eq!(named(&mut reader), [-1]);

@@ -1,7 +1,7 @@
 //! An operator that starts, cancels and lists partition reassignments (KIP-455), and requests
 //! preferred leader elections.
 
-use super::{Book, PARTITIONS, compacted, sequence};
+use super::{PARTITIONS, SharedState, compacted, sequence};
 use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
@@ -30,7 +30,7 @@ pub struct Reassigner {
     /// The minimum number of replicas in a reassignment.
     least: usize,
     every: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     /// A reassignment that was listed as in progress. The next request cancels or replaces it.
@@ -40,7 +40,7 @@ pub struct Reassigner {
 impl Reassigner {
     /// Sends a request at intervals of about `every`.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: SharedState) -> Self {
         let sized = |at: &dyn std::fmt::Display, replication: i16| {
             (at.to_string(), usize::try_from(replication).expect("positive"))
         };
@@ -122,7 +122,7 @@ impl Task for Reassigner {
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
         self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
         // Once the cluster is healed, let the ongoing reassignments finish.
-        let is_late = self.shared.borrow().calm_from.is_some();
+        let is_late = self.shared.borrow().healed_since.is_some();
         if !self.shared.borrow().topics_created || is_late {
             return;
         }

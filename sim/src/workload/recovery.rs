@@ -1,7 +1,7 @@
 //! After the faults end, polls a node's metadata until the cluster has recovered: every broker is
 //! registered and unfenced, every partition has a leader, and all replicas are in sync.
 
-use super::Book;
+use super::SharedState;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_explore::show;
@@ -18,14 +18,14 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// Waits for the cluster to recover.
 pub struct RecoveryMonitor {
     brokers: usize,
-    shared: Book,
+    shared: SharedState,
     next: Option<Instant>,
 }
 
 impl RecoveryMonitor {
     /// `brokers` is the expected number of brokers.
     #[must_use]
-    pub fn new(brokers: usize, shared: Book) -> Self {
+    pub fn new(brokers: usize, shared: SharedState) -> Self {
         Self { brokers, shared, next: Some(Instant::default()) }
     }
 }

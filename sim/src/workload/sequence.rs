@@ -2,7 +2,7 @@
 //! acknowledged batches, batches with an old epoch and batches after a sequence gap. Every response
 //! is predictable, whatever faults the node has had.
 
-use super::Book;
+use super::SharedState;
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
@@ -57,7 +57,7 @@ enum InFlight {
 /// Tests the broker's sequence and epoch checks.
 pub struct Sequences {
     think: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     id: Option<ProducerId>,
@@ -73,7 +73,7 @@ pub struct Sequences {
 impl Sequences {
     /// Pauses up to `think` between two batches.
     #[must_use]
-    pub fn new(think: Duration, shared: Book, seed: u64) -> Self {
+    pub fn new(think: Duration, shared: SharedState, seed: u64) -> Self {
         Self {
             think,
             shared,

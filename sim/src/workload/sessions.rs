@@ -1,7 +1,7 @@
 //! Fetch sessions over many partitions, with random versions, isolation levels, size limits and
 //! seeks. The reference model checks the responses.
 
-use super::Book;
+use super::SharedState;
 use super::connection::Connection;
 use super::task::Task;
 use crate::random::Random as _;
@@ -127,7 +127,7 @@ impl Session {
 
 /// Reads the topics of all other clients, from each broker in turn.
 pub(crate) struct SessionReader {
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     session: Session,
@@ -137,7 +137,7 @@ pub(crate) struct SessionReader {
 
 impl SessionReader {
     /// Three in four of the plans with an operator have one.
-    pub(crate) fn of_seed(seed: u64, shared: Book) -> Option<Self> {
+    pub(crate) fn of_seed(seed: u64, shared: SharedState) -> Option<Self> {
         let mut rng = rng::stream(seed, "session reader");
         rng.random_ratio(3, 4).then(|| Self {
             shared,

@@ -1,7 +1,7 @@
 //! A client that writes at a steady rate, without waiting for the cluster. It accepts any response;
 //! the rules check what the nodes do.
 
-use super::Book;
+use super::SharedState;
 use super::script::{Outcome, Script, ScriptActor, batch, produce_request};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::world::actor::Actor;
@@ -20,7 +20,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    pub(crate) fn client(self, shared: &Book) -> Box<dyn Actor> {
+    pub(crate) fn client(self, shared: &SharedState) -> Box<dyn Actor> {
         Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| async move {
             drop(self.run(&script).await)
         }))

@@ -1,7 +1,7 @@
 //! An operator that switches the throttles for replication (KIP-73) and log directory moves on and
 //! off, and removes them before the cluster is healed.
 
-use super::Book;
+use super::SharedState;
 use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
@@ -29,7 +29,7 @@ pub struct Throttle {
     /// From this time on, the throttles are removed repeatedly, because an older request may arrive
     /// late.
     until: Instant,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
 }
@@ -37,7 +37,7 @@ pub struct Throttle {
 impl Throttle {
     /// Throttles to `rate` bytes per second most of the time.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, rate: u64, shared: Book) -> Self {
+    pub(crate) fn of_plan(plan: &Plan, rate: u64, shared: SharedState) -> Self {
         Self {
             rate,
             until: Instant(plan.load / 4 * 3),

@@ -1,7 +1,7 @@
 //! The clients of a run with tiered topics: an operator that enables tiering, and a reader of old
 //! records. The reference model checks the responses.
 
-use super::Book;
+use super::SharedState;
 use super::connection::Connection;
 use super::task::{Task, TaskClient};
 use crate::plan::current::Plan;
@@ -64,7 +64,7 @@ impl Uploaded {
 pub(super) fn clients(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
     topics: Vec<String>,
     expendable: Option<String>,
 ) -> Vec<(ClientId, BoxedActor)> {
@@ -98,7 +98,7 @@ pub(super) fn clients(
 }
 
 struct Enabler {
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     topics: Vec<String>,
@@ -145,7 +145,7 @@ impl Task for Enabler {
 
 /// Reads several partitions at once from random uploaded offsets, often with small limits.
 struct OldRecords {
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     positions: Ends,

@@ -1,7 +1,7 @@
 //! Looks up the end of a log, and then an offset by time in the same leader epoch. The reference
 //! model checks the responses.
 
-use super::{Book, topic_partition_of};
+use super::{SharedState, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
@@ -34,7 +34,7 @@ struct InFlight {
 pub struct TimeLookups {
     keys: Vec<Key>,
     think: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     in_flight: Option<InFlight>,
@@ -43,7 +43,7 @@ pub struct TimeLookups {
 impl TimeLookups {
     /// Queries `keys`, with pauses of up to `think`.
     #[must_use]
-    pub fn new(keys: Vec<Key>, think: Duration, shared: Book, seed: u64) -> Self {
+    pub fn new(keys: Vec<Key>, think: Duration, shared: SharedState, seed: u64) -> Self {
         Self {
             keys,
             think,
@@ -102,7 +102,7 @@ impl Task for TimeLookups {
     }
 
     fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        self.shared.borrow_mut().gone.advance(now.wall);
+        self.shared.borrow_mut().deleted.advance(now.wall);
         let (Some(in_flight), Response::ListOffsets(response)) = (self.in_flight.take(), response)
         else {
             return;

@@ -1,7 +1,7 @@
 //! Repeatedly creates, fills, reads and deletes a topic with the same name. No record of one
 //! incarnation may appear in the next.
 
-use super::Book;
+use super::SharedState;
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
@@ -47,7 +47,7 @@ pub struct TopicChurn {
     every: Duration,
     /// The range of replication factors.
     replicas: RangeInclusive<i16>,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     step: Step,
@@ -67,7 +67,12 @@ pub struct TopicChurn {
 impl TopicChurn {
     /// One cycle takes about `every`.
     #[must_use]
-    pub fn new(every: Duration, replicas: RangeInclusive<i16>, shared: Book, seed: u64) -> Self {
+    pub fn new(
+        every: Duration,
+        replicas: RangeInclusive<i16>,
+        shared: SharedState,
+        seed: u64,
+    ) -> Self {
         Self {
             every,
             replicas,

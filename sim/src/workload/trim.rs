@@ -3,7 +3,7 @@
 //! records anyway, it deletes all committed ones.
 
 use super::partition_name;
-use super::{Book, topic_partition_of};
+use super::{SharedState, topic_partition_of};
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
@@ -27,7 +27,7 @@ pub struct Trim {
     /// Keys whose records are allowed to be lost.
     unclean: Vec<Key>,
     every: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     in_flight: Option<(Key, i64)>,
@@ -40,7 +40,7 @@ impl Trim {
         keys: Vec<Key>,
         unclean: Vec<Key>,
         every: Duration,
-        shared: Book,
+        shared: SharedState,
         seed: u64,
     ) -> Self {
         Self {
@@ -67,12 +67,13 @@ impl Task for Trim {
             (*key, ALL)
         } else {
             let key = self.keys[at - self.unclean.len()];
-            let Some(reached) = self.shared.borrow().reached.get(&key).map(|reached| reached.0)
+            let Some(reached) =
+                self.shared.borrow().acknowledged_offsets.get(&key).map(|reached| reached.0)
             else {
                 return;
             };
             let offset = self.rng.random_range(0..=reached + 1);
-            self.shared.borrow_mut().gone.on_delete_records(key, offset);
+            self.shared.borrow_mut().deleted.on_delete_records(key, offset);
             (key, offset)
         };
         self.in_flight = Some((key, offset));

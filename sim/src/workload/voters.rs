@@ -6,7 +6,7 @@
 //! Kafka could give the same response. Once the cluster is healed, a single operator continues, and
 //! the voters must match its responses exactly.
 
-use super::Book;
+use super::SharedState;
 use crate::plan::current::Plan;
 use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
 use crate::random::Random as _;
@@ -41,7 +41,7 @@ pub struct Voters {
     /// Whether it is the one that continues after the cluster is healed.
     is_first: bool,
     controllers: Vec<u32>,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     /// The voters and the leader in the last DescribeQuorum response.
@@ -104,7 +104,12 @@ const NO_DISK: Uuid = Uuid([0xee; 16]);
 impl Voters {
     /// Operator 0 continues after the cluster is healed.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, knobs: QuorumKnobs, number: u32, shared: Book) -> Self {
+    pub(crate) fn of_plan(
+        plan: &Plan,
+        knobs: QuorumKnobs,
+        number: u32,
+        shared: SharedState,
+    ) -> Self {
         Self {
             knobs,
             is_first: number == 0,
@@ -382,12 +387,13 @@ fn applied(voters: &BTreeSet<Voter>, in_flight: &InFlight) -> BTreeSet<Voter> {
 
 impl Task for Voters {
     fn next(&self) -> Option<Instant> {
-        let is_over = self.is_done || (!self.is_first && self.shared.borrow().calm_from.is_some());
+        let is_over =
+            self.is_done || (!self.is_first && self.shared.borrow().healed_since.is_some());
         (!is_over).then_some(self.next)
     }
 
     fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        if self.shared.borrow().calm_from.is_some() {
+        if self.shared.borrow().healed_since.is_some() {
             let only_operator_from = *self.only_operator_from.get_or_insert_with(|| {
                 // Another operator may have changed the voters since they were described.
                 self.seen = None;
@@ -449,7 +455,7 @@ impl Task for Voters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Shared;
+    use crate::workload::WorkloadState;
     use std::cell::RefCell;
     use std::rc::Rc;
 
@@ -463,7 +469,7 @@ mod tests {
             wipes_until: 0,
             restores: true,
         };
-        let shared: Book = Rc::new(RefCell::new(Shared::default()));
+        let shared: SharedState = Rc::new(RefCell::new(WorkloadState::default()));
         for id in 1..=3 {
             shared.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
         }

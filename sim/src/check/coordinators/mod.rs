@@ -83,7 +83,7 @@ fn states_of(batch: &Batch) -> impl Iterator<Item = (String, State)> {
 
 impl Oracle {
     /// Switches these checks on.
-    pub(crate) fn follow_coordinators(&mut self, plan: &Plan, deletions: GroupDeletions) {
+    pub(crate) fn enable_coordinator_checks(&mut self, plan: &Plan, deletions: GroupDeletions) {
         let setback_ms = plan.believed_clock_error_ms();
         let expiration_ms =
             plan.transactions().map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();

@@ -1,5 +1,5 @@
 //! The model of a partition: an append-only list. What retention and compaction may remove is
-//! checked elsewhere (`workload/gone.rs`, `check/compacted.rs`).
+//! checked elsewhere (`workload/deleted_records.rs`, `check/compacted.rs`).
 
 use super::{Moment, Responder, records_of};
 use crate::model::by_offset::count_before;

@@ -49,7 +49,7 @@ pub(crate) trait Responder {
 
 /// A client's outstanding request.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(crate) struct PendingRequest {
     pub(crate) sent_at: Moment,
     request: Request,
 }
@@ -100,7 +100,7 @@ impl Reference {
     }
 
     /// Registers a client's request. `None` if the model does not check it.
-    pub(crate) fn on_request(&mut self, request: &Request) -> Option<Question> {
+    pub(crate) fn on_request(&mut self, request: &Request) -> Option<PendingRequest> {
         use ApiKey as A;
         self.now += 1;
         let known = [
@@ -114,13 +114,13 @@ impl Reference {
         ];
         known
             .contains(&request.api())
-            .then(|| Question { sent_at: self.now, request: request.clone() })
+            .then(|| PendingRequest { sent_at: self.now, request: request.clone() })
     }
 
     /// Checks that the model could have given this response.
     pub(crate) fn check_response(
         &mut self,
-        Question { sent_at, request }: &Question,
+        PendingRequest { sent_at, request }: &PendingRequest,
         response: &Response,
         responder: &impl Responder,
     ) -> Verdict {

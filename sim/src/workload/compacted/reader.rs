@@ -2,7 +2,7 @@
 //! against the ledger.
 
 use super::{GuaranteedRetention, Ledger, Round, TOPIC};
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use klamm_protocol::error::ErrorCode;
@@ -31,7 +31,7 @@ pub struct Reader {
     retention: GuaranteedRetention,
     /// Whether it stops at the end of the log. Used after the writers have stopped.
     until_end: bool,
-    shared: Book,
+    shared: SharedState,
     next: Instant,
     /// The next offset to fetch, during a pass.
     position: Option<i64>,
@@ -51,7 +51,7 @@ impl Reader {
         think: Duration,
         retention: GuaranteedRetention,
         until_end: bool,
-        shared: Book,
+        shared: SharedState,
     ) -> Self {
         let round = Round::default();
         Self {

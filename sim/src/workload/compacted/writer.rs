@@ -4,7 +4,7 @@
 use super::{TOPIC, Written};
 use crate::plan::CompactionKnobs;
 use crate::random::Random as _;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 pub struct Writer {
     partition: i32,
     knobs: CompactionKnobs,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     id: Option<ProducerId>,
@@ -41,7 +41,7 @@ pub struct Writer {
 impl Writer {
     /// Creates a writer for `partition`.
     #[must_use]
-    pub fn new(partition: i32, knobs: CompactionKnobs, shared: Book, seed: u64) -> Self {
+    pub fn new(partition: i32, knobs: CompactionKnobs, shared: SharedState, seed: u64) -> Self {
         let rng = rng::stream(seed, &format!("writer of keys {partition}"));
         Self {
             partition,
@@ -79,7 +79,7 @@ impl Writer {
         let bytes: Bytes =
             builder.finish(identity).pieces().flat_map(|piece| piece.to_vec()).collect();
         let mut shared = self.shared.borrow_mut();
-        shared.writing += 1;
+        shared.compacted_batches_in_flight += 1;
         shared.compacted.entry(self.partition).or_default().begin(batch.clone());
         self.pending = Some((batch, bytes.clone()));
         bytes
@@ -102,7 +102,7 @@ impl Writer {
             ErrorCode::NONE => {
                 let Some((batch, _)) = self.pending.take() else { return };
                 self.sequence += i32::try_from(batch.len()).expect("few records");
-                shared.writing -= 1;
+                shared.compacted_batches_in_flight -= 1;
                 shared
                     .compacted
                     .entry(self.partition)
@@ -174,7 +174,7 @@ impl Task for Writer {
             self.on_produce_response(now, connection, result);
         }
         if self.pending.is_none() {
-            let rest = self.shared.borrow().rest;
+            let rest = self.shared.borrow().extra_pause;
             self.next = now.at.after(
                 rest + Duration::from_millis(self.rng.random_range(0..=self.knobs.think_ms)),
             );

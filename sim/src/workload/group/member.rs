@@ -5,7 +5,7 @@ use super::ledger::Ledger;
 use super::quirks::{LateJoin, OldClaims, is_duplicate};
 use super::tap::Tap;
 use crate::random::Random as _;
-use crate::workload::{Book, decode, key_of, keys_of};
+use crate::workload::{SharedState, decode, key_of, keys_of};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::{self, Action, Completion, Key, Polled, Process};
 use klamm_client::consumer::{Command, Config, Consumer, Event, GroupConfig, Protocol, Reset};
@@ -82,13 +82,13 @@ enum State {
         until: Instant,
     },
     /// Permanently fenced by another member with the same instance id.
-    Gone,
+    Fenced,
 }
 
 /// A member of a group.
 pub struct MemberActor {
     options: Options,
-    shared: Book,
+    shared: SharedState,
     seed: u64,
     rng: Rng,
     state: State,
@@ -119,7 +119,7 @@ enum Disruption {
 impl MemberActor {
     /// Creates a member that has not started yet.
     #[must_use]
-    pub fn new(options: Options, shared: Book, seed: u64) -> Self {
+    pub fn new(options: Options, shared: SharedState, seed: u64) -> Self {
         let process = shared.borrow_mut().process();
         shared.borrow_mut().groups.entry(options.group.id.clone()).or_default();
         shared.borrow_mut().group_processes.insert(process);
@@ -315,7 +315,7 @@ impl MemberActor {
         let downtime = REJECTED_BACKOFF + self.pause(5 * REJECTED_BACKOFF);
         self.crash(now, downtime);
         if is_last {
-            self.state = State::Gone;
+            self.state = State::Fenced;
         }
     }
 
@@ -491,7 +491,7 @@ impl MemberActor {
     /// Handles expired timers.
     fn tick(&mut self, now: Now) {
         match &mut self.state {
-            State::Gone => {}
+            State::Fenced => {}
             State::Stopped { until } => {
                 if *until <= now.at || self.shared.borrow().draining {
                     self.start(now);
@@ -611,7 +611,7 @@ fn internal_conn(incarnation: u64, conn: ConnId) -> Option<ConnId> {
 
 impl Actor for MemberActor {
     fn handle(&mut self, now: Now, input: ToClient) {
-        self.shared.borrow_mut().gone.advance(now.wall);
+        self.shared.borrow_mut().deleted.advance(now.wall);
         if let State::Running(running) = &mut self.state
             && let Some(until) = running.suspended_until
         {
@@ -636,7 +636,7 @@ impl Actor for MemberActor {
 
     fn deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Gone => None,
+            State::Fenced => None,
             State::Stopped { until } => Some(*until),
             State::Running(running) => {
                 if running.suspended_until.is_some() {

@@ -6,7 +6,7 @@ use super::tap::Tap;
 use crate::random::Random as _;
 use crate::workload::connection::{Connection, should_try_next_node};
 use crate::workload::task::Task;
-use crate::workload::{Book, topic_partition_of};
+use crate::workload::{SharedState, topic_partition_of};
 use klamm_checker::history::Key;
 use klamm_protocol::id::{CallId, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
@@ -33,7 +33,7 @@ pub struct OffsetMonitor {
     groups: Vec<String>,
     keys: Vec<Key>,
     think: Duration,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     /// The group of the request in flight, and the tap that checks the response.
@@ -48,7 +48,7 @@ impl OffsetMonitor {
         groups: Vec<String>,
         keys: Vec<Key>,
         think: Duration,
-        shared: Book,
+        shared: SharedState,
         seed: u64,
     ) -> Self {
         let rng = rng::stream(seed, "onlooker");

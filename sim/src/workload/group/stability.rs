@@ -9,7 +9,7 @@ use super::ledger::Ledger;
 use super::offset_monitor::offset_fetch_request;
 use super::tap::Tap;
 use crate::workload::connection::{Connection, ConnectionEvent, should_try_next_node};
-use crate::workload::{Book, topic_partition_of};
+use crate::workload::{SharedState, topic_partition_of};
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_checker::history::Key;
 use klamm_explore::show;
@@ -49,7 +49,7 @@ enum Step {
 /// Watches all groups of a run.
 pub struct StabilityMonitor {
     connection: Connection,
-    shared: Book,
+    shared: SharedState,
     groups: Vec<String>,
     keys: Vec<Key>,
     ends: SortedMap<TopicPartition, i64>,
@@ -67,7 +67,7 @@ pub struct StabilityMonitor {
 impl StabilityMonitor {
     /// Waits for these groups to reach the end of these keys.
     #[must_use]
-    pub fn new(at: Vec<Address>, groups: Vec<String>, keys: Vec<Key>, shared: Book) -> Self {
+    pub fn new(at: Vec<Address>, groups: Vec<String>, keys: Vec<Key>, shared: SharedState) -> Self {
         Self {
             connection: Connection::new(at),
             shared,
@@ -316,7 +316,7 @@ impl StabilityMonitor {
                 if let Some(Ledger { changed, ownership: Some(ownership), .. }) =
                     self.shared.borrow_mut().groups.get_mut(&self.groups[at])
                 {
-                    for instance in changed {
+                    for instance in changed.iter() {
                         ownership.on_removal_requested(now.at.0, instance);
                     }
                 }

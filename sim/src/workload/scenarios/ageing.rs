@@ -66,7 +66,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     for age in
         [1, 2, 3, 7].into_iter().flat_map(|days| [days * DAY - 2 * MINUTE, days * DAY + 2 * MINUTE])
     {
-        cluster.book().borrow_mut().wall_offset_ms = age;
+        cluster.shared().borrow_mut().wall_offset_ms = age;
         // All periodic tasks run once a second, except the cleaner, whose backoff is in the plan.
         let cleaner = cluster.plan.compaction.map_or(1_000, |knobs| knobs.backoff_ms);
         cluster.sleep(Duration::from_millis(1_200 + cleaner) + cluster.bounds.request).await;

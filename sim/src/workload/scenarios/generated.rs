@@ -150,8 +150,8 @@ impl Transport for Restarting<'_> {
             self.inner.disconnect();
             // Coordinators commit their background writes meanwhile.
             self.sleep(self.cluster.bounds.slack).await;
-            self.cluster.book().borrow_mut().awaits_restart = true;
-            while self.cluster.book().borrow().awaits_restart {
+            self.cluster.shared().borrow_mut().awaits_restart = true;
+            while self.cluster.shared().borrow().awaits_restart {
                 self.sleep(POLL).await;
             }
         };

@@ -51,11 +51,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     await_state(cluster, (one, 1)).await?;
     reassign(cluster, &[one, other]).await?;
     let shutdown = async {
-        cluster.book().borrow_mut().awaits_restart = true;
+        cluster.shared().borrow_mut().awaits_restart = true;
         Ok(())
     };
     acknowledged.extend(write_during(cluster, (one, 2), "a controlled shutdown", shutdown).await?);
-    while cluster.book().borrow().awaits_restart {
+    while cluster.shared().borrow().awaits_restart {
         cluster.sleep(POLL).await;
     }
 

@@ -28,7 +28,7 @@ mod transaction;
 mod wide_topic;
 
 use super::script::{Outcome, Script, ScriptActor, require_ok};
-use super::{Book, canary};
+use super::{SharedState, canary};
 use crate::plan::bounds::Bounds;
 use crate::plan::current::Plan;
 use crate::world::actor::{Actor, ClientId};
@@ -131,7 +131,7 @@ impl Scenario {
         self,
         client: ClientId,
         plan: &Plan,
-        shared: &Book,
+        shared: &SharedState,
         Start { image, controller, entry, silent }: Start,
     ) -> Box<dyn Actor> {
         let plan = plan.clone();
@@ -149,7 +149,7 @@ impl Scenario {
                 silent,
             };
             let outcome = run(&cluster).await;
-            let shared = &mut *cluster.book().borrow_mut();
+            let shared = &mut *cluster.shared().borrow_mut();
             if let Err(what) = outcome {
                 shared.violations.push(format!("{}: {what}", name.replace('_', "-")));
             }

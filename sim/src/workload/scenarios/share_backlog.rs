@@ -47,7 +47,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
             .collect();
         let mut kept = records.iter().filter(|it| it.1 || remaining.contains(it));
         kept.try_for_each(|&(offset, is_aborted)| {
-            cluster.book().borrow().share.check(topic, offset, is_aborted)
+            cluster.shared().borrow().share.check(topic, offset, is_aborted)
         })?;
     }
     Ok(())

@@ -12,7 +12,7 @@ pub(crate) use share_member::{Ack, Delivery, ShareMember};
 pub(crate) use steps::{batch, commit_request, produce_request, require, require_ok};
 pub(crate) use transport::ScriptTransport;
 
-use super::Book;
+use super::SharedState;
 use crate::world::actor::{Actor, FromClient, ToClient};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -57,7 +57,7 @@ impl Io {
 /// time.
 pub(crate) struct Script {
     io: Rc<RefCell<Io>>,
-    shared: Book,
+    shared: SharedState,
     connections: RefCell<SortedMap<(u32, u16), ConnId>>,
     timeout: Duration,
 }
@@ -73,7 +73,7 @@ impl Script {
         }
     }
 
-    pub(crate) fn book(&self) -> &Book {
+    pub(crate) fn shared(&self) -> &SharedState {
         &self.shared
     }
 
@@ -221,7 +221,7 @@ pub(crate) struct ScriptActor {
 impl ScriptActor {
     /// Each request of the script fails after `timeout`.
     pub(crate) fn new<F: Future<Output = ()> + 'static>(
-        shared: &Book,
+        shared: &SharedState,
         timeout: Duration,
         main: impl FnOnce(Script) -> F,
     ) -> Self {

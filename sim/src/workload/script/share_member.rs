@@ -147,7 +147,7 @@ impl ShareMember {
                 "share group {}: offset {offset} of {} was acquired, but not sent",
                 self.group, self.topic
             );
-            self.script.book().borrow_mut().violations.push(what);
+            self.script.shared().borrow_mut().violations.push(what);
         }
         acquired
     }

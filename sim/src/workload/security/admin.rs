@@ -4,7 +4,7 @@ use super::{pick, salted_password};
 use crate::plan::current::Plan;
 use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
 use crate::world::actor::first_error;
@@ -38,7 +38,7 @@ const OPERATIONS: [Operation; 5] = [
 
 pub(super) struct Admin {
     knobs: SecurityKnobs,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     next: Instant,
     changes: u32,
@@ -48,7 +48,7 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, shared: Book) -> Self {
+    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, shared: SharedState) -> Self {
         Self {
             knobs,
             shared,

@@ -7,7 +7,7 @@
 mod admin;
 mod user;
 
-use super::Book;
+use super::SharedState;
 use crate::plan::controller_endpoint;
 use crate::plan::current::Plan;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT};
@@ -33,7 +33,7 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 pub(crate) fn clients(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
 ) -> Vec<(ClientId, Box<dyn Actor>)> {
     let Some(knobs) = plan.security() else { return Vec::new() };
     let with_sasl: Vec<Address> =

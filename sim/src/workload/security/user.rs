@@ -6,7 +6,7 @@
 use super::{pick, salted_password};
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::connection::{Connection, ConnectionEvent};
 use crate::workload::sessions;
 use crate::world::actor::{Actor, FromClient, ToClient};
@@ -56,7 +56,7 @@ enum Session {
 pub(super) struct User {
     name: &'static str,
     knobs: SecurityKnobs,
-    shared: Book,
+    shared: SharedState,
     rng: Rng,
     connection: Connection,
     session: Session,
@@ -74,7 +74,7 @@ impl User {
         at: Vec<Address>,
         seed: u64,
         knobs: SecurityKnobs,
-        shared: Book,
+        shared: SharedState,
     ) -> Self {
         let name = user_of(id).expect("it is one of the users");
         let mut rng = rng::stream(seed, &format!("user {id}"));

@@ -5,7 +5,7 @@ mod ledger;
 pub(crate) use ledger::Ledger;
 use ledger::Lock;
 
-use super::Book;
+use super::SharedState;
 use super::script::{Ack, Outcome, Script, ScriptActor, ShareMember, require_ok};
 use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
@@ -30,7 +30,7 @@ const CONFIGS: [(&str, &str); 5] = [
     ("share.partition.max.record.locks", "100"),
 ];
 
-pub(crate) fn clients(plan: &Plan, shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     if !plan.has_share_group() {
         return Vec::new();
     }
@@ -49,7 +49,7 @@ pub(crate) fn clients(plan: &Plan, shared: &Book) -> Vec<(ClientId, BoxedActor)>
 
 async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
     let mut consumer = Consumer::new(script, &plan, id, topic);
-    while !consumer.script.book().borrow().draining {
+    while !consumer.script.shared().borrow().draining {
         // Errors are expected during faults. `Ledger` detects the violations.
         let has_failed = consumer.poll(true).await.is_err();
         let pause = consumer.rng.random_range(if has_failed { 200..600 } else { 10..400 });
@@ -70,7 +70,7 @@ fn choose_ack(rng: &mut Rng, is_erratic: bool) -> Option<Ack> {
     }
 }
 
-fn report(shared: &Book, verdict: Outcome) {
+fn report(shared: &SharedState, verdict: Outcome) {
     if let Err(what) = verdict {
         shared.borrow_mut().violations.push(format!("share group: {what}"));
     }
@@ -123,7 +123,7 @@ impl Consumer {
         let Self { script, topic, rng, member: Some(member), .. } = self else {
             unreachable!("`find_leader` has created it")
         };
-        let (shared, sent) = (script.book(), script.now());
+        let (shared, sent) = (script.shared(), script.now());
         shared.borrow_mut().share.on_fetch_sent(topic);
         let fetched = member
             .fetch(node, if is_erratic { rng.random_range(1..8) } else { 50 }, rng.random())

@@ -147,7 +147,7 @@ impl StreamsMember {
             tasks: self.running.clone(),
             until: self.lease_until.unwrap_or_default(),
         };
-        let shared = &mut *self.script.book().borrow_mut();
+        let shared = &mut *self.script.shared().borrow_mut();
         let verdict =
             shared.streams.claim(self.script.now(), (self.group, self.name.clone()), claim);
         if let Err(what) = verdict {

@@ -7,7 +7,7 @@ mod member;
 pub(crate) use ledger::Ledger;
 pub(crate) use member::{StreamsMember, Task};
 
-use super::Book;
+use super::SharedState;
 use super::script::{Outcome, Script, ScriptActor};
 use crate::plan::current::Plan;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
@@ -23,7 +23,7 @@ const FIRST_CLIENT: u32 = 695;
 const PROCESSES: [&str; 4] = ["a", "a", "b", "c"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) fn clients(plan: &Plan, shared: &Book) -> Vec<(ClientId, BoxedActor)> {
+pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     if !plan.has_streams_group() {
         return Vec::new();
     }
@@ -62,7 +62,7 @@ async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
     let mut has_reset = id != FIRST_CLIENT;
     // The others wait for the first member, which sets an offset as a tool would. That puts an
     // offset before the group in its log.
-    while !script.book().borrow().draining {
+    while !script.shared().borrow().draining {
         let source = brokers[rng.random_range(0..brokers.len())];
         let step = async {
             let node = match coordinator.take() {
@@ -71,8 +71,8 @@ async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
             };
             if !has_reset {
                 has_reset = script.commit(node, GROUP, ("", -1), INPUT, 0).await?.is_none();
-                script.book().borrow_mut().streams.is_reset = has_reset;
-            } else if script.book().borrow().streams.is_reset {
+                script.shared().borrow_mut().streams.is_reset = has_reset;
+            } else if script.shared().borrow().streams.is_reset {
                 step(&mut member, node, rng).await?;
             }
             Outcome::Ok(node)

@@ -66,7 +66,7 @@ impl Aborter {
         let mut source = 0;
         while !self.context.is_draining() {
             let has_topics = self.context.shared.borrow().topics_created;
-            let rest = self.context.shared.borrow().rest;
+            let rest = self.context.shared.borrow().extra_pause;
             if has_topics && self.transact(&batches, brokers[source % brokers.len()]).await.is_err()
             {
                 source += 1;

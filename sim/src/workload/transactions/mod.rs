@@ -19,7 +19,7 @@ mod writers;
 
 pub(crate) use ledger::Ledger;
 
-use super::{Book, topics_made};
+use super::{SharedState, topics_created};
 use crate::plan::current::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::random::Random as _;
@@ -39,7 +39,7 @@ const LAST_READER: u32 = 480;
 #[derive(Clone)]
 struct Context {
     knobs: TransactionKnobs,
-    shared: Book,
+    shared: SharedState,
     seed: u64,
     /// Distinguishes the processes of one kind.
     number: u32,
@@ -50,7 +50,7 @@ struct Context {
 }
 
 impl Context {
-    fn of(plan: &Plan, shared: &Book, number: u32) -> Option<Self> {
+    fn of(plan: &Plan, shared: &SharedState, number: u32) -> Option<Self> {
         Some(Self {
             knobs: plan.transactions()?,
             shared: shared.clone(),
@@ -91,7 +91,7 @@ impl Context {
         let name = format!("{role} {}", self.number);
         let seed = self.seed;
         let percent = self.knobs.duplicates;
-        let gate = topics_made(&self.shared);
+        let gate = topics_created(&self.shared);
         let process = Supervisor::new(
             &name,
             Box::new(move |it| Box::pin(main(it, self.clone()))),
@@ -115,7 +115,7 @@ async fn pause(it: &Process, rng: &mut Rng, most: Duration) {
 pub(crate) fn clients(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
 ) -> Vec<(ClientId, Box<dyn Actor>)> {
     let count = plan.transactions().map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
     let contexts = |count| (0..count).filter_map(|number| Context::of(plan, shared, number));
@@ -150,7 +150,7 @@ pub(crate) fn clients(
 pub(crate) fn last_reader(
     plan: &Plan,
     at: &[Address],
-    shared: &Book,
+    shared: &SharedState,
 ) -> Option<(ClientId, Box<dyn Actor>)> {
     Some((
         ClientId(LAST_READER),

@@ -76,7 +76,7 @@ pub(super) async fn write(it: Process, context: Context) {
         };
         context.shared.borrow_mut().transactions.writers.insert(context.number);
         while !context.is_draining() && transact(&it, &context, rng, &mut instance).await {
-            let rest = context.shared.borrow().rest;
+            let rest = context.shared.borrow().extra_pause;
             pause(&it, rng, context.knobs.think + rest).await;
         }
         context.shared.borrow_mut().transactions.writers.remove(&context.number);

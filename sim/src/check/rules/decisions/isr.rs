@@ -3,7 +3,7 @@
 
 use super::fetch_sessions::FetchSessions;
 use super::{Since, Step};
-use crate::check::is_at_hand;
+use crate::check::is_in_known_directory;
 use klamm_log::partition::Partition;
 use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;
@@ -365,7 +365,7 @@ fn is_eligible(step: Step<'_>, partition: PartitionId, id: BrokerId, fetch: Fetc
 fn may_reject_itself(step: Step<'_>, partition: PartitionId) -> bool {
     let image = step.view.image();
     step.view.quorum_led().is_some()
-        && image
-            .partition(partition)
-            .is_some_and(|state| state.replicas.iter().any(|id| !is_at_hand(image, state, *id)))
+        && image.partition(partition).is_some_and(|state| {
+            state.replicas.iter().any(|id| !is_in_known_directory(image, state, *id))
+        })
 }

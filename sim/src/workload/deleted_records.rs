@@ -10,7 +10,7 @@ pub use crate::plan::Retention;
 
 /// The deletions that were requested or that retention allows.
 #[derive(Clone, Debug, Default)]
-pub struct Gone {
+pub struct DeletedRecords {
     retention: Option<Retention>,
     skew_ms: i64,
     wall: Timestamp,
@@ -25,7 +25,7 @@ pub struct Gone {
 /// An upper bound on the size of a single-record batch, without the value.
 const OVERHEAD: u64 = 150;
 
-impl Gone {
+impl DeletedRecords {
     /// `skew_ms` is how far a node's wall clock may be ahead of the clients'.
     #[must_use]
     pub fn new(retention: Option<Retention>, skew_ms: i64) -> Self {
@@ -91,22 +91,23 @@ mod tests {
 
     #[test]
     fn only_deleted_or_expired_records_may_be_missing() {
-        let mut gone = Gone::default();
-        gone.on_delete_records(Key(0), 5);
+        let mut deleted = DeletedRecords::default();
+        deleted.on_delete_records(Key(0), 5);
         assert!(
-            gone.may_be_deleted(Key(0), 4, None)
-                && !gone.may_be_deleted(Key(0), 5, None)
-                && !gone.may_be_deleted(Key(1), 0, None)
+            deleted.may_be_deleted(Key(0), 4, None)
+                && !deleted.may_be_deleted(Key(0), 5, None)
+                && !deleted.may_be_deleted(Key(1), 0, None)
         );
-        let mut gone = Gone::new(Some(Retention::Ms(100)), 10);
-        gone.advance(Timestamp(1_000));
+        let mut deleted = DeletedRecords::new(Some(Retention::Ms(100)), 10);
+        deleted.advance(Timestamp(1_000));
         assert!(
-            gone.may_be_deleted(Key(0), 0, Some(910)) && !gone.may_be_deleted(Key(0), 0, Some(911))
+            deleted.may_be_deleted(Key(0), 0, Some(910))
+                && !deleted.may_be_deleted(Key(0), 0, Some(911))
         );
-        let mut gone = Gone::new(Some(Retention::Bytes(1_000)), 0);
-        gone.on_sent(Key(0), 800);
-        assert!(!gone.may_be_deleted(Key(0), 0, None));
-        gone.on_sent(Key(0), 100);
-        assert!(gone.may_be_deleted(Key(0), 0, None));
+        let mut deleted = DeletedRecords::new(Some(Retention::Bytes(1_000)), 0);
+        deleted.on_sent(Key(0), 800);
+        assert!(!deleted.may_be_deleted(Key(0), 0, None));
+        deleted.on_sent(Key(0), 100);
+        assert!(deleted.may_be_deleted(Key(0), 0, None));
     }
 }
