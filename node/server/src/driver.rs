@@ -18,8 +18,8 @@ use klamm_core::broker::io::{Halt, Level};
 use klamm_core::broker::{Broker, Effect, Input, RecordCheck, Report, SecurityEvent, View};
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, Ticket};
-use klamm_protocol::mutant;
 use klamm_protocol::probe::IS_SIMULATED;
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::{Request, Response};
@@ -267,10 +267,8 @@ impl Driver {
                 self.settle()
             }
             Event::Input(input) => {
-                if let Input::Closed { conn } = input
-                    && !mutant!(ConnectionLeaks)
-                {
-                    self.conns.remove(&conn);
+                if let Input::Closed { conn } = input {
+                    guard!(ConnectionLeaks, self.conns.remove(&conn));
                 }
                 self.input(input)
             }
@@ -485,7 +483,7 @@ type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 impl Alarm {
     fn set(&mut self, clock: &Clock, deadline: Option<Instant>) {
         let Some(at) = deadline else { return self.0 = None };
-        if self.0.as_ref().is_none_or(|(set, _)| at < *set && !mutant!(TimerNotAdvanced)) {
+        if self.0.as_ref().is_none_or(|(set, _)| guard!(TimerNotAdvanced, at < *set)) {
             let clock = clock.clone();
             self.0 = Some((at, Box::pin(async move { clock.sleep_until(at).await })));
         }

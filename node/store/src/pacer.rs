@@ -100,7 +100,7 @@ impl Pacer {
                 Err(_) => self.in_flight.acquire_many(share).await.ok(),
             };
         }
-        permit.take_if(|_| mutant!(BulkWorkStarves)).into_iter().for_each(SemaphorePermit::forget);
+        mutant!(BulkWorkStarves, std::mem::forget(permit.take()));
         let (began, mut window) = (self.now(), self.window());
         window.last_bulk = Some(began);
         Step { pacer: self, began, appended_before: window.appended, _permit: permit }

@@ -39,9 +39,10 @@ pub(crate) struct Permits {
 impl Permits {
     /// In proportion to its share of the file cache, which follows the descriptor limit.
     pub(crate) fn new(cached_files: usize) -> Self {
-        let unbounded = if mutant!(DescriptorsUnbounded) { 1 << 20 } else { 0 };
         let share = |divisor: usize, min: usize, max: usize| {
-            Arc::new(Semaphore::new((cached_files / divisor).clamp(min, max) + unbounded))
+            let permits = (cached_files / divisor).clamp(min, max);
+            mutant!(DescriptorsUnbounded, let permits = permits + (1 << 20));
+            Arc::new(Semaphore::new(permits))
         };
         let fixed = |permits| Arc::new(Semaphore::new(permits));
         let semaphores = [

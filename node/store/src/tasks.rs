@@ -190,7 +190,7 @@ pub(crate) async fn at_most<T, W: Future<Output = T>>(
     limit: usize,
     work: impl IntoIterator<Item = W>,
 ) -> Vec<T> {
-    let limit = if mutant!(DescriptorsUnbounded) { usize::MAX } else { limit };
+    mutant!(DescriptorsUnbounded, let limit = usize::MAX);
     let mut remaining = work.into_iter().enumerate();
     let mut running: Vec<(usize, Pin<Box<W>>)> = Vec::new();
     let mut results: Vec<Option<T>> = Vec::new();

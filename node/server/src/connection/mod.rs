@@ -22,8 +22,8 @@ use klamm_core::broker::{Input, ProduceBatches, RecordCheck};
 use klamm_net::buffer_pool::Pool;
 use klamm_net::framing::{self, Frames, SHORT_BYTES_MAX};
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::guard;
 use klamm_protocol::id::{ConnId, ListenerId};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::work::Work;
@@ -234,11 +234,8 @@ impl<F: Fs> Reading<'_, F> {
                 .await;
                 // The records' memory is released once they are appended. The rest of the request
                 // lives until it is answered, but is worth counting only if it is large.
-                let rest = announced.len.saturating_sub(if mutant!(MemoryHeldUntilAck) {
-                    0
-                } else {
-                    batches.bytes()
-                });
+                let rest =
+                    announced.len.saturating_sub(guard!(MemoryHeldUntilAck, batches.bytes()));
                 flow.begin(
                     place,
                     Arrived {
@@ -388,7 +385,7 @@ async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
                  waiting for"
             ));
         }
-        if shared.idle_max.is_some_and(|max| idle >= max) && !mutant!(IdleNeverClosed) {
+        if guard!(IdleNeverClosed, shared.idle_max.is_some_and(|max| idle >= max)) {
             return End::quiet("idle for longer than `connections.max.idle.ms`");
         }
     }

@@ -6,7 +6,7 @@ use super::flow::Flow;
 use super::{End, Shared};
 use bytes::Bytes;
 use klamm_net::framing::{Frames, SHORT_BYTES_MAX};
-use klamm_protocol::mutant;
+use klamm_protocol::{guard, mutant};
 use klamm_sys::fs::Fs;
 use klamm_sys::limiter::{Charge, Limiter};
 use std::time::Duration;
@@ -82,9 +82,9 @@ async fn long_frame<F: Fs>(
 ) -> Result<(Bytes, Charge), End> {
     let mut charge = limiter.charge();
     let start = frames.take_start(len);
-    let mut room = charge
-        .grow(if mutant!(FrameChargedAtOnce) { len } else { len.min(2 * start.len()) }, len)
-        .await;
+    let wanted = len.min(2 * start.len());
+    mutant!(FrameChargedAtOnce, let wanted = len);
+    let mut room = charge.grow(wanted, len).await;
     let mut frame =
         if room == len { shared.pool.lend(len) } else { shared.pool.lend_exactly(room) };
     frame.buffer().extend_from_slice(&start);
@@ -102,7 +102,7 @@ async fn long_frame<F: Fs>(
             .unwrap_or(Ok(0))?;
         // More than a tick means that this process did not run, which is not the peer's fault.
         pace.note(got, shared.clock.at().since(before).min(TICK));
-        if filled + got < len && pace.is_late(true) && !mutant!(FrameChargedAtOnce) {
+        if filled + got < len && guard!(FrameChargedAtOnce, pace.is_late(true)) {
             let is_contended = charge.is_contended();
             if pace.is_late(is_contended) {
                 return Err(too_slow(filled + got, len, is_contended));

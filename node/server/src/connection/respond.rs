@@ -6,7 +6,7 @@ use super::flow::Flow;
 use super::send::Sender;
 use super::{End, Shared};
 use crate::driver::Out;
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::{Response, encode_response};
 use klamm_sys::fs::Fs;
@@ -140,7 +140,7 @@ impl Outbox {
                     self.chunks.extend(frame.chunks);
                     self.requests += 1;
                 }
-                Out::Done => self.requests += usize::from(!mutant!(WindowLeaks)),
+                Out::Done => guard!(WindowLeaks, self.requests += 1),
                 Out::Aside { frame } => {
                     self.chunks.push_back(Chunk::Bytes(frame));
                     self.requests += 1;

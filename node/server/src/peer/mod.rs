@@ -298,8 +298,9 @@ impl Peers {
         self.not_reached(now, &to, words);
         let failures = self.failures.entry(to).or_insert(Failures { count: 0, until: now });
         let backoff = PAUSE_FIRST.saturating_mul(1 << failures.count.min(20));
-        failures.until =
-            now.after(if mutant!(PeerBackoffUncapped) { backoff } else { backoff.min(PAUSE_MOST) });
+        let pause = backoff.min(PAUSE_MOST);
+        mutant!(PeerBackoffUncapped, let pause = backoff);
+        failures.until = now.after(pause);
         failures.count += 1;
     }
 

@@ -3,7 +3,7 @@
 use klamm_net::connector::Transport;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::mutant;
+use klamm_protocol::guard;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::vote::VoteResponse;
 use klamm_protocol::{Request, Response};
@@ -45,8 +45,7 @@ impl PeerVersions {
     /// # Errors
     /// The response to a request that must not be sent.
     pub fn lower(&self, request: &Request, version: i16) -> Result<i16, Box<Response>> {
-        let newest =
-            self.0.get(&request.api().number()).filter(|_| !mutant!(VersionsNotNegotiated));
+        let newest = guard!(VersionsNotNegotiated, self.0.get(&request.api().number()));
         let version = newest.map_or(version, |newest| version.min(*newest));
         let Request::Vote(vote) = request else { return Ok(version) };
         if version < PRE_VOTE

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use klamm_log::store::StoreFault;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LogId, Offset};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::{AnyFile, Open, is_full};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -215,12 +215,9 @@ impl Committer {
         round: Round,
         outcome: Result<(), StoreFault>,
     ) {
-        let outcome = if mutant!(JournalFullAcked) && outcome == Err(StoreFault::Full) {
-            Ok(())
-        } else {
-            outcome
-        };
-        if outcome == Err(StoreFault::Full) {
+        let is_full = outcome == Err(StoreFault::Full);
+        mutant!(JournalFullAcked, let outcome = if is_full { Ok(()) } else { outcome });
+        if guard!(JournalFullAcked, is_full) {
             probe!("a commit of the journal does not fit the disk");
             self.journal.counters.overflows.add(1);
             log.syncs().put_back(requests);
@@ -270,11 +267,8 @@ impl Committer {
             .await
             .map_err(|error| dir.fault("writing", name, &error))?;
         let began = self.cx.pacer().now();
-        if !mutant!(JournalNotSynced) {
-            sync_file(&file)
-                .await
-                .map_err(|error| dir.take_offline(format!("syncing {name}: {error}")))?;
-        }
+        let failed = |error| dir.take_offline(format!("syncing {name}: {error}"));
+        guard!(JournalNotSynced, sync_file(&file).await.map_err(failed)?);
         self.cx.pacer().on_committed(began);
         if zeros > 0 {
             // The page cache holds them in large folios, of which each commit would write a whole
@@ -328,8 +322,7 @@ impl Committer {
         };
         let this = Arc::clone(self);
         self.cx.spawner.spawn(async move {
-            let mut logs =
-                logs.into_values().filter(|_| !mutant!(JournalCheckpointEarly)).peekable();
+            let mut logs = guard!(JournalCheckpointEarly, logs).into_values().peekable();
             while logs.peek().is_some() {
                 let count = if this.is_checkpoint_urgent(generation) {
                     usize::MAX
@@ -436,7 +429,7 @@ impl Committer {
         self.flush_below(log, Offset(i64::MAX)).await;
         log.quiesce().await;
         let newest = log.staging().newest();
-        if let Some(newest) = newest.filter(|_| !mutant!(JournalOutlivesTruncation)) {
+        if let Some(newest) = guard!(JournalOutlivesTruncation, newest) {
             self.checkpoint(newest).await;
         }
         let pending = self.journal().pending.take(&log.folder);

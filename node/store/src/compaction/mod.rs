@@ -29,7 +29,7 @@ use klamm_log::store::op::{Outcome, Stored};
 use klamm_log::store::{Cleaned, StoreFault};
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::AnyFile;
 use output::Output;
 use std::io;
@@ -284,9 +284,7 @@ impl Cleaner<'_> {
         made: Segment,
         end: Offset,
     ) -> Result<(), Option<StoreFault>> {
-        if !mutant!(GapsNotedLate) {
-            self.note_gaps(end).await?;
-        }
+        guard!(GapsNotedLate, self.note_gaps(end).await?);
         self.log
             .dir
             .relax_bound(&self.log.folder, |bound| bound.cleaned = CleanedSize::default())
@@ -297,9 +295,7 @@ impl Cleaner<'_> {
             .await
             .map_err(failed)?;
         let outcome = swap::swap_in(self.log, group.clone(), made).await;
-        if mutant!(GapsNotedLate) {
-            self.note_gaps(end).await?;
-        }
+        mutant!(GapsNotedLate, self.note_gaps(end).await?);
         outcome?;
         aborted::join(fs, folder, group.base(), &indexes).await.map_err(failed)?;
         Ok(self.log.record_cleaned_size().await?)

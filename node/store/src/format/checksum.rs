@@ -11,7 +11,7 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::CATCH_UP_FILE;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::STALE_LOGS_FILE;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{probe, required};
 use klamm_sys::fs::{AnyFs, Entry, Open, is_full};
 use std::io;
 
@@ -111,12 +111,13 @@ impl Checksums {
     }
 
     pub(crate) fn compare(&self, path: &str, content: &[u8]) -> Verdict {
-        match self.of(path) {
-            all if all.is_empty() => Verdict::Unchecked,
-            all if all.contains(&path_for(path, content)) || mutant!(FileChecksumIgnored) => {
-                Verdict::Valid
-            }
-            _ => Verdict::Corrupt,
+        let all = self.of(path);
+        if all.is_empty() {
+            Verdict::Unchecked
+        } else if required!(FileChecksumIgnored, all.contains(&path_for(path, content))) {
+            Verdict::Valid
+        } else {
+            Verdict::Corrupt
         }
     }
 

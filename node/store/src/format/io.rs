@@ -13,21 +13,18 @@ pub(crate) const LARGE_BYTES: u64 = 1 << 30;
 
 /// Makes a folder's names durable.
 pub(crate) async fn sync_dir(fs: &AnyFs, folder: &str) -> io::Result<()> {
-    if mutant!(RenameNoDirsync) {
-        return Ok(());
-    }
+    mutant!(RenameNoDirsync, return Ok(()));
     fs.sync_dir(folder).await
 }
 
 /// Makes a file durable. A failure is final: the kernel may have dropped the dirty pages, so that
 /// another try would lie.
 pub(crate) async fn sync_file(file: &AnyFile) -> io::Result<()> {
-    match file.sync().await {
-        Err(_) if mutant!(FsyncErrorIgnored) => Ok(()),
-        // Its kind is hidden: a sync that finds the disk full has lost data, which a write that
-        // finds it full has not.
-        outcome => outcome.map_err(|error| io::Error::other(format!("sync: {error}"))),
-    }
+    let outcome = file.sync().await;
+    mutant!(FsyncErrorIgnored, return Ok(()));
+    // Its kind is hidden: a sync that finds the disk full has lost data, which a write that finds
+    // it full has not.
+    outcome.map_err(|error| io::Error::other(format!("sync: {error}")))
 }
 
 /// A small file's content; `None` if it is not there.

@@ -4,7 +4,7 @@ use super::checksum::{self, Checksums};
 use super::io::{sync_dir, sync_file};
 use super::names::parent;
 use bytes::Bytes;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use klamm_sys::fs::{AnyFs, Open};
 use std::io;
 
@@ -35,9 +35,7 @@ async fn put(fs: &AnyFs, path: &str, bytes: Bytes) -> io::Result<()> {
             return Err(error);
         }
     };
-    if !mutant!(RenameNoSync) {
-        sync_file(&file).await?;
-    }
+    guard!(RenameNoSync, sync_file(&file).await?);
     drop(file);
     fs.rename(&temporary, path).await?;
     if let Some(checksums) = checksums {

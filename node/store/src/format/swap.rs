@@ -37,9 +37,7 @@ fn swap_path(folder: &str, base: Offset, end: Offset) -> String {
 /// Decides that the cleaned segment at `base`, whose files are durable, takes the place of all up
 /// to `end`.
 pub(crate) async fn decide(fs: &AnyFs, folder: &str, base: Offset, end: Offset) -> io::Result<()> {
-    if mutant!(SwapUnsure) {
-        return Ok(());
-    }
+    mutant!(SwapUnsure, return Ok(()));
     fs.rename(&cleaned_path(Kind::Log, folder, base), &swap_path(folder, base, end)).await?;
     // Its kind is hidden: it is not known whether this is decided, full disk or not.
     sync_dir(fs, folder).await.map_err(|error| io::Error::other(format!("sync: {error}")))
@@ -75,11 +73,8 @@ pub(crate) async fn carry_out(
             outcome => outcome?,
         }
     }
-    let swap = if mutant!(SwapUnsure) {
-        cleaned_path(Kind::Log, folder, base)
-    } else {
-        swap_path(folder, base, end)
-    };
+    let swap = swap_path(folder, base, end);
+    mutant!(SwapUnsure, let swap = cleaned_path(Kind::Log, folder, base));
     fs.rename(&swap, &Kind::Log.path(folder, base)).await?;
     sync_dir(fs, folder).await
 }

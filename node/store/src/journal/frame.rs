@@ -4,7 +4,7 @@
 use crate::format::names::is_log_folder;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
+use klamm_protocol::required;
 
 /// The two files, which generations use in turn.
 pub const JOURNAL_FILES: [&str; 2] = ["journal-0.wal", "journal-1.wal"];
@@ -88,7 +88,7 @@ pub(crate) fn peek(bytes: &[u8]) -> Option<(u64, usize)> {
 /// The entries of a whole frame. `None` if it is torn or corrupt.
 pub(crate) fn decode(mut frame: Bytes) -> Option<Vec<Entry>> {
     if peek(&frame)?.1 != frame.len()
-        || (frame.get_u32() != crc32c::crc32c(&frame) && !mutant!(JournalChecksumIgnored))
+        || !required!(JournalChecksumIgnored, frame.get_u32() == crc32c::crc32c(&frame))
     {
         return None;
     }

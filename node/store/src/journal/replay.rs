@@ -17,7 +17,7 @@ use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::{AnyFile, AnyFs, is_full};
 use std::collections::BTreeSet;
 use std::io;
@@ -92,7 +92,8 @@ async fn replay_file(
 ) -> io::Result<(Rest, Option<u64>)> {
     let Some(mut reader) = Reader::open(fs, name).await? else { return Ok((Rest::Zeros, None)) };
     let mut count = 0;
-    while let Some(part) = reader.next_part().await?.filter(|_| !mutant!(JournalNotReplayed)) {
+    while let Some(part) = reader.next_part().await? {
+        mutant!(JournalNotReplayed, break);
         count += part.values().map(Vec::len).sum::<usize>();
         let restoring = part.into_iter().map(|(segment, entries)| {
             fs.together(|fs| async move {
@@ -268,7 +269,8 @@ async fn is_sealed_and_whole(fs: &AnyFs, folder: &str, base: Offset) -> io::Resu
 }
 
 async fn restore(fs: AnyFs, segment: &SegmentName, entries: Vec<Entry>) -> io::Result<Found> {
-    if may_be_compacted(&fs, segment).await? && !mutant!(JournalReplaysCompacted) {
+    let is_compacted = may_be_compacted(&fs, segment).await?;
+    if guard!(JournalReplaysCompacted, is_compacted) {
         probe!("the journal has entries of a compacted segment");
         return Ok(Found::Compacted);
     }
@@ -292,7 +294,8 @@ async fn restore(fs: AnyFs, segment: &SegmentName, entries: Vec<Entry>) -> io::R
 
 async fn sync_segment(fs: AnyFs, segment: &SegmentName) -> io::Result<()> {
     if let Some(file) = open(&fs, segment).await? {
-        return if mutant!(ReplayUnsynced) { Ok(()) } else { sync_file(&file).await };
+        mutant!(ReplayUnsynced, return Ok(()));
+        return sync_file(&file).await;
     }
     // Its removal may not be durable yet. This also fails for a symbolic link to a disk that is not
     // mounted, whose entries must be kept.

@@ -144,7 +144,7 @@ async fn find_time(
         {
             continue;
         }
-        let from = if mutant!(TimeLookupBelowStart) { from.min(view.segment.base) } else { from };
+        mutant!(TimeLookupBelowStart, let from = from.min(view.segment.base));
         if let Some(found) = find_time_in(log, &view, time, from, until).await? {
             return Ok(Some(found));
         }
@@ -171,8 +171,9 @@ async fn locate(
     from: Offset,
     until: Offset,
     max_bytes: u32,
-    mut check: Check<'_>,
+    check: Check<'_>,
 ) -> Result<Option<Located>, Failed> {
+    let mut verifier = Verifier { log, check };
     let mut want = from;
     loop {
         let view = {
@@ -200,12 +201,12 @@ async fn locate(
             return Ok(None);
         }
         let position = cursor.position();
-        let next = extend(log, &mut cursor, &view, header, until, max_bytes, &mut check)
-            .await
-            .map_err(failed)?;
+        let next =
+            verifier.extend(&mut cursor, &view, header, until, max_bytes).await.map_err(failed)?;
         let len =
             u32::try_from(cursor.position() - position).expect("bounded by u32, or by one batch");
-        let checksum = if let Check::Batches(checksum) = check { checksum.value() } else { 0 };
+        let checksum =
+            if let Check::Batches(checksum) = verifier.check { checksum.value() } else { 0 };
         let region = Region {
             log: log.id,
             segment: view.segment.base,
@@ -273,65 +274,70 @@ pub(crate) async fn boundary_below(log: &Log, offset: Offset) -> Result<(u64, Of
     find.await.map_err(|why| StoreFault::Damaged { at: offset, why: why.to_string() })
 }
 
-/// Moves the cursor past `header` and the batches that fit into the same region. Returns the offset
-/// at which the next read continues.
-async fn extend(
-    log: &Log,
-    cursor: &mut Cursor,
-    view: &View,
-    mut header: BatchHeader,
-    until: Offset,
-    max_bytes: u32,
-    check: &mut Check<'_>,
-) -> Result<Offset, Unreadable> {
-    let start = cursor.position();
-    let limit = (start + u64::from(max_bytes.max(header.bytes))).min(view.segment.bytes);
-    let (file, len) =
-        (cursor.window().file(), usize::try_from(limit - start).expect("at most 32 bits"));
-    // One read from the disk, instead of one for each header.
-    if len > WALK_BYTES {
-        log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
-    }
-    let is_large = matches!(check, Check::Batches(_)) && len > REGION_BYTES;
-    let _permit = if is_large { Some(log.permits().acquire(Activity::Verify).await) } else { None };
-    loop {
-        match check.pass(log, cursor, &header, len).await {
-            Ok(()) => {}
-            Err(why) if cursor.position() == start => return Err(why),
-            Err(_) => return Ok(cursor.offset()),
-        }
-        header = match cursor.peek().await {
-            Ok(Some(next))
-                if cursor.position() + u64::from(next.bytes) <= limit
-                    && next.next_offset() <= until =>
-            {
-                next
-            }
-            Ok(Some(next)) => return Ok(next.base_offset),
-            Ok(None) if view.span.end <= until && cursor.finish().await.is_ok() => {
-                return Ok(view.span.end);
-            }
-            Ok(None) => return Ok(cursor.offset()),
-            // The batches so far may have no other copy, so the next read reports the corruption.
-            // It may also be the length of the last one.
-            Err(_) => return cursor.check_previous().await.map(|()| cursor.offset()),
-        };
-    }
+/// Verifies the batches of a region of `log`.
+struct Verifier<'a> {
+    log: &'a Log,
+    check: Check<'a>,
 }
 
-impl Check<'_> {
+impl Verifier<'_> {
+    /// Moves the cursor past `header` and the batches that fit into the same region. Returns the
+    /// offset at which the next read continues.
+    async fn extend(
+        &mut self,
+        cursor: &mut Cursor,
+        view: &View,
+        mut header: BatchHeader,
+        until: Offset,
+        max_bytes: u32,
+    ) -> Result<Offset, Unreadable> {
+        let start = cursor.position();
+        let limit = (start + u64::from(max_bytes.max(header.bytes))).min(view.segment.bytes);
+        let (file, len) =
+            (cursor.window().file(), usize::try_from(limit - start).expect("at most 32 bits"));
+        // One read from the disk, instead of one for each header.
+        if len > WALK_BYTES {
+            self.log.permits().pacer().warm(file, start, len).await.map_err(Unreadable::Io)?;
+        }
+        let is_large = matches!(self.check, Check::Batches(_)) && len > REGION_BYTES;
+        let _permit =
+            if is_large { Some(self.log.permits().acquire(Activity::Verify).await) } else { None };
+        loop {
+            match self.pass(cursor, &header, len).await {
+                Ok(()) => {}
+                Err(why) if cursor.position() == start => return Err(why),
+                Err(_) => return Ok(cursor.offset()),
+            }
+            header = match cursor.peek().await {
+                Ok(Some(next))
+                    if cursor.position() + u64::from(next.bytes) <= limit
+                        && next.next_offset() <= until =>
+                {
+                    next
+                }
+                Ok(Some(next)) => return Ok(next.base_offset),
+                Ok(None) if view.span.end <= until && cursor.finish().await.is_ok() => {
+                    return Ok(view.span.end);
+                }
+                Ok(None) => return Ok(cursor.offset()),
+                // The batches so far may have no other copy, so the next read reports the
+                // corruption. It may also be the length of the last one.
+                Err(_) => return cursor.check_previous().await.map(|()| cursor.offset()),
+            };
+        }
+    }
+
     /// Moves the cursor past the next batch of a region of up to `len` bytes, unless that batch is
     /// corrupt.
     async fn pass(
         &mut self,
-        log: &Log,
         cursor: &mut Cursor,
         header: &BatchHeader,
         len: usize,
     ) -> Result<(), Unreadable> {
         let (position, window) = (cursor.position(), cursor.window());
-        match self {
-            Self::Headers(verified) => {
+        match &mut self.check {
+            Check::Headers(verified) => {
                 verified.push((header.base_offset, header.leader_epoch));
                 window.set_chunk(if header.bytes as usize >= WALK_BYTES {
                     HEADER_BYTES
@@ -339,18 +345,16 @@ impl Check<'_> {
                     REGION_BYTES.min(len)
                 });
             }
-            Self::Batches(checksum) => {
+            Check::Batches(checksum) => {
                 // With equal chunks, the last one does not reach far beyond the region.
                 window.set_chunk(len.div_ceil(len.div_ceil(VERIFIED_BYTES)));
                 let mut extended = **checksum;
-                let is_trusted = if log.is_metadata() {
-                    mutant!(CorruptMetadataSent)
-                } else {
-                    mutant!(CorruptBatchSent)
-                };
-                match window.verify(position, header, &mut extended).await {
-                    Err(Unreadable::Bad(BadBatch::Crc { .. })) if is_trusted => {}
-                    verified => verified?,
+                let actual = window.compute_crc(position, header, &mut extended).await?;
+                let is_valid = actual == header.crc;
+                mutant!(CorruptBatchSent, let is_valid = is_valid || !self.log.is_metadata());
+                mutant!(CorruptMetadataSent, let is_valid = is_valid || self.log.is_metadata());
+                if !is_valid {
+                    return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
                 }
                 **checksum = extended;
                 // The next batch may be outside the region, so only its header is read, unless

@@ -31,7 +31,7 @@ pub(crate) async fn restart(committer: &Arc<Committer>, log: &Arc<Log>, at: Offs
         log.state().set_start(at);
         log.cx.files.forget_files(log.id);
         restart_at(&log.dir, &log.folder, at).await?;
-        load(log, How::Trust { point: Offset::ZERO }).await
+        load(log, How::EMPTY).await
     })
     .await
 }

@@ -2,6 +2,7 @@
 
 use super::reload::{load, rewrite};
 use crate::commit::Committer;
+use crate::format::bound::Bound;
 use crate::format::deletion::{log_deletion, unlink};
 use crate::format::io::{sync_dir, sync_file};
 use crate::format::names::Kind;
@@ -14,7 +15,7 @@ use klamm_log::log::segments::Segment;
 use klamm_log::store::StoreFault;
 use klamm_log::store::op::Outcome;
 use klamm_protocol::id::Offset;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::Open;
 use std::io;
 use std::sync::Arc;
@@ -54,9 +55,8 @@ async fn truncate_files(log: &Log, to: Offset) -> Result<(), StoreFault> {
         first_snapshot::ensure(&log.dir, &log.folder, segments[0].base, to).await?;
         lower_point(log, to).await?;
         lower_compacted(log, to).await?;
-        if !mutant!(BoundOutlivesTruncation) {
-            log.dir.relax_bound(&log.folder, |bound| bound.end = bound.end.min(new_end)).await?;
-        }
+        let lower = |bound: &mut Bound| bound.end = bound.end.min(new_end);
+        guard!(BoundOutlivesTruncation, log.dir.relax_bound(&log.folder, lower).await?);
         let removed = segments.iter().map(|segment| segment.base).filter(|base| *base > to);
         log_deletion(&log.folder, removed, format_args!("the log is truncated to offset {to}"));
         for segment in segments.iter().rev().take_while(|segment| segment.base > to) {
@@ -122,10 +122,9 @@ async fn truncate_segment(
 ) -> Result<(), StoreFault> {
     let path = Kind::Log.path(&log.folder, segment.base);
     let failed = |error: io::Error| log.dir.take_offline(format!("truncating {path}: {error}"));
-    for (kind, size) in [(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)] {
-        if kind == Kind::Times && mutant!(TimeIndexStale) {
-            continue;
-        }
+    let indexes = &[(Kind::Times, TIME_ENTRY), (Kind::Offsets, OFFSET_ENTRY)];
+    mutant!(TimeIndexStale, let indexes = &indexes[1..]);
+    for &(kind, size) in indexes {
         let file = match log.cx.files.get(log.id, segment.base, kind).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             outcome => outcome.map_err(failed)?,

@@ -11,7 +11,7 @@ use klamm_log::log::aborted::{Aborted, index_path};
 use klamm_log::store::StoreFault;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::Offset;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use klamm_sys::fs::is_full;
 use tracing::info;
 
@@ -42,9 +42,9 @@ impl Loader<'_> {
         let has_orphan = aborted
             .files()
             .any(|base| walks.binary_search_by_key(&base, |walk| walk.segment.base).is_err());
-        if (has_orphan || self.may_lack_aborts(aborted).await? || !aborted.load(&contents))
-            && !mutant!(AbortIndexTrusted)
-        {
+        let is_invalid =
+            has_orphan || self.may_lack_aborts(aborted).await? || !aborted.load(&contents);
+        if guard!(AbortIndexTrusted, is_invalid) {
             probe!("the transaction index of a log is rebuilt");
             info!(
                 "{}: rebuilding the index of aborted transactions: a .txnindex file is missing or \

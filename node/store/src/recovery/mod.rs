@@ -28,7 +28,7 @@ use super::format::replace::replace;
 use super::format::swap::{self, Compacted};
 use super::options::Options;
 use super::segment::cursor::Cursor;
-use super::segment::index::{TIME_ENTRY, TimeEntry};
+
 use super::segment::layout::Layout;
 use super::segment::segments::Segments;
 use super::segment::window::Unreadable;
@@ -40,7 +40,7 @@ use klamm_log::log::segments::Segment;
 use klamm_log::store::StoreFault;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, mutant, probe, required};
 use klamm_sys::fs::{AnyFile, Open};
 use replay::Replay;
 use salvage::salvage;
@@ -76,6 +76,9 @@ pub(crate) enum How {
 }
 
 impl How {
+    /// For a log that was just emptied.
+    pub(crate) const EMPTY: Self = Self::Trust { point: Offset::ZERO };
+
     /// The log does not end below this offset.
     pub(crate) fn point(self) -> Offset {
         match self {
@@ -167,20 +170,16 @@ struct Loader<'a> {
 
 impl<'a> Loader<'a> {
     fn new(dir: &'a Dir, folder: &'a str, how: How, tail: InvalidTail, options: &Options) -> Self {
-        let how = match how {
-            How::Scan { .. } if mutant!(TornTailKept) => How::Trust { point: Offset::ZERO },
-            how @ (How::Scan { .. } | How::Trust { .. } | How::Truncated) => how,
-        };
-        let (interval, index_run, skip) =
-            (options.index_interval_bytes, options.index_run, Skip::Allowed);
+        mutant!(TornTailKept, let how = if let How::Scan { .. } = how { How::EMPTY } else { how });
+
         Self {
             dir,
             folder,
             how,
             tail,
-            skip,
-            interval,
-            index_run,
+            skip: Skip::Allowed,
+            interval: options.index_interval_bytes,
+            index_run: options.index_run,
             compacted: None,
             saved_epochs: None,
             unsynced: Vec::new(),
@@ -251,7 +250,7 @@ impl<'a> Loader<'a> {
             Some(replay) => replay,
             None => self.replay_all(&inventory, &walks, end).await?,
         };
-        if let Some(at) = replay.falls_back.filter(|_| !mutant!(RottenEpochTaken)) {
+        if let Some(at) = guard!(RottenEpochTaken, replay.falls_back) {
             return Err(damaged(
                 at,
                 "the leader epoch of the batch there is inconsistent with the adjacent batches",
@@ -260,10 +259,9 @@ impl<'a> Loader<'a> {
         self.complete_producers(&mut inventory, &walks, &mut replay, end).await?;
         self.complete_aborted(&inventory, &walks, replay.producers.aborted_mut(), end).await?;
         let loaded = self.finish(&inventory, walks, replay, start, end).await?;
-        if loaded.recovered.snapshot.is_none()
-            && self.bound().is_some_and(|bound| bound.needs_snapshot)
-            && !mutant!(LostProducersIgnored)
-        {
+        let lacks_snapshot = loaded.recovered.snapshot.is_none()
+            && self.bound().is_some_and(|bound| bound.needs_snapshot);
+        if guard!(LostProducersIgnored, lacks_snapshot) {
             probe!("a log has lost the producers of its deleted segments");
             return Err(damaged(loaded.recovered.start, SNAPSHOTS_LOST));
         }
@@ -271,7 +269,7 @@ impl<'a> Loader<'a> {
     }
 
     fn bound(&self) -> Option<Bound> {
-        self.dir.bounds.get(self.folder).filter(|_| !mutant!(CorruptionTakenForTorn))
+        guard!(CorruptionTakenForTorn, self.dir.bounds.get(self.folder))
     }
 
     /// Up to where the log is known to have been synced.
@@ -290,7 +288,8 @@ impl<'a> Loader<'a> {
             probe!("recovery finished emptying a log");
             info!("{}: completing an interrupted restart of the log at offset {at}", self.folder);
             restart::restart_at(self.dir, self.folder, at).await?;
-            (inventory, self.how) = (self.list().await?, How::Trust { point: Offset::ZERO });
+            inventory = self.list().await?;
+            self.how = How::EMPTY;
         }
         let orphans =
             inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base));
@@ -387,17 +386,23 @@ impl<'a> Loader<'a> {
             {
                 return Err(damaged(stop.verified, &stop.why));
             }
-            if mutant!(TornTailKept) {
-                walk.segment.bytes = *bytes;
-            } else {
-                self.require_bound(inventory, walk.next).await?;
-                probe!("a tail was cut that had not been scanned");
-                self.cut(&walk).await?;
-            }
+            guard!(TornTailKept, self.cut_unscanned(inventory, &walk).await?);
+            mutant!(TornTailKept, walk.segment.bytes = *bytes);
         }
         self.trim_layout(inventory, &walk.segment).await?;
         walks.push(walk);
         Ok(walks)
+    }
+
+    /// Truncates an invalid tail that was found without a scan.
+    async fn cut_unscanned(
+        &mut self,
+        inventory: &Inventory,
+        walk: &Walk,
+    ) -> Result<(), StoreFault> {
+        self.require_bound(inventory, walk.next).await?;
+        probe!("a tail was cut that had not been scanned");
+        self.cut(walk).await
     }
 
     async fn sealed(
@@ -438,7 +443,7 @@ impl<'a> Loader<'a> {
             self.unsynced.push(cursor.window().file().clone());
             next = walk.next;
             if let Some(stop) = &walk.stopped
-                && (stop.verified < synced || stop.unreadable || mutant!(TornTakenForCorruption))
+                && required!(TornTakenForCorruption, stop.verified < synced || stop.unreadable)
             {
                 probe!("recovery found damage below the recovery point");
                 return Err(damaged(stop.verified, &stop.why));
@@ -459,7 +464,7 @@ impl<'a> Loader<'a> {
                 self.require_bound(inventory, next).await?;
                 self.require_torn(inventory, &walk).await?;
             }
-            if next >= synced && !mutant!(PageCacheTrusted) {
+            if guard!(PageCacheTrusted, next >= synced) {
                 self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
             }
             drop(cursor);
@@ -508,12 +513,12 @@ impl<'a> Loader<'a> {
     /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before
     /// each acknowledgement.
     async fn require_torn(&self, inventory: &Inventory, walk: &Walk) -> Result<(), StoreFault> {
-        let may_be_acknowledged = self.tail == InvalidTail::Inspect
-            && self.folder != METADATA_FOLDER
-            && !mutant!(RecentCorruptionTruncated);
-        let Some(stop) = walk.stopped.as_ref().filter(|_| may_be_acknowledged) else {
+        let may_be_acknowledged =
+            self.tail == InvalidTail::Inspect && self.folder != METADATA_FOLDER;
+        if !guard!(RecentCorruptionTruncated, may_be_acknowledged) {
             return Ok(());
-        };
+        }
+        let Some(stop) = &walk.stopped else { return Ok(()) };
         let Segment { base, bytes: position, .. } = walk.segment;
         let rest = self
             .open(Kind::Log, base)
@@ -648,9 +653,7 @@ impl<'a> Loader<'a> {
             self.sync_files().await?;
         }
         walk.tail.note_time(&walk.segment);
-        if mutant!(TimeIndexStale) {
-            self.keep_stale_times(walk).await;
-        }
+
         walk.tail.mark_unwritten();
         for (kind, bytes) in [
             (Kind::Times, walk.tail.unwritten_times().1),
@@ -677,22 +680,6 @@ impl<'a> Loader<'a> {
             walk.tail.mark_written(kind);
         }
         Ok(())
-    }
-
-    /// The historic bug: what the time index says of batches that were cut stays.
-    async fn keep_stale_times(&self, walk: &mut Walk) {
-        let path = Kind::Times.path(self.folder, walk.segment.base);
-        let read = async {
-            let file = self.dir.fs.open(&path, Open::Existing).await?;
-            let bytes = usize::try_from(file.size().await?).unwrap_or(0);
-            file.read_at(0, bytes).await
-        };
-        let old = read.await.unwrap_or_default();
-        let entries: Vec<TimeEntry> =
-            old.as_chunks::<TIME_ENTRY>().0.iter().map(|entry| TimeEntry::decode(entry)).collect();
-        if entries.len() > walk.tail.times.len() {
-            walk.tail.times = entries;
-        }
     }
 
     /// The replay up to where a scan begins.
@@ -732,14 +719,14 @@ impl<'a> Loader<'a> {
         until: Offset,
         first: Offset,
     ) -> Result<(Replay, Offset), StoreFault> {
-        let mut epochs = self.saved_epochs.as_ref().and_then(|text| {
-            Epochs::decode(text).or_else(|| mutant!(SpoiltEpochsNone).then(Epochs::default))
-        });
+        let saved = self.saved_epochs.as_deref().map(Epochs::decode);
+        mutant!(SpoiltEpochsNone, let saved = saved.map(|it| it.or(Some(Epochs::default()))));
+        let mut epochs = saved.flatten();
         let noted = epochs.clone().unwrap_or_default();
         // What the checkpoint says of batches that are scanned anyway may be newer, or older, than
         // what is there.
-        if !mutant!(EpochCacheNotCut) {
-            epochs.iter_mut().for_each(|epochs| self.cut_epochs(epochs, first, until));
+        if let Some(epochs) = &mut epochs {
+            guard!(EpochCacheNotCut, self.cut_epochs(epochs, first, until));
         }
         let mut snapshots = BTreeMap::new();
         // What is older than the log knows nothing of producers of segments that are gone.
@@ -761,8 +748,10 @@ impl<'a> Loader<'a> {
         };
         // The same holds for all that is replayed: a full disk may have kept a truncation from
         // reaching the checkpoint.
-        if begin < until && !mutant!(EpochCacheNotCut) {
-            epochs.iter_mut().for_each(|epochs| epochs.cut_end(begin));
+        if begin < until
+            && let Some(epochs) = &mut epochs
+        {
+            guard!(EpochCacheNotCut, epochs.cut_end(begin));
         }
         let synced =
             self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
@@ -796,9 +785,7 @@ impl<'a> Loader<'a> {
             return Ok(Some(producers));
         }
         probe!("a producer snapshot was no good");
-        if mutant!(SpoiltProducersNone) {
-            return Ok(Some(Producers::default()));
-        }
+        mutant!(SpoiltProducersNone, return Ok(Some(Producers::default())));
         warn!("deleting the corrupt producer snapshot {path}");
         self.remove(&path).await?;
         Ok(None)
@@ -839,9 +826,9 @@ impl<'a> Loader<'a> {
                 }
                 Ok::<_, Unreadable>(())
             };
-            match replayed.await {
-                Err(_) if mutant!(TornTailKept) => return Ok(()),
-                replayed => replayed.map_err(|why| damaged(cursor.offset(), why))?,
+            if let Err(why) = replayed.await {
+                mutant!(TornTailKept, return Ok(()));
+                return Err(damaged(cursor.offset(), why));
             }
         }
         Ok(())
@@ -856,11 +843,8 @@ impl<'a> Loader<'a> {
         start: Offset,
         end: Offset,
     ) -> Result<Loaded, StoreFault> {
-        let start = if mutant!(StartForgotten) {
-            walks[0].segment.base
-        } else {
-            start.max(walks[0].segment.base)
-        };
+        let start = start.max(walks[0].segment.base);
+        mutant!(StartForgotten, let start = walks[0].segment.base);
         for offset in inventory.snapshots.iter().filter(|offset| **offset > end) {
             probe!("a producer snapshot lay beyond the log's end");
             self.remove(&snapshot_path(self.folder, *offset)).await?;
@@ -875,9 +859,7 @@ impl<'a> Loader<'a> {
             self.remove(&snapshot_path(self.folder, *offset)).await?;
         }
         let mut epochs = replay.epochs;
-        if !mutant!(EpochCacheNotCut) {
-            self.cut_epochs(&mut epochs, start, end);
-        }
+        guard!(EpochCacheNotCut, self.cut_epochs(&mut epochs, start, end));
         // The file covers all segments that are there: until its checkpoint is saved, the log start
         // may still go back.
         epochs.cut_start(walks[0].segment.base);

@@ -15,8 +15,8 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::{FoundLog, Recovered, checkpoint};
 use klamm_log::store::StoreFault;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
-use klamm_protocol::mutant;
 use std::collections::BTreeSet;
 use std::io;
 use tracing::warn;
@@ -102,7 +102,7 @@ pub(crate) async fn load(
     let point = how.point();
     let is_trusted = matches!(how, How::Trust { .. });
     match &loaded {
-        Ok(it) if has_wrong_epoch(&it.recovered, &bound) && !mutant!(SpoiltEpochsNone) => {
+        Ok(it) if guard!(SpoiltEpochsNone, has_wrong_epoch(&it.recovered, &bound)) => {
             let path = format!("{folder}/{EPOCHS_FILE}");
             warn!(
                 "{path} does not end with leader epoch {}; rebuilding it from the log",

@@ -4,8 +4,8 @@
 use crate::segment::window::{Unreadable, Window};
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::producers::Producers;
+use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::mutant;
 use klamm_protocol::wire::batch::BatchHeader;
 use std::collections::BTreeMap;
 
@@ -69,9 +69,7 @@ impl Replay {
             self.begin_epoch(header);
         }
         self.next = header.next_offset();
-        if !mutant!(SnapshotLostNoReplay) {
-            self.producers.replay(header);
-        }
+        guard!(SnapshotLostNoReplay, self.producers.replay(header));
     }
 
     /// An epoch has one past, so a checkpoint that has the epoch of the last synced batch is true

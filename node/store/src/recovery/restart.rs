@@ -22,7 +22,7 @@ use klamm_log::log::checkpoint::RECOVERY_FLOOR_FILE;
 use klamm_log::log::replaced::ALL;
 use klamm_log::store::StoreFault;
 use klamm_protocol::id::Offset;
-use klamm_protocol::{mutant, probe};
+use klamm_protocol::{guard, probe};
 use klamm_sys::fs::Open;
 use std::io;
 use std::ops::Range;
@@ -38,10 +38,10 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
     let keeps_segments =
         entries.iter().any(|entry| RECOVERY_FLOOR_FILE == format!("{folder}/{}", entry.name));
     let mut inventory = Inventory::of(entries);
-    let replaced = if folder == METADATA_FOLDER || mutant!(ReplacedNotKept) {
+    let replaced = if folder == METADATA_FOLDER {
         Vec::new()
     } else {
-        segments_above(dir, folder, &inventory, at)
+        guard!(ReplacedNotKept, segments_above(dir, folder, &inventory, at))
     };
     if (keeps_segments || !replaced.is_empty()) && inventory.restart.is_none() {
         fs.open(&mark(at), Open::New)

@@ -244,12 +244,9 @@ impl Loader<'_> {
         last_position: u64,
         within: u64,
     ) -> Result<bool, StoreFault> {
-        if mutant!(TimeIndexTrusted)
-            || mutant!(TimeIndexStale)
-            || (mutant!(TornTimeIndexTrusted) && self.skip == Skip::Done)
-        {
-            return Ok(true);
-        }
+        mutant!(TimeIndexTrusted, return Ok(true));
+        mutant!(TimeIndexStale, return Ok(true));
+        mutant! { TornTimeIndexTrusted, if self.skip == Skip::Done { return Ok(true) } }
         let Segment { base, bytes, max_timestamp, max_timestamp_offset: named, .. } = *segment;
         let index = if bytes > LOOKUP_BYTES as u64 {
             self.open_index(Kind::Offsets, base).await?

@@ -6,8 +6,8 @@
 
 use bytes::{Buf as _, Bytes};
 use klamm_protocol::collections::SortedSet;
+use klamm_protocol::guard;
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
 use klamm_protocol::wire::batch::{Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 
 const SECTOR: usize = 512;
@@ -45,7 +45,7 @@ pub(super) fn is_corrupt(tail: &Bytes, position: u64, next: Offset) -> bool {
     };
     let is_lost = |sector: usize| tail[sector..].iter().take(SECTOR).all(|byte| *byte == 0);
     end.is_some_and(|end| {
-        !(to_boundary..end).step_by(SECTOR).any(is_lost) || mutant!(LostSectorTakenForCorruption)
+        !guard!(LostSectorTakenForCorruption, (to_boundary..end).step_by(SECTOR).any(is_lost))
     })
 }
 

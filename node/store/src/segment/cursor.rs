@@ -155,21 +155,11 @@ impl Cursor {
         }
         let header = self.window.header(self.position).await?;
         let end = self.span.end.min(Offset(self.span.base.0.saturating_add(1 << 31)));
-        let is_gap_trusted = self.span.has_gaps && mutant!(GapUnverified);
+
         let is_in_place = header.base_offset >= self.offset
             && header.next_offset() <= end
             && self.position + u64::from(header.bytes) <= u64::from(u32::MAX)
-            && match self.recorded(self.position).await? {
-                _ if is_gap_trusted => true,
-                Some(gap) => {
-                    self.span.has_gaps
-                        && (gap.before, gap.offset) == (self.offset, header.base_offset)
-                }
-                None => {
-                    header.base_offset == self.offset
-                        || (self.span.has_gaps && self.fits_after_gap(&header).await?)
-                }
-            };
+            && self.follows_previous(&header).await?;
         if !is_in_place {
             return Err(Unreadable::Astray { base: header.base_offset, after: self.offset });
         }
@@ -177,6 +167,20 @@ impl Cursor {
             return Err(Unreadable::Epoch(header.leader_epoch));
         }
         Ok(Some(header))
+    }
+
+    /// Whether the next batch begins where the previous one ends, or after a gap that compaction
+    /// has left.
+    async fn follows_previous(&mut self, header: &BatchHeader) -> Result<bool, Unreadable> {
+        let recorded = self.recorded(self.position).await?;
+        if !self.span.has_gaps {
+            return Ok(recorded.is_none() && header.base_offset == self.offset);
+        }
+        mutant!(GapUnverified, return Ok(true));
+        Ok(match recorded {
+            Some(gap) => (gap.before, gap.offset) == (self.offset, header.base_offset),
+            None => header.base_offset == self.offset || self.fits_after_gap(header).await?,
+        })
     }
 
     /// Moves past the batch that `peek` has returned.

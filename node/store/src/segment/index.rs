@@ -8,8 +8,8 @@
 use crate::format::names::Kind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use klamm_log::log::segments::Segment;
+use klamm_protocol::guard;
 use klamm_protocol::id::Offset;
-use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_sys::fs::AnyFile;
@@ -165,7 +165,7 @@ impl Tail {
             });
             if !rises
                 || tail.times.last().is_none_or(|newest| {
-                    entry.relative > newest.relative && !mutant!(TornTimeIndexTrusted)
+                    guard!(TornTimeIndexTrusted, entry.relative > newest.relative)
                 })
             {
                 break;

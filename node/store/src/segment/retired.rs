@@ -6,8 +6,8 @@
 
 use klamm_log::store::Region;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::guard;
 use klamm_protocol::id::{LogId, Offset};
-use klamm_protocol::mutant;
 use klamm_sys::fs::{AnyFile, AnyFs};
 use std::collections::VecDeque;
 
@@ -81,7 +81,7 @@ impl Retired {
             } else {
                 max_checks.min(UNUSED_CHECKS)
             };
-            entry.fs.is_same(fs) && entry.checks >= max && !mutant!(DeletedFilesStayOpen)
+            entry.fs.is_same(fs) && guard!(DeletedFilesStayOpen, entry.checks >= max)
         })?;
         self.entries.remove(at).map(|entry| entry.file)
     }

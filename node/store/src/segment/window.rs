@@ -108,18 +108,21 @@ impl Window {
     /// The header of the batch at `position`, its checksum compared.
     pub(crate) async fn checked(&mut self, position: u64) -> Result<BatchHeader, Unreadable> {
         let header = self.header(position).await?;
-        self.compare_checksum(position, &header, PIECE_BYTES, |_| {}).await?;
+        let actual = self.crc(position, &header, PIECE_BYTES, |_| {}).await?;
+        if actual != header.crc {
+            return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
+        }
         Ok(header)
     }
 
-    /// Verifies the batch at `position`, which must still have `header`, and adds its bytes to
-    /// `region`. It holds one chunk at a time.
-    pub(crate) async fn verify(
+    /// Computes the CRC of the batch at `position`, which must still have `header`, and adds its
+    /// bytes to `region`. It holds one chunk at a time.
+    pub(crate) async fn compute_crc(
         &mut self,
         position: u64,
         header: &BatchHeader,
         region: &mut Checksum,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<u32, Unreadable> {
         let head = self.bytes(position, HEADER_BYTES).await?;
         let again = BatchHeader::read(&head).map_err(Unreadable::Bad)?;
         if again != *header {
@@ -127,17 +130,17 @@ impl Window {
         }
         region.update(&head[..CRC_FROM]);
         drop(head);
-        self.compare_checksum(position, header, self.chunk, |piece| region.update(piece)).await
+        self.crc(position, header, self.chunk, |piece| region.update(piece)).await
     }
 
     /// Reads at most `piece_bytes` at a time, and shows each piece to `visit`.
-    async fn compare_checksum(
+    async fn crc(
         &mut self,
         position: u64,
         header: &BatchHeader,
         piece_bytes: usize,
         mut visit: impl FnMut(&[u8]),
-    ) -> Result<(), Unreadable> {
+    ) -> Result<u32, Unreadable> {
         let end = position + u64::from(header.bytes);
         let (mut at, mut checksum) = (position + CRC_FROM as u64, Checksum::default());
         while at < end {
@@ -150,11 +153,7 @@ impl Window {
             visit(&piece);
             at += len as u64;
         }
-        let actual = checksum.value();
-        if actual != header.crc {
-            return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
-        }
-        Ok(())
+        Ok(checksum.value())
     }
 
     /// The whole batch at `position`, its checksum compared.
