@@ -9,7 +9,7 @@ use klamm_log::store::op::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::wire::batch::Batch;
 use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};
-use klamm_sys::fs::Disk;
+use klamm_sys::fs::{AnyFs, Disk};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ const DIR: DirId = DirId(0);
 const DEPTH: usize = 64;
 
 struct Bench {
-    store: Store<Disk>,
+    store: Store,
     tickets: u64,
     logs: u64,
     /// Submitted, and its outcome not yet taken.
@@ -100,7 +100,7 @@ fn owner() -> Identity {
 }
 
 async fn start(folder: &Path) -> (Bench, u64) {
-    let disk = Disk::new(folder).expect("a folder");
+    let disk = AnyFs::new(Disk::new(folder).expect("a folder"));
     let opened = open(vec![(DIR, disk)], &owner(), Options::default()).await;
     let found = opened.dirs.into_iter().next().expect("one folder").1.expect("it opens");
     let ends = found
@@ -169,7 +169,7 @@ async fn reads(bench: &mut Bench, log: LogId, what: &str) {
 }
 
 async fn run(folder: &Path, gigabytes: u64) {
-    let disk = Disk::new(folder).expect("a folder");
+    let disk = AnyFs::new(Disk::new(folder).expect("a folder"));
     let properties = MetaProperties { owner: owner(), directory: Uuid([2; 16]) };
     format(&disk, &properties).await.expect("formatted");
     let (mut bench, _) = start(folder).await;

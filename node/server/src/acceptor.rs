@@ -6,8 +6,7 @@ use crate::connection_limits::{Limiter, Refusal};
 use crate::security;
 use klamm_protocol::id::ListenerId;
 use klamm_sys::descriptors;
-use klamm_sys::fs::Fs;
-use klamm_sys::net::{Listener, Sendable};
+use klamm_sys::net::Listener;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -17,11 +16,11 @@ use tracing::{debug, warn};
 /// How long to wait when the system has no descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Accepts connections of one listener until the core has halted.
-pub(crate) async fn accept<F: Fs<File: Sendable>>(
+pub(crate) async fn accept(
     listener: Listener,
     (id, security): (ListenerId, Arc<security::Listener>),
     is_for_nodes: bool,
-    shared: Arc<Shared<F>>,
+    shared: Arc<Shared>,
     limiter: Arc<Limiter>,
     mut stop: watch::Receiver<bool>,
 ) {

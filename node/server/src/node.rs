@@ -23,9 +23,9 @@ use klamm_protocol::id::{DirId, ListenerId, Offset, Uuid};
 use klamm_protocol::probe::IS_SIMULATED;
 use klamm_store::{self as store, JournalCounters, OpenError, SpacePolicy, Store};
 use klamm_sys::clock::Clock;
-use klamm_sys::fs::{AnyFs, Fs};
+use klamm_sys::fs::AnyFs;
 use klamm_sys::latency::Meter;
-use klamm_sys::net::{self, Listener, Sendable};
+use klamm_sys::net::{self, Listener};
 use klamm_sys::offload::Offload;
 use klamm_sys::random;
 use std::future::Future;
@@ -64,9 +64,9 @@ impl Default for Sizes {
 }
 
 /// What a node lives in.
-pub struct World<F> {
+pub struct World {
     /// One for each of `log.dirs`, in their order.
-    pub disks: Vec<F>,
+    pub disks: Vec<AnyFs>,
     /// The cluster's id, as `klamm format` wrote it.
     pub cluster: String,
     /// The node's time.
@@ -163,11 +163,11 @@ impl Node {
     /// # Errors
     /// One line: an address that cannot be bound, a directory that cannot be used, a setting that
     /// is wrong.
-    pub async fn start<F: Fs<File: Sendable>>(
+    pub async fn start(
         config: &Config,
         security: Security,
         bucket: Option<Arc<dyn Bucket>>,
-        world: World<F>,
+        world: World,
     ) -> Result<Self, String> {
         // An address that cannot be had, and a setting that cannot be, are told before the logs are
         // touched: their marks of a clean shutdown are used up by that.
@@ -179,10 +179,10 @@ impl Node {
         drop(config.broker(&world.cluster, &nameless, &nowhere)?);
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
-        let disks: Vec<AnyFs> = world.disks.iter().cloned().map(AnyFs::new).collect();
+
         let (mut store, mut recovered) =
-            open(config, &world.cluster, world.disks, world.sizes.store).await?;
-        recovered.write_times = store::write_times(&disks, &recovered.dirs).await;
+            open(config, &world.cluster, &world.disks, world.sizes.store).await?;
+        recovered.write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners
             .iter()
@@ -343,25 +343,21 @@ impl Node {
 /// Opens the log directories. The node does without those whose disks fail, but not without the
 /// first, which holds the metadata log; and a folder that is another's, in use, or not formatted is
 /// a mistake that only the operator can mend.
-async fn open<F: Fs>(
+async fn open(
     config: &Config,
     cluster: &str,
-    disks: Vec<F>,
+    disks: &[AnyFs],
     options: store::Options,
-) -> Result<(Store<F>, RecoveredNode), String> {
+) -> Result<(Store, RecoveredNode), String> {
     // Opening a directory changes it, so none is opened while another one is in use.
     for (disk, path) in disks.iter().zip(&config.log_dirs).filter(|_| config.log_dirs.len() > 1) {
-        if let Err(why @ OpenError::Locked) = store::lock_dir(&AnyFs::new(disk.clone())).await {
+        if let Err(why @ OpenError::Locked) = store::lock_dir(disk).await {
             return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
         }
     }
-    let spares = disks.clone();
-    let disks = disks
-        .into_iter()
-        .enumerate()
-        .map(|(index, disk)| (DirId(u16::try_from(index).expect("few directories")), disk));
+    let dirs = (0..).map(DirId).zip(disks.iter().cloned());
     let identity = store::Identity { cluster: cluster.to_owned(), node: config.node };
-    let opened = store::open(disks.collect(), &identity, options).await;
+    let opened = store::open(dirs.collect(), &identity, options).await;
     let mut recovered = RecoveredNode::default();
     for ((id, dir), path) in opened.dirs.into_iter().zip(&config.log_dirs) {
         match dir {
@@ -395,7 +391,7 @@ async fn open<F: Fs>(
         ));
     }
     for found in &recovered.dirs {
-        spares[usize::from(found.dir.0)].keep_spare().await;
+        disks[usize::from(found.dir.0)].keep_spare().await;
     }
     Ok((opened.store, recovered))
 }

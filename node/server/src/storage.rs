@@ -9,7 +9,6 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, Ticket};
 use klamm_store::{Router, Store, Worker};
 use klamm_sys::blocking;
-use klamm_sys::fs::Fs;
 use std::future::poll_fn;
 use std::io;
 use std::path::PathBuf;
@@ -137,8 +136,8 @@ impl StoreShutdown {
 }
 
 /// `run_first` drives the first directory.
-pub(crate) fn start<F: Fs>(
-    store: Store<F>,
+pub(crate) fn start(
+    store: Store,
     run_first: impl FnOnce(StoreTask) -> io::Result<()>,
     done: OutcomeSender,
 ) -> io::Result<(StoreQueues, StoreShutdown)> {

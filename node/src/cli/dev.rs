@@ -9,7 +9,7 @@ pub(super) use chaos::Trigger;
 use super::Failure;
 use super::descriptors;
 use super::logging::Logging;
-use super::serve::disks;
+use super::serve::{disks, named};
 use super::signals::StopSignals;
 use chaos::Chaos;
 use clap::Args;
@@ -18,7 +18,7 @@ use klamm_metadata::controller::security::bootstrap_checkpoint;
 use klamm_net::config::given::Given;
 use klamm_net::config::{self, Config, Loaded};
 use klamm_protocol::address::Address;
-use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::{BrokerId, DirId};
 use klamm_server::bootstrap::identity::{self, Found, Voter};
 use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
 use klamm_server::bootstrap::preflight;
@@ -376,7 +376,7 @@ impl Dev {
     async fn identity(&self, configs: &[Config], files: Option<&Files>) -> Result<String, String> {
         let mut known = Vec::new();
         for config in configs {
-            match identity::read(&disks(config)?).await? {
+            match identity::read(&named(&disks(config)?), DirId(0)).await? {
                 Found::Formatted(Identity { cluster, .. }) => known.push(cluster),
                 Found::Empty => {}
             }
@@ -417,7 +417,8 @@ impl Dev {
                 None,
                 now,
             )?;
-            identity::format_with(&plan, bootstrap.clone(), &disks(config)?).await?;
+            let plan = identity::Plan { bootstrap: bootstrap.clone(), ..plan };
+            identity::format(&plan, &named(&disks(config)?)).await?;
         }
         println!("created cluster {cluster} with {} nodes in {}", self.brokers, self.dir.display());
         Ok(cluster)

@@ -107,7 +107,7 @@ impl Format {
         }
         let bootstrap =
             (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
-        let disks = super::serve::disks(config).map_err(|e| vec![e])?;
+        let disks = super::serve::named(&super::serve::disks(config).map_err(|e| vec![e])?);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .map_err(|e| vec![format!("cannot start a thread: {e}")])?;
@@ -153,10 +153,8 @@ impl Format {
         }
         let plan = founding::plan(config, cluster, founders, known, Clock::new().now().wall)
             .map_err(|e| vec![e])?;
-        let plan = Plan { ignore_formatted: self.ignore_formatted, ..plan };
-        let done = runtime
-            .block_on(identity::format_with(&plan, bootstrap, &disks))
-            .map_err(|e| vec![e])?;
+        let plan = Plan { ignore_formatted: self.ignore_formatted, bootstrap, ..plan };
+        let done = runtime.block_on(identity::format(&plan, &disks)).map_err(|e| vec![e])?;
         println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
         for (path, id) in &done {
             println!("formatted {} with directory id {id}", path.display());

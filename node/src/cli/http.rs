@@ -1,5 +1,7 @@
 //! Binds a node's HTTP port before the node starts.
 
+use super::serve::LogDir;
+use super::serve::LogDir;
 use crate::monitoring::http;
 use crate::monitoring::http::Protection;
 use crate::monitoring::status::Status;
@@ -7,8 +9,6 @@ use klamm_metadata::security::AUTHORIZER;
 use klamm_net::config::Config;
 use klamm_protocol::address::Address;
 use klamm_server::Node;
-use klamm_server::bootstrap::identity::NamedDisk;
-use klamm_sys::fs::Disk;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -27,7 +27,7 @@ impl Pages {
     /// that it is seen to live.
     pub(super) async fn open(
         config: &Config,
-        disks: &[NamedDisk<Disk>],
+        disks: &[LogDir],
         has_acls: bool,
     ) -> Result<Option<Self>, String> {
         let Some(at) = &config.http else { return Ok(None) };

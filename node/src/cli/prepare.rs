@@ -3,7 +3,7 @@
 
 use super::Failure;
 use super::format::load;
-use super::serve::world;
+use super::serve::{named, world};
 use clap::Args;
 use klamm_net::config::Config;
 use klamm_net::config::bucket::ENABLE;
@@ -12,7 +12,7 @@ use klamm_server::bootstrap::preflight;
 use klamm_server::security::Security;
 use klamm_server::{Node, Stopped, remote};
 use klamm_store::{CLEAN_FILE, Identity, takeover};
-use klamm_sys::fs::Disk;
+use klamm_sys::fs::{AnyFs, Disk};
 use std::path::{Path, PathBuf};
 
 /// Make the directories of a stopped or crashed node ready for Apache Kafka
@@ -73,13 +73,13 @@ async fn recover(config: &Config) -> Result<(), String> {
     config.log_dirs.iter().try_for_each(|dir| check_moves(dir))?;
     let disks: Vec<_> = config.log_dirs.iter().map(|dir| (dir.clone(), Disk::as_is(dir))).collect();
     let Found::Formatted(Identity { cluster, .. }) =
-        identity::read_with(&disks, config.metadata_dir).await?
+        identity::read(&named(&disks), config.metadata_dir).await?
     else {
         return Err(format!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display()));
     };
     let security = Security::load(config)?;
     let mut node =
-        Node::start(config, security, remote::open(config)?, world(cluster, disks, 1)).await?;
+        Node::start(config, security, remote::open(config)?, world(cluster, &disks, 1)).await?;
     node.stop();
     if let Stopped::Failed(why) = node.stopped().await {
         return Err(why);
@@ -91,7 +91,7 @@ async fn recover(config: &Config) -> Result<(), String> {
         ));
     }
     for dir in &config.log_dirs {
-        takeover::let_kafka_in(Disk::as_is(dir))
+        takeover::let_kafka_in(&AnyFs::new(Disk::as_is(dir)))
             .await
             .map_err(|error| format!("cannot prepare {}: {error}", dir.display()))?;
     }

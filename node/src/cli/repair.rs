@@ -11,7 +11,7 @@ use klamm_server::bootstrap::initial_voters as founding;
 use klamm_store::properties;
 use klamm_store::repair::{Damage, Directory};
 use klamm_store::takeover::CLEANER_FILE;
-use klamm_sys::fs::Disk;
+use klamm_sys::fs::{AnyFs, Disk};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -61,7 +61,7 @@ struct Node {
     has_peers: bool,
     /// The addresses of the controllers in its settings.
     controllers: Vec<String>,
-    copies: Vec<Directory<Disk>>,
+    copies: Vec<Directory>,
 }
 
 impl Repair {
@@ -147,7 +147,7 @@ impl Repair {
         if problems.is_empty() { Ok(()) } else { Err(problems) }
     }
 
-    async fn open_copies(&self, config: &Config) -> Result<Vec<Directory<Disk>>, Failure> {
+    async fn open_copies(&self, config: &Config) -> Result<Vec<Directory>, Failure> {
         let mut copies = Vec::new();
         for path in &self.from {
             let (cluster, (logs, copy)) = (cluster_of(path).await?, open(path).await?);
@@ -174,7 +174,7 @@ impl Repair {
     async fn repair_log(
         &self,
         path: &Path,
-        dir: &Directory<Disk>,
+        dir: &Directory,
         folder: &str,
         node: &Node,
     ) -> io::Result<bool> {
@@ -237,7 +237,7 @@ impl Repair {
     }
 }
 
-async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory<Disk>), Failure> {
+async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory), Failure> {
     let failed = |error: io::Error| {
         if error.kind() == io::ErrorKind::WouldBlock {
             vec![format!("{} is in use; stop the node first", path.display())]
@@ -245,7 +245,7 @@ async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory<Disk>), Failur
             vec![format!("cannot open {}: {error}", path.display())]
         }
     };
-    let dir = Directory::lock(Disk::as_is(path)).await.map_err(failed)?;
+    let dir = Directory::lock(AnyFs::new(Disk::as_is(path))).await.map_err(failed)?;
     Ok((dir.logs().await.map_err(failed)?, dir))
 }
 
@@ -269,7 +269,7 @@ fn is_listening(address: &str) -> bool {
 }
 
 async fn cluster_of(path: &Path) -> Result<String, Failure> {
-    let found = properties(&Disk::as_is(path))
+    let found = properties(&AnyFs::new(Disk::as_is(path)))
         .await
         .map_err(|error| vec![format!("cannot open {}: {error}", path.display())])?;
     Ok(found

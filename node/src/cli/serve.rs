@@ -23,7 +23,7 @@ use klamm_server::security::Security;
 use klamm_server::{Node, Sizes, Stopped, World, remote};
 use klamm_store::{CLEAN_FILE, Identity, MetaProperties, takeover};
 use klamm_sys::clock::Clock;
-use klamm_sys::fs::Disk;
+use klamm_sys::fs::{AnyFs, Disk};
 use klamm_sys::{bulk, host};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -136,8 +136,8 @@ impl Serve {
         }
         let pages = Pages::open(config, &disks, has_acls).await?;
         let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).is_file());
-        let guard = takeover::keep_kafka_out(disks.iter().map(|(_, disk)| disk.clone()).collect());
-        let world = world(cluster.clone(), disks, 1);
+        let guard = takeover::keep_kafka_out(file_systems(&disks));
+        let world = world(cluster.clone(), &disks, 1);
         let mut starting =
             std::pin::pin!(Node::start(config, security, remote::open(config)?, world));
         let started = tokio::select! {
@@ -205,9 +205,10 @@ impl Serve {
         &self,
         config: &Config,
         connector: &Connector,
-        disks: &[NamedDisk<Disk>],
+        disks: &[LogDir],
     ) -> Result<Identity, String> {
-        let identity = match (identity::read_with(disks, config.metadata_dir).await?, &self.file) {
+        let identity = match (identity::read(&named(disks), config.metadata_dir).await?, &self.file)
+        {
             (Found::Formatted(identity), _) => identity,
             (Found::Empty, Some(file)) => {
                 let remedy = self.remedy(
@@ -295,12 +296,12 @@ async fn announce_serving(viewer: Viewer) {
 
 async fn take_over(
     config: &Config,
-    disks: &[NamedDisk<Disk>],
+    disks: &[LogDir],
     inspection: Inspection,
 ) -> Result<(), String> {
     let compacts_by_default =
         config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
-    let dirs: Vec<Disk> = disks.iter().map(|(_, disk)| disk.clone()).collect();
+    let dirs = file_systems(disks);
     // The node uses the metadata log where it is, even if the order of `log.dirs` has changed.
     let found =
         (0..).map(DirId).zip(&config.log_dirs).find(|(_, dir)| dir.join(METADATA_FOLDER).exists());
@@ -370,8 +371,20 @@ fn take_guard_away() {
     }
 }
 
+/// A directory of `log.dirs`.
+pub(super) type LogDir = (PathBuf, Disk);
+
+/// The directories as `bootstrap::identity` takes them.
+pub(super) fn named(disks: &[LogDir]) -> Vec<NamedDisk> {
+    disks.iter().map(|(path, disk)| (path.clone(), AnyFs::new(disk.clone()))).collect()
+}
+
+fn file_systems(disks: &[LogDir]) -> Vec<AnyFs> {
+    disks.iter().map(|(_, disk)| AnyFs::new(disk.clone())).collect()
+}
+
 /// Formats empty folders as a cluster of one node.
-async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Identity, String> {
+async fn first_start(config: &Config, disks: &[LogDir]) -> Result<Identity, String> {
     let plan = founding::plan(
         config,
         identity::new_uuid().to_string(),
@@ -379,7 +392,7 @@ async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Ident
         None,
         Clock::new().now().wall,
     )?;
-    for (path, _) in identity::format(&plan, disks).await? {
+    for (path, _) in identity::format(&plan, &named(disks)).await? {
         println!("created cluster {} in {}", plan.owner.cluster, path.display());
     }
     Ok(plan.owner)
@@ -387,7 +400,7 @@ async fn first_start(config: &Config, disks: &[NamedDisk<Disk>]) -> Result<Ident
 
 /// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds
 /// the metadata log.
-fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
+fn disks_to_serve(config: &Config) -> Result<Vec<LogDir>, String> {
     require_log_dirs(config)?;
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
@@ -402,7 +415,7 @@ fn disks_to_serve(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
 }
 
 /// The folders of `log.dirs`, made if need be.
-pub(super) fn disks(config: &Config) -> Result<Vec<NamedDisk<Disk>>, String> {
+pub(super) fn disks(config: &Config) -> Result<Vec<LogDir>, String> {
     require_log_dirs(config)?;
     let open = |dir: &PathBuf| {
         Disk::new(dir).map(|disk| (dir.clone(), disk)).map_err(|e| {
@@ -437,14 +450,14 @@ fn require_log_dirs(config: &Config) -> Result<(), String> {
 }
 
 /// The environment of one of the `nodes` that run in this process.
-pub(super) fn world(cluster: String, disks: Vec<NamedDisk<Disk>>, nodes: usize) -> World<Disk> {
+pub(super) fn world(cluster: String, disks: &[LogDir], nodes: usize) -> World {
     let mut sizes = Sizes::default();
     sizes.store.open_files = klamm_sys::descriptors::cached_files_max() / nodes;
     let handle = tokio::runtime::Handle::current();
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("the system gives random bytes");
     World {
-        disks: disks.into_iter().map(|(_, disk)| disk).collect(),
+        disks: file_systems(disks),
         cluster,
         clock: Clock::new(),
         seed: u64::from_le_bytes(seed),

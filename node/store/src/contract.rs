@@ -1,5 +1,5 @@
-//! A test suite for the store's contract, for any `Fs`. The node runs it on the real disk, and the
-//! simulator on its simulated one.
+//! A test suite for the store's contract, for any file system. The node runs it on the real disk,
+//! and the simulator on its simulated one.
 //!
 //! Each case gets its own disk. Dropping a store without `close` is equivalent to kill -9.
 
@@ -17,7 +17,7 @@ use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerId
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload};
-use klamm_sys::fs::{File, Fs, Open};
+use klamm_sys::fs::{AnyFs, Open};
 use std::collections::BTreeMap;
 
 const DIR: DirId = DirId(0);
@@ -44,8 +44,8 @@ fn owner(node: i32) -> Identity {
 }
 
 /// A store under test, with the answers it owes.
-struct Subject<F: Fs> {
-    store: Store<F>,
+struct Subject {
+    store: Store,
     tickets: u64,
 }
 
@@ -53,12 +53,12 @@ struct Subject<F: Fs> {
 const OPTIONS: Options =
     Options { index_interval_bytes: 200, index_run: 64, open_files: 512, recoveries: 2 };
 
-impl<F: Fs + Clone> Subject<F> {
-    async fn first(fs: &F) -> Self {
+impl Subject {
+    async fn first(fs: &AnyFs) -> Self {
         Self::first_with(fs, OPTIONS).await
     }
 
-    async fn first_with(fs: &F, options: Options) -> Self {
+    async fn first_with(fs: &AnyFs, options: Options) -> Self {
         let properties = MetaProperties { owner: owner(1), directory: Uuid([7; 16]) };
         format(fs, &properties).await.expect("a fresh disk");
         let (mut subject, found) = Self::with(fs, options).await;
@@ -70,11 +70,11 @@ impl<F: Fs + Clone> Subject<F> {
         subject
     }
 
-    async fn again(fs: &F) -> (Self, FoundDir) {
+    async fn again(fs: &AnyFs) -> (Self, FoundDir) {
         Self::with(fs, OPTIONS).await
     }
 
-    async fn with(fs: &F, options: Options) -> (Self, FoundDir) {
+    async fn with(fs: &AnyFs, options: Options) -> (Self, FoundDir) {
         let Opened { store, mut dirs } = open(vec![(DIR, fs.clone())], &owner(1), options).await;
         (Self { store, tickets: 0 }, dirs.remove(0).1.expect("the directory opens"))
     }
@@ -191,7 +191,7 @@ fn at_offset(at: i64, records: i32) -> Batch {
 ///
 /// # Panics
 /// Where the store breaks its contract.
-pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
+pub async fn suite(mut fresh: impl FnMut(&str) -> AnyFs) {
     appends_are_readable_when_done(&fresh("appends")).await;
     operations_may_be_issued_at_once(&fresh("at-once")).await;
     a_region_is_bounded(&fresh("bounds")).await;
@@ -239,7 +239,7 @@ pub async fn suite<F: Fs + Clone>(mut fresh: impl FnMut(&str) -> F) {
     clean::no_epoch_is_taken_to_reach_across_a_gap(&fresh("gap-epochs")).await;
 }
 
-async fn appends_are_readable_when_done<F: Fs + Clone>(fs: &F) {
+async fn appends_are_readable_when_done(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     assert_eq!(s.locate(LOG, 0, ALL, 100).await, None);
     s.fill(LOG, 0, 30, 3).await;
@@ -257,7 +257,7 @@ async fn appends_are_readable_when_done<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.store.outstanding(), super::Outstanding::default());
 }
 
-async fn operations_may_be_issued_at_once<F: Fs + Clone>(fs: &F) {
+async fn operations_may_be_issued_at_once(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     let other = LogId(78);
     let mut expected = Vec::new();
@@ -309,7 +309,7 @@ async fn operations_may_be_issued_at_once<F: Fs + Clone>(fs: &F) {
     assert!(place(4) < place(8), "so do syncs");
 }
 
-async fn a_region_is_bounded<F: Fs + Clone>(fs: &F) {
+async fn a_region_is_bounded(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 400, 2).await;
     let size = at_offset(0, 2).header().bytes;
@@ -344,7 +344,7 @@ async fn a_region_is_bounded<F: Fs + Clone>(fs: &F) {
     );
 }
 
-async fn an_append_must_begin_at_the_end<F: Fs + Clone>(fs: &F) {
+async fn an_append_must_begin_at_the_end(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 4, 2).await;
     for (at, batches) in [(6, vec![at_offset(6, 2)]), (4, vec![at_offset(4, 2), at_offset(5, 2)])] {
@@ -358,7 +358,7 @@ async fn an_append_must_begin_at_the_end<F: Fs + Clone>(fs: &F) {
     s.fill(LOG, 4, 6, 2).await;
 }
 
-async fn segments_roll<F: Fs + Clone>(fs: &F) {
+async fn segments_roll(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for segment in 0..4 {
         s.fill(LOG, segment * 50, segment * 50 + 50, 5).await;
@@ -391,7 +391,7 @@ async fn segments_roll<F: Fs + Clone>(fs: &F) {
 }
 
 /// Compaction may leave gaps that no segment could span.
-async fn a_segment_may_begin_behind_a_gap<F: Fs + Clone>(fs: &F) {
+async fn a_segment_may_begin_behind_a_gap(fs: &AnyFs) {
     const FAR: i64 = 5_000_000_000;
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 4, 2).await;
@@ -426,7 +426,7 @@ async fn a_segment_may_begin_behind_a_gap<F: Fs + Clone>(fs: &F) {
     );
 }
 
-async fn a_search_by_time_is_exact<F: Fs + Clone>(fs: &F) {
+async fn a_search_by_time_is_exact(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 200, 4).await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(200) }).await;
@@ -465,7 +465,7 @@ async fn a_search_by_time_is_exact<F: Fs + Clone>(fs: &F) {
     }
 }
 
-async fn small_files_are_replaced<F: Fs + Clone>(fs: &F) {
+async fn small_files_are_replaced(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for bytes in ["one", "a longer one", ""] {
         for name in ["t-0/quorum-state", "top"] {
@@ -499,7 +499,7 @@ async fn small_files_are_replaced<F: Fs + Clone>(fs: &F) {
     assert!(matches!(elsewhere, Err(StoreFault::Offline { dir: DirId(9), .. })));
 }
 
-async fn deleted_logs_free_their_name<F: Fs + Clone>(fs: &F) {
+async fn deleted_logs_free_their_name(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 20, 2).await;
     let located = s.locate(LOG, 0, ALL, 100).await.expect("there");
@@ -527,7 +527,7 @@ async fn deleted_logs_free_their_name<F: Fs + Clone>(fs: &F) {
     assert!(found.saved.is_empty(), "{:?}", found.saved);
 }
 
-async fn discarded_segments_stay_readable_for_a_while<F: Fs + Clone>(fs: &F) {
+async fn discarded_segments_stay_readable_for_a_while(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for segment in 0..3 {
         s.fill(LOG, segment * 10, segment * 10 + 10, 2).await;
@@ -546,7 +546,7 @@ async fn discarded_segments_stay_readable_for_a_while<F: Fs + Clone>(fs: &F) {
 }
 
 /// Only the core knows whether the producers of what lies below a log's start are saved.
-async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(fs: &F) {
+async fn segments_below_the_start_stay_until_they_are_discarded(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 10, 5).await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(10) }).await;
@@ -581,7 +581,7 @@ async fn segments_below_the_start_stay_until_they_are_discarded<F: Fs + Clone>(f
 
 /// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before
 /// each deletion.
-async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs: &F) {
+async fn snapshots_of_segments_that_are_to_go_hold_nothing_up(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for at in (2..=20).step_by(2) {
         s.fill(LOG, at - 2, at, 2).await;
@@ -612,7 +612,7 @@ async fn snapshots_of_segments_that_are_to_go_hold_nothing_up<F: Fs + Clone>(fs:
 }
 
 /// No checksum covers the base offset of a batch.
-async fn a_batch_astray_is_not_taken_for_the_next<F: Fs + Clone>(fs: &F) {
+async fn a_batch_astray_is_not_taken_for_the_next(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 10, 2).await;
     drop(s);
@@ -627,7 +627,7 @@ async fn a_batch_astray_is_not_taken_for_the_next<F: Fs + Clone>(fs: &F) {
 
 /// What names more than there is would else count as not yet there, and what names less would be
 /// passed over.
-async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
+async fn a_batch_that_does_not_fit_is_damage(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 30, 3).await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(30) }).await;
@@ -659,7 +659,7 @@ async fn a_batch_that_does_not_fit_is_damage<F: Fs + Clone>(fs: &F) {
 }
 
 /// One batch is larger than the chunks in which a region is read.
-async fn a_region_ends_before_a_corrupt_batch<F: Fs + Clone>(fs: &F) {
+async fn a_region_ends_before_a_corrupt_batch(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 9, 3).await;
     s.fill(LOG, 9, 30_009, 30_000).await;
@@ -700,7 +700,7 @@ async fn a_region_ends_before_a_corrupt_batch<F: Fs + Clone>(fs: &F) {
 
 /// Sealed segments are synced beside other work, and no file is kept open here: what is to be
 /// synced next may be gone by then.
-async fn a_segment_may_go_before_its_sync<F: Fs + Clone>(fs: &F) {
+async fn a_segment_may_go_before_its_sync(fs: &AnyFs) {
     let mut subject = Subject::first_with(fs, Options { open_files: 0, ..OPTIONS }).await;
     for base in (0..200).step_by(10) {
         subject.fill(LOG, base, base + 10, 5).await;
@@ -712,7 +712,7 @@ async fn a_segment_may_go_before_its_sync<F: Fs + Clone>(fs: &F) {
     assert_eq!(subject.sync(LOG).await, Offset(200));
 }
 
-async fn truncation_cuts_to_a_batch<F: Fs + Clone>(fs: &F) {
+async fn truncation_cuts_to_a_batch(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
     s.done(StoreOp::Save {
@@ -760,7 +760,7 @@ async fn truncation_cuts_to_a_batch<F: Fs + Clone>(fs: &F) {
     assert_eq!(state.end, Offset(80));
 }
 
-async fn a_restart_drops_everything<F: Fs + Clone>(fs: &F) {
+async fn a_restart_drops_everything(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
     s.done(StoreOp::Save {
@@ -810,7 +810,7 @@ async fn a_restart_drops_everything<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.end_by_load(log).await, 504);
 }
 
-async fn a_clean_end_needs_no_scan<F: Fs + Clone>(fs: &F) {
+async fn a_clean_end_needs_no_scan(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(100) }).await;
@@ -833,7 +833,7 @@ async fn a_clean_end_needs_no_scan<F: Fs + Clone>(fs: &F) {
     assert!(matches!(found.logs[0].state, Err(StoreFault::Damaged { at: Offset(100), .. })));
 }
 
-async fn a_kill_keeps_what_was_written<F: Fs + Clone>(fs: &F) {
+async fn a_kill_keeps_what_was_written(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 100, 4).await;
     s.done(StoreOp::Roll { log: LOG, at: Offset(100) }).await;
@@ -856,7 +856,7 @@ async fn a_kill_keeps_what_was_written<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.sync(log).await, Offset(164));
 }
 
-async fn a_torn_tail_is_cut<F: Fs + Clone>(fs: &F) {
+async fn a_torn_tail_is_cut(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 40, 4).await;
     s.sync(LOG).await;
@@ -907,7 +907,7 @@ async fn a_torn_tail_is_cut<F: Fs + Clone>(fs: &F) {
     }
 }
 
-async fn damage_below_the_recovery_point_is_not_cut<F: Fs + Clone>(fs: &F) {
+async fn damage_below_the_recovery_point_is_not_cut(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 40, 4).await;
     s.done(StoreOp::Create { log: LogId(78), dir: DIR, name: "u-0".into(), topic: TOPIC }).await;
@@ -963,7 +963,7 @@ fn idempotent(at: i64, sequence: i32) -> Batch {
     builder.finish(identity).stamp(Offset(at), LeaderEpoch(3))
 }
 
-async fn derived_state_is_rebuilt<F: Fs + Clone>(fs: &F) {
+async fn derived_state_is_rebuilt(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     let batches: Vec<Batch> =
         (0..10).map(|at| idempotent(at, i32::try_from(at).expect("small"))).collect();
@@ -1043,7 +1043,7 @@ async fn derived_state_is_rebuilt<F: Fs + Clone>(fs: &F) {
     }
 }
 
-async fn indexes_are_rebuilt<F: Fs + Clone>(fs: &F) {
+async fn indexes_are_rebuilt(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for segment in 0..2 {
         s.fill(LOG, segment * 100, segment * 100 + 100, 4).await;
@@ -1070,7 +1070,7 @@ async fn indexes_are_rebuilt<F: Fs + Clone>(fs: &F) {
     }
 }
 
-async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
+async fn leftovers_are_removed(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);
@@ -1113,7 +1113,7 @@ async fn leftovers_are_removed<F: Fs + Clone>(fs: &F) {
     );
 }
 
-async fn files_that_only_look_like_leftovers_or_logs_stay<F: Fs + Clone>(fs: &F) {
+async fn files_that_only_look_like_leftovers_or_logs_stay(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);
@@ -1149,7 +1149,7 @@ async fn files_that_only_look_like_leftovers_or_logs_stay<F: Fs + Clone>(fs: &F)
 }
 
 /// The node's own output, a backup, a core dump.
-async fn what_is_somebody_elses_is_passed_over<F: Fs + Clone>(fs: &F) {
+async fn what_is_somebody_elses_is_passed_over(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);
@@ -1176,7 +1176,7 @@ async fn what_is_somebody_elses_is_passed_over<F: Fs + Clone>(fs: &F) {
     );
 }
 
-async fn a_directory_is_checked<F: Fs + Clone>(fs: &F) {
+async fn a_directory_is_checked(fs: &AnyFs) {
     let identity = owner(1);
     let Opened { dirs, .. } = open(vec![(DIR, fs.clone())], &identity, OPTIONS).await;
     assert_eq!(dirs[0].1, Err(super::OpenError::Unformatted));

@@ -1,13 +1,11 @@
 //! Executes `StoreOp`s on files, with per-log ordering, group commit per disk, and reads that
 //! overtake writes. The contract is documented in `klamm_log::store`.
 //!
-//! The store is async but needs no runtime, threads or timers, only an `Fs`. The caller calls
+//! The store is async but needs no runtime, threads or timers, only a file system. The caller calls
 //! `start` and polls `completion`, and all work happens inside that poll. Directories share only
 //! the cache of open files, so the node runs each on threads of its own; the simulator's mesh polls
 //! them all on disk completions. The core decides what to truncate, roll or retain. The store owns
 //! the recovery points and the clean shutdown marker.
-//!
-//! Only the public items are generic over `Fs`. All others use `AnyFs`, and are compiled once.
 //!
 //! Each layer imports only from those below it, which a test enforces:
 //!
@@ -77,48 +75,39 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::op::{self, StoreOp};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, Ticket};
-use klamm_sys::fs::{AnyFs, Fs};
-use segment::cache::OpenFiles;
+use klamm_sys::fs::AnyFs;
+
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::marker::PhantomData;
+
 use std::mem::take;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// A store, and what it found.
-pub struct Opened<F: Fs> {
+pub struct Opened {
     /// The store; directories that could not be opened are offline.
-    pub store: Store<F>,
+    pub store: Store,
     /// What each directory held.
     pub dirs: Vec<(DirId, Result<FoundDir, OpenError>)>,
 }
 
 /// Opens the directories and recovers all of their logs.
-pub async fn open<F: Fs>(
-    dirs: Vec<(DirId, F)>,
-    identity: &Identity,
-    options: Options,
-) -> Opened<F> {
-    let dirs = dirs.into_iter().map(|(id, fs)| (id, AnyFs::new(fs))).collect();
+pub async fn open(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Options) -> Opened {
     let (router, workers, files, dirs) = open::open_boxed(dirs, identity, options).await;
-    Opened {
-        store: Store { router, workers, refused: VecDeque::new(), files, fs: PhantomData },
-        dirs,
-    }
+    Opened { store: Store { router, workers, refused: VecDeque::new(), files }, dirs }
 }
 
 /// A store over one or more log directories; see the file header.
-pub struct Store<F: Fs> {
+pub struct Store {
     router: Router,
     workers: SortedMap<DirId, Worker>,
     /// The outcomes of operations that belong to no directory.
     refused: VecDeque<(Ticket, op::Outcome)>,
-    files: OpenFiles,
-    fs: PhantomData<fn() -> F>,
+    files: Files,
 }
 
-impl<F: Fs> Store<F> {
+impl Store {
     /// Gives each directory a journal of at most `bytes`, through which syncs of small appends
     /// share one disk write. Call it before the first operation. `salt` must be unpredictable for
     /// clients.
@@ -166,8 +155,8 @@ impl<F: Fs> Store<F> {
 
     /// Resolves regions to files; connections hold a clone.
     #[must_use]
-    pub fn files(&self) -> Files<F> {
-        Files::new(self.files.clone())
+    pub fn files(&self) -> Files {
+        self.files.clone()
     }
 
     /// Finishes what was submitted, makes everything durable and marks each directory as cleanly
@@ -196,7 +185,7 @@ impl<F: Fs> Store<F> {
     }
 }
 
-impl<F: Fs> Drop for Store<F> {
+impl Drop for Store {
     /// Abandons the operations in progress, and frees the files and locks.
     fn drop(&mut self) {
         self.workers.clear();

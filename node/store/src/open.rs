@@ -23,7 +23,7 @@ use super::options::Options;
 use super::permits::Permits;
 use super::recovery::{How, InvalidTail, reconcile};
 use super::router::{Router, Routes};
-use super::segment::cache::OpenFiles;
+use super::segment::cache::Files;
 use super::tasks::{Tasks, at_most};
 use super::worker::Worker;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
 use klamm_protocol::probe;
 use klamm_protocol::wire::records::control::FIRST_CHECKPOINT;
-use klamm_sys::fs::{AnyFile, AnyFs, Boxed, Entry, Fs, is_full};
+use klamm_sys::fs::{AnyFile, AnyFs, Boxed, Entry, is_full};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
@@ -76,8 +76,7 @@ impl fmt::Display for OpenError {
 ///
 /// # Errors
 /// As the disk says.
-pub async fn format<F: Fs>(fs: &F, properties: &MetaProperties) -> io::Result<()> {
-    let fs = &AnyFs::new(fs.clone());
+pub async fn format(fs: &AnyFs, properties: &MetaProperties) -> io::Result<()> {
     replace(fs, MetaProperties::FILE, properties.encode().into()).await
 }
 
@@ -85,8 +84,7 @@ pub async fn format<F: Fs>(fs: &F, properties: &MetaProperties) -> io::Result<()
 ///
 /// # Errors
 /// As the disk says.
-pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
-    let fs = &AnyFs::new(fs.clone());
+pub async fn put_checkpoint(fs: &AnyFs, bytes: Bytes) -> io::Result<()> {
     match fs.create_dir(METADATA_FOLDER).await {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         outcome => outcome?,
@@ -99,11 +97,7 @@ pub async fn put_checkpoint<F: Fs>(fs: &F, bytes: Bytes) -> io::Result<()> {
 ///
 /// # Errors
 /// `Foreign` or `Disk`.
-pub async fn properties<F: Fs>(fs: &F) -> Result<Option<MetaProperties>, OpenError> {
-    read_properties(&AnyFs::new(fs.clone())).await
-}
-
-async fn read_properties(fs: &AnyFs) -> Result<Option<MetaProperties>, OpenError> {
+pub async fn properties(fs: &AnyFs) -> Result<Option<MetaProperties>, OpenError> {
     let text = read_text(fs, MetaProperties::FILE).await.map_err(disk)?;
     text.map(|text| MetaProperties::decode(&text)).transpose().map_err(OpenError::Foreign)
 }
@@ -126,7 +120,7 @@ struct Ready {
 }
 
 pub(super) type Parts =
-    (Router, SortedMap<DirId, Worker>, OpenFiles, Vec<(DirId, Result<FoundDir, OpenError>)>);
+    (Router, SortedMap<DirId, Worker>, Files, Vec<(DirId, Result<FoundDir, OpenError>)>);
 
 /// An unboxed future is compiled by each crate that polls it.
 #[inline(never)]
@@ -169,7 +163,7 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
     });
     let recovered = at_most(options.recoveries, recovering).await;
     let (files, routes, files_per_dir) = (
-        OpenFiles::new(options.open_files),
+        Files::new(options.open_files),
         Routes::default(),
         options.open_files / ready.len().max(1),
     );
@@ -282,7 +276,7 @@ async fn recreate_missing(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
 /// Locks a directory and reads its small files.
 async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenError> {
     let held = lock_dir(&fs).await?;
-    let properties = read_properties(&fs).await?.ok_or(OpenError::Unformatted)?;
+    let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
     is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes())

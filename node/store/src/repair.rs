@@ -35,10 +35,10 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::reduce::reduce;
-use klamm_sys::fs::{AnyFile, AnyFs, Entry, Fs, Open};
+use klamm_sys::fs::{AnyFile, AnyFs, Entry, Open};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::marker::PhantomData;
+
 use std::ops::Range;
 use std::sync::Mutex;
 
@@ -46,14 +46,13 @@ use std::sync::Mutex;
 const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 
 /// A locked log directory.
-pub struct Directory<F: Fs> {
+pub struct Directory {
     fs: AnyFs,
     bounds: Bounds,
     /// Empty once the journal has been replayed.
     journal: Mutex<Overlay>,
     /// `None` if there is no lock file, and nothing has been written yet.
     lock: Mutex<Option<AnyFile>>,
-    fs_type: PhantomData<fn() -> F>,
 }
 
 /// What is wrong with one log.
@@ -99,25 +98,18 @@ impl Damage {
     }
 }
 
-impl<F: Fs> Directory<F> {
+impl Directory {
     /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only
     /// before a repair, and until then in memory.
     ///
     /// # Errors
     /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
-    pub async fn lock(fs: F) -> io::Result<Self> {
-        let fs = AnyFs::new(fs);
+    pub async fn lock(fs: AnyFs) -> io::Result<Self> {
         // A node creates the file, so without it none is running.
         let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
         let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
         let journal = Mutex::new(Overlay::read(&fs).await?);
-        Ok(Self {
-            bounds: Bounds::read(fs.clone()).await?,
-            fs,
-            journal,
-            lock,
-            fs_type: PhantomData,
-        })
+        Ok(Self { bounds: Bounds::read(fs.clone()).await?, fs, journal, lock })
     }
 
     /// Must precede every change.

@@ -31,7 +31,7 @@ use klamm_log::log::aborted::{Aborted, index_path};
 use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_log::log::producers::Producers;
 use klamm_protocol::id::{DirId, Offset};
-use klamm_sys::fs::{AnyFs, Fs};
+use klamm_sys::fs::AnyFs;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -55,13 +55,12 @@ pub fn kafka_shutdown_epoch(file: &[u8]) -> Option<i64> {
 /// # Errors
 /// The directory that failed, and why. `WouldBlock` if another process is using it; then nothing
 /// was changed.
-pub async fn take_over<F: Fs>(
-    dirs: &[F],
+pub async fn take_over(
+    dirs: &[AnyFs],
     metadata_dir: DirId,
     is_compacted: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<(), (DirId, io::Error)> {
-    let dirs: Vec<AnyFs> = dirs.iter().cloned().map(AnyFs::new).collect();
-    let each = || (0..).map(DirId).zip(&dirs);
+    let each = || (0..).map(DirId).zip(dirs);
     let mut locks = Vec::new();
     for (id, fs) in each() {
         locks.push(fs.lock(LOCK_FILE).await.map_err(|error| (id, error))?);

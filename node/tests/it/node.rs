@@ -17,7 +17,7 @@ use klamm_server::security::Security;
 use klamm_server::{Node, Stopped, StoreTask, World};
 use klamm_store::{CLEAN_FILE, Identity};
 use klamm_sys::clock::Clock;
-use klamm_sys::fs::Disk;
+use klamm_sys::fs::{AnyFs, Disk};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -85,13 +85,16 @@ pub(crate) async fn start_in(dirs: &[PathBuf], options: &[&str]) -> Result<(Node
 
 async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> Result<Node, String> {
     let config = config(dirs, options);
-    let disks = || dirs.iter().map(|dir| Disk::new(dir).unwrap_or_else(|_| Disk::as_is(dir)));
+    let disks = || {
+        dirs.iter().map(|dir| Disk::new(dir).unwrap_or_else(|_| Disk::as_is(dir))).map(AnyFs::new)
+    };
     let owner = Identity { cluster: "a-cluster".to_owned(), node: BrokerId(1) };
     let plan = Plan {
         owner,
         metadata_dir: DirId(0),
         metadata_id: None,
         checkpoint: None,
+        bootstrap: None,
         ignore_formatted: true,
     };
     let named: Vec<_> = dirs.iter().cloned().zip(disks()).filter(|(dir, _)| dir.is_dir()).collect();

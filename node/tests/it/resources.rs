@@ -395,9 +395,9 @@ async fn a_broken_first_directory_is_offline_when_the_second_holds_the_metadata_
     assert_eq!(dir_codes(&address).await, [E::KAFKA_STORAGE_ERROR, E::NONE]);
     stop(node).await;
 
-    let disks = dirs.map(|dir| (dir.clone(), klamm_sys::fs::Disk::as_is(dir)));
-    let found =
-        klamm_server::bootstrap::identity::read_with(&disks, klamm_protocol::id::DirId(1)).await;
+    let disks =
+        dirs.map(|dir| (dir.clone(), klamm_sys::fs::AnyFs::new(klamm_sys::fs::Disk::as_is(dir))));
+    let found = klamm_server::bootstrap::identity::read(&disks, klamm_protocol::id::DirId(1)).await;
     assert!(
         matches!(found, Ok(klamm_server::bootstrap::identity::Found::Formatted(_))),
         "{found:?}"

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_store::{Identity, MetaProperties, Opened, Options, contract, format, open};
-use klamm_sys::fs::{Disk, DiskFile, Entry, Fs, Open, Space};
+use klamm_sys::fs::{AnyFs, Disk, DiskFile, Entry, Fs, Open, Space};
 use std::io;
 
 fn owner() -> Identity {
@@ -19,7 +19,7 @@ fn the_contract_holds_on_the_real_disk() {
     let dir = TempDir::new("contract");
     let runtime =
         tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
-    runtime.block_on(contract::suite(|name| Disk::new(dir.0.join(name)).unwrap()));
+    runtime.block_on(contract::suite(|name| AnyFs::new(Disk::new(dir.0.join(name)).unwrap())));
 }
 
 /// A runtime gives each poll a budget; the store, which does all its work in one, must not wait for
@@ -28,7 +28,7 @@ fn the_contract_holds_on_the_real_disk() {
 fn many_operations_end_in_one_poll_of_a_runtime() {
     let dir = TempDir::new("budget");
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
         let properties = MetaProperties { owner: owner(), directory: Uuid([1; 16]) };
         format(&disk, &properties).await.unwrap();
         let Opened { mut store, .. } =
@@ -72,7 +72,7 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
         ("quorum-state", b"{}"),
     ];
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
         let properties = MetaProperties {
             owner: Identity { cluster: "c".into(), node: BrokerId(1) },
             directory: Uuid([1; 16]),
@@ -83,7 +83,7 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
             std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap()
         });
         for _ in 0..2 {
-            let disk = Disk::new(&dir.0).unwrap();
+            let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
             let identity = Identity { cluster: "c".into(), node: BrokerId(1) };
             let Opened { store, dirs } =
                 open(vec![(DirId(0), disk)], &identity, Options::default()).await;
@@ -145,7 +145,7 @@ impl Fs for Nfs {
 fn on_nfs_the_folder_of_a_deleted_log_is_removed_when_its_files_are_closed() {
     let temp = TempDir::new("nfs");
     block_on(async {
-        let (fs, dir, log) = (Nfs(Disk::new(&temp.0).unwrap()), DirId(0), LogId(0));
+        let (fs, dir, log) = (AnyFs::new(Nfs(Disk::new(&temp.0).unwrap())), DirId(0), LogId(0));
         format(&fs, &MetaProperties { owner: owner(), directory: Uuid([1; 16]) }).await.unwrap();
         let mut store = open(vec![(dir, fs)], &owner(), Options::default()).await.store;
         let mut run = async |op| {

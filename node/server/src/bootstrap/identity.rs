@@ -11,7 +11,7 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
 use klamm_store::{self as store, Identity, MetaProperties, OpenError};
-use klamm_sys::fs::{AnyFs, Fs};
+use klamm_sys::fs::AnyFs;
 pub use klamm_sys::host::host_name;
 use std::path::{Path, PathBuf};
 
@@ -90,26 +90,15 @@ pub enum Found {
 }
 
 /// A log directory by its path, for messages.
-pub type NamedDisk<F> = (PathBuf, F);
+pub type NamedDisk = (PathBuf, AnyFs);
 
-/// Reads `meta.properties` of each directory. One whose disk fails says nothing, unless it is the
-/// first, which holds the metadata log.
+/// Reads `meta.properties` of each directory. One whose disk fails says nothing, unless it is
+/// `metadata_dir`, which holds the metadata log.
 ///
 /// # Errors
 /// One line: some are formatted and some are not, they belong to different nodes, or one cannot be
 /// read.
-pub async fn read<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Found, String> {
-    read_with(disks, DirId(0)).await
-}
-
-/// Like [`read`], with the metadata log in `metadata_dir`.
-///
-/// # Errors
-/// As for [`read`].
-pub async fn read_with<F: Fs>(
-    disks: &[NamedDisk<F>],
-    metadata_dir: DirId,
-) -> Result<Found, String> {
+pub async fn read(disks: &[NamedDisk], metadata_dir: DirId) -> Result<Found, String> {
     let mut metas = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         match store::properties(fs).await {
@@ -157,7 +146,7 @@ pub async fn read_with<F: Fs>(
 ///
 /// # Errors
 /// One line: one cannot be read.
-pub async fn owner<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Option<Identity>, String> {
+pub async fn owner(disks: &[NamedDisk]) -> Result<Option<Identity>, String> {
     for (path, fs) in disks {
         if let Some(meta) = meta(path, fs).await? {
             return Ok(Some(meta.owner));
@@ -170,11 +159,11 @@ pub async fn owner<F: Fs>(disks: &[NamedDisk<F>]) -> Result<Option<Identity>, St
 ///
 /// # Errors
 /// One line: it cannot be read.
-pub async fn directory_id<F: Fs>((path, fs): &NamedDisk<F>) -> Result<Option<Uuid>, String> {
+pub async fn directory_id((path, fs): &NamedDisk) -> Result<Option<Uuid>, String> {
     Ok(meta(path, fs).await?.map(|meta| meta.directory))
 }
 
-async fn meta<F: Fs>(path: &Path, fs: &F) -> Result<Option<MetaProperties>, String> {
+async fn meta(path: &Path, fs: &AnyFs) -> Result<Option<MetaProperties>, String> {
     store::properties(fs).await.map_err(|e| format!("{}: {e}", path.display()))
 }
 
@@ -189,6 +178,9 @@ pub struct Plan {
     pub metadata_id: Option<Uuid>,
     /// What goes there as the first snapshot of the metadata log: who votes at first.
     pub checkpoint: Option<Bytes>,
+    /// A [`bootstrap_checkpoint`](klamm_metadata::controller::security::bootstrap_checkpoint) with
+    /// the first users.
+    pub bootstrap: Option<Bytes>,
     /// Leave directories alone that are formatted for this node already.
     pub ignore_formatted: bool,
 }
@@ -198,24 +190,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// One line: a directory is formatted already, is not empty, or cannot be written.
-pub async fn format<F: Fs>(
-    plan: &Plan,
-    disks: &[NamedDisk<F>],
-) -> Result<Vec<(PathBuf, Uuid)>, String> {
-    format_with(plan, None, disks).await
-}
-
-/// Like [`format()`]. `bootstrap` is a
-/// [`bootstrap_checkpoint`](klamm_metadata::controller::security::bootstrap_checkpoint) with the
-/// first users.
-///
-/// # Errors
-/// As `format`.
-pub async fn format_with<F: Fs>(
-    plan: &Plan,
-    bootstrap: Option<Bytes>,
-    disks: &[NamedDisk<F>],
-) -> Result<Vec<(PathBuf, Uuid)>, String> {
+pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uuid)>, String> {
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
@@ -256,16 +231,16 @@ pub async fn format_with<F: Fs>(
         }
     }
     for (path, fs, ..) in &todo {
-        require_empty(path, *fs, disks).await?;
+        require_empty(path, fs, disks).await?;
     }
     let mut locks = Vec::new();
     for (path, fs, ..) in &todo {
         locks.push(
-            store::lock_dir(&AnyFs::new(F::clone(fs)))
+            store::lock_dir(fs)
                 .await
                 .map_err(|why| format!("cannot format {}: {why}", path.display()))?,
         );
-        if meta(path, *fs).await?.is_some() {
+        if meta(path, fs).await?.is_some() {
             return Err(format!(
                 "cannot format {}: another process has just formatted it",
                 path.display()
@@ -278,7 +253,7 @@ pub async fn format_with<F: Fs>(
     let mut done = Vec::new();
     for (path, fs, id, checkpoint) in todo {
         fs.make_private(Vec::new()).await;
-        store::undo_interrupted_format(&AnyFs::new(fs.clone()))
+        store::undo_interrupted_format(fs)
             .await
             .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         // Before the identity: what is formatted knows its voters.
@@ -288,9 +263,9 @@ pub async fn format_with<F: Fs>(
                 .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
         if let Some(bootstrap) =
-            bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0)
+            plan.bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0)
         {
-            store::replace(&AnyFs::new(fs.clone()), BOOTSTRAP_FILE, bootstrap)
+            store::replace(fs, BOOTSTRAP_FILE, bootstrap)
                 .await
                 .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         }
@@ -304,8 +279,8 @@ pub async fn format_with<F: Fs>(
 }
 
 /// Another of the node's directories may be nested in this one.
-async fn require_empty<F: Fs>(path: &Path, fs: &F, disks: &[NamedDisk<F>]) -> Result<(), String> {
-    let obstacles = store::obstacles_to_format(&AnyFs::new(fs.clone())).await;
+async fn require_empty(path: &Path, fs: &AnyFs, disks: &[NamedDisk]) -> Result<(), String> {
+    let obstacles = store::obstacles_to_format(fs).await;
     let mut obstacles = obstacles.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
     obstacles.retain(|name| {
         !disks
@@ -335,11 +310,14 @@ mod tests {
             Self(std::env::temp_dir().join(format!("klamm-identity-{name}-{}", std::process::id())))
         }
 
-        fn disks(&self, names: &[&str]) -> Vec<NamedDisk<Disk>> {
+        fn disks(&self, names: &[&str]) -> Vec<NamedDisk> {
             names
                 .iter()
                 .map(|name| {
-                    (self.0.join(name), Disk::new(self.0.join(name)).expect("a temporary folder"))
+                    (
+                        self.0.join(name),
+                        AnyFs::new(Disk::new(self.0.join(name)).expect("a temporary folder")),
+                    )
                 })
                 .collect()
         }
@@ -357,6 +335,7 @@ mod tests {
             metadata_dir: DirId(0),
             metadata_id: Uuid::parse("AAAAAAAAAAAAAAAAAAABAA"),
             checkpoint: None,
+            bootstrap: None,
             ignore_formatted,
         }
     }
@@ -365,9 +344,11 @@ mod tests {
     async fn what_is_formatted_reads_back_and_is_not_formatted_again() {
         let temp = Temp::new("twice");
         let disks = temp.disks(&["a", "b"]);
-        assert!(matches!(read(&disks).await, Ok(Found::Empty)));
+        assert!(matches!(read(&disks, DirId(0)).await, Ok(Found::Empty)));
         let made = format(&plan(3, false), &disks).await.expect("empty folders");
-        let Ok(Found::Formatted(identity)) = read(&disks).await else { panic!("just formatted") };
+        let Ok(Found::Formatted(identity)) = read(&disks, DirId(0)).await else {
+            panic!("just formatted")
+        };
         assert_eq!(identity, Identity { cluster: "some-cluster".to_owned(), node: BrokerId(3) });
         assert_eq!(Some(made[0].1), plan(3, false).metadata_id);
         assert_ne!(made[0].1, made[1].1);
@@ -386,7 +367,12 @@ mod tests {
         let disks = temp.disks(&["a", "b"]);
         let first = format(&plan(3, false), &disks).await.expect("empty folders");
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
-        assert!(read(&disks).await.expect_err("one is missing").contains("--ignore-formatted"));
+        assert!(
+            read(&disks, DirId(0))
+                .await
+                .expect_err("one is missing")
+                .contains("--ignore-formatted")
+        );
         let again = format(&plan(3, true), &disks).await.expect("one is missing");
         assert_eq!(again.len(), 1);
         assert_ne!(again[0].1, first[1].1, "a wiped disk must not vote twice");
@@ -446,7 +432,7 @@ mod tests {
     async fn an_interrupted_format_is_repeated_without_its_voters_and_users() {
         let temp = Temp::new("interrupted");
         let (disks, content) = (temp.disks(&["a"]), Some(Bytes::from_static(b"old")));
-        format_with(&Plan { checkpoint: content.clone(), ..plan(3, false) }, content, &disks)
+        format(&Plan { checkpoint: content.clone(), bootstrap: content, ..plan(3, false) }, &disks)
             .await
             .expect("an empty folder");
         std::fs::rename(temp.0.join("a/meta.properties"), temp.0.join("a/meta.properties.tmp"))
@@ -468,7 +454,7 @@ mod tests {
         format(&Plan { metadata_id: None, ..plan(4, false) }, &disks[1..])
             .await
             .expect("an empty folder");
-        assert!(read(&disks).await.expect_err("two nodes").contains("belongs to node 4"));
+        assert!(read(&disks, DirId(0)).await.expect_err("two nodes").contains("belongs to node 4"));
     }
 
     #[test]

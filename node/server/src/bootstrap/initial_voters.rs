@@ -62,6 +62,7 @@ pub fn plan(
         metadata_dir: config.metadata_dir,
         metadata_id,
         checkpoint,
+        bootstrap: None,
         ignore_formatted: false,
     })
 }

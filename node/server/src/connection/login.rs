@@ -9,14 +9,13 @@ use klamm_net::framing::Frames;
 use klamm_protocol::id::CorrelationId;
 use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_protocol::{Request, RequestHeader, Response, encode_request};
-use klamm_sys::fs::Fs;
 use std::time::Duration;
 
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// The API key and version of SaslHandshake v0, after which the SASL messages are bare frames.
 const HANDSHAKE_V0: [u8; 4] = [0, 17, 0, 0];
 
-impl<F: Fs> Reading<'_, F> {
+impl Reading<'_> {
     /// Returns once the core has accepted a login.
     pub(super) async fn log_in(
         &mut self,

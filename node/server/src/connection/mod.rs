@@ -32,9 +32,8 @@ use klamm_protocol::{
 };
 use klamm_store::Files;
 use klamm_sys::clock::Clock;
-use klamm_sys::fs::Fs;
 use klamm_sys::latency::Meter;
-use klamm_sys::net::{Reader, Sendable, Writer};
+use klamm_sys::net::{Reader, Writer};
 use klamm_sys::offload::{INLINE_WORK, Lane, Offload, SHORT_WORK};
 use receive::{Received, receive};
 use respond::respond;
@@ -59,9 +58,9 @@ const INLINE_WORK_BASE: u64 = 256 << 10;
 const INLINE_WORK_PER_BYTE: u64 = 1 << 10;
 
 /// What all connections of a node share.
-pub(crate) struct Shared<F: Fs> {
+pub(crate) struct Shared {
     pub(crate) events: mpsc::Sender<Event>,
-    pub(crate) files: Files<F>,
+    pub(crate) files: Files,
     pub(crate) budget: Budget,
     pub(crate) slow_lane: SlowLane,
     pub(crate) gate: Gate,
@@ -106,8 +105,8 @@ impl From<std::io::Error> for End {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve<F: Fs<File: Sendable>>(
-    shared: &Shared<F>,
+pub(crate) async fn serve(
+    shared: &Shared,
     name: Name,
     security: &Listener,
     reader: Reader,
@@ -159,8 +158,8 @@ pub(crate) async fn serve<F: Fs<File: Sendable>>(
 
 /// The reading half: hands on requests in the order of their bytes. A SASL listener has a
 /// `login_bytes_max`.
-async fn ask<F: Fs>(
-    shared: &Shared<F>,
+async fn ask(
+    shared: &Shared,
     flow: &Flow,
     conn: ConnId,
     mut frames: Frames<'_>,
@@ -190,8 +189,8 @@ async fn ask<F: Fs>(
 }
 
 /// The state of the reading half.
-struct Reading<'a, F: Fs> {
-    shared: &'a Shared<F>,
+struct Reading<'a> {
+    shared: &'a Shared,
     flow: &'a Flow,
     conn: ConnId,
     aside: &'a mpsc::WeakUnboundedSender<Out>,
@@ -207,7 +206,7 @@ enum Decoded {
     Other(Request),
 }
 
-impl<F: Fs> Reading<'_, F> {
+impl Reading<'_> {
     async fn hand_on(&mut self, received: Received<'_>) -> Result<(), End> {
         let Self { shared, flow, conn, .. } = *self;
         let Received { announced, frame, mut charge, mut place, is_expensive } = received;
@@ -324,8 +323,8 @@ fn decode(
 }
 
 /// Runs the record checks that the core asks for. Ends only if that is impossible.
-async fn run_checks<F: Fs>(
-    shared: &Shared<F>,
+async fn run_checks(
+    shared: &Shared,
     flow: &Flow,
     conn: ConnId,
     mut checks: mpsc::UnboundedReceiver<Box<RecordCheck>>,
@@ -369,7 +368,7 @@ fn unsupported(header: &RequestHeader) -> Bytes {
 
 /// Ends when the connection is idle for too long, or a parked request keeps memory from other
 /// connections for too long.
-async fn watch<F: Fs>(shared: &Shared<F>, flow: &Flow) -> End {
+async fn watch(shared: &Shared, flow: &Flow) -> End {
     let pause = shared.idle_max.map_or(LOOK, |idle| idle.min(LOOK));
     let mut seen = flow.moves().load(Ordering::Relaxed);
     let mut idle = Duration::ZERO;

@@ -7,7 +7,6 @@ use super::{End, Shared};
 use bytes::Bytes;
 use klamm_net::framing::{Frames, SHORT_BYTES_MAX};
 use klamm_protocol::{guard, mutant};
-use klamm_sys::fs::Fs;
 use klamm_sys::limiter::{Charge, Limiter};
 use std::time::Duration;
 use tokio::sync::SemaphorePermit;
@@ -37,8 +36,8 @@ pub(super) struct Received<'a> {
 }
 
 /// The next frame; `None` if the peer has closed the connection between two frames.
-pub(super) async fn receive<'a, F: Fs>(
-    shared: &Shared<F>,
+pub(super) async fn receive<'a>(
+    shared: &Shared,
     flow: &'a Flow,
     frames: &mut Frames<'_>,
 ) -> Result<Option<Received<'a>>, End> {
@@ -74,8 +73,8 @@ pub(super) async fn receive<'a, F: Fs>(
 }
 
 /// Doubles the frame's buffer whenever it is full, unless the limiter grants all of it at once.
-async fn long_frame<F: Fs>(
-    shared: &Shared<F>,
+async fn long_frame(
+    shared: &Shared,
     frames: &mut Frames<'_>,
     len: usize,
     limiter: &Limiter,

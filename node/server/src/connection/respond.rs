@@ -9,9 +9,7 @@ use crate::driver::Out;
 use klamm_protocol::guard;
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::{Response, encode_response};
-use klamm_sys::fs::Fs;
 use klamm_sys::limiter::Charge;
-use klamm_sys::net::Sendable;
 use klamm_sys::offload::Lane;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -46,10 +44,10 @@ struct Memory {
 }
 
 /// Sends responses in the order they come, until the connection ends.
-pub(super) async fn respond<F: Fs<File: Sendable>>(
-    shared: &Shared<F>,
+pub(super) async fn respond(
+    shared: &Shared,
     flow: &Arc<Flow>,
-    mut sender: Sender<F>,
+    mut sender: Sender,
     mut responses: mpsc::UnboundedReceiver<Out>,
 ) -> End {
     let mut taken = Vec::with_capacity(RESPONSES_AT_ONCE);
@@ -107,7 +105,7 @@ pub(super) async fn respond<F: Fs<File: Sendable>>(
 
 impl Outbox {
     /// Takes what the driver sent; nothing means that the driver is gone.
-    async fn add<F: Fs>(&mut self, taken: &mut Vec<Out>, flow: &Flow, shared: &Shared<F>) {
+    async fn add(&mut self, taken: &mut Vec<Out>, flow: &Flow, shared: &Shared) {
         if taken.is_empty() {
             self.close = Some(End::quiet("the node is shutting down"));
         }

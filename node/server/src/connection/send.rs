@@ -8,8 +8,8 @@ use klamm_protocol::probe;
 use klamm_protocol::wire::Chunk;
 use klamm_store::{Awaited, Files, Pacer};
 use klamm_sys::bulk;
-use klamm_sys::fs::{File, Fs};
-use klamm_sys::net::{Sendable, Writer, write_memory};
+use klamm_sys::fs::AnyFile;
+use klamm_sys::net::{Writer, write_memory};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ const COLD_PIECE_BYTES: usize = 256 << 10;
 const BULK_BYTES: u64 = 256 << 10;
 
 /// The sending side of a connection.
-pub(crate) struct Sender<F: Fs> {
+pub(crate) struct Sender {
     writer: Writer,
-    files: Files<F>,
+    files: Files,
 }
 
-impl<F: Fs<File: Sendable>> Sender<F> {
-    pub(crate) fn new(writer: Writer, files: Files<F>) -> Self {
+impl Sender {
+    pub(crate) fn new(writer: Writer, files: Files) -> Self {
         Self { writer, files }
     }
 
@@ -83,8 +83,8 @@ impl<F: Fs<File: Sendable>> Sender<F> {
 
 /// A region that is being sent. It holds neither a file nor a buffer while it waits for the reader:
 /// a stalled consumer must keep no descriptor, no memory and no disk space of a deleted segment.
-struct Transfer<'a, F: Fs> {
-    sender: &'a mut Sender<F>,
+struct Transfer<'a> {
+    sender: &'a mut Sender,
     region: Region,
     /// The first byte that is not sent.
     at: u64,
@@ -93,7 +93,7 @@ struct Transfer<'a, F: Fs> {
     awaited: &'a mut Option<Awaited>,
 }
 
-impl<F: Fs<File: Sendable>> Transfer<'_, F> {
+impl Transfer<'_> {
     fn end(&self) -> u64 {
         self.region.position + u64::from(self.region.len)
     }
@@ -197,19 +197,19 @@ impl<F: Fs<File: Sendable>> Transfer<'_, F> {
 /// yields to commits.
 async fn read_piece<P>(
     permit: impl Future<Output = Option<(P, Arc<Pacer>)>>,
-    file: &impl File,
+    file: &AnyFile,
     at: u64,
     end: u64,
 ) -> io::Result<Bytes> {
     let len = piece_len(at, end, CACHED_PIECE_BYTES);
     if file.is_warm(at, len) {
-        return file.read_at(at, len).await;
+        return file.read_once(at, len).await;
     }
     probe!("a region that is sent is not in memory");
-    let Some((_permit, pacer)) = permit.await else { return file.read_at(at, len).await };
+    let Some((_permit, pacer)) = permit.await else { return file.read_once(at, len).await };
     let len = piece_len(at, end, COLD_PIECE_BYTES);
     let _step = pacer.admit(len as u64).await;
-    file.read_at(at, len).await
+    file.read_once(at, len).await
 }
 
 fn piece_len(at: u64, end: u64, max: usize) -> usize {
@@ -227,6 +227,7 @@ fn in_file(chunk: &Chunk) -> Option<Region> {
 mod tests {
     use super::*;
     use klamm_protocol::passes;
+    use klamm_sys::fs::File;
     use std::pin::pin;
     use std::sync::Mutex;
     use std::task::{Context, Poll, Waker};
@@ -261,8 +262,11 @@ mod tests {
     #[test]
     fn what_is_not_in_memory_waits_for_a_place_to_be_read_and_what_is_does_not() {
         passes!("a region that is sent is not in memory");
-        let (places, file, cx) =
-            (Semaphore::new(1), Cached::default(), &mut Context::from_waker(Waker::noop()));
+        let (places, file, cx) = (
+            Semaphore::new(1),
+            AnyFile::new(Cached::default()),
+            &mut Context::from_waker(Waker::noop()),
+        );
         let permit = async || Some((places.acquire().await, Arc::new(Pacer::new(None))));
         let another = places.try_acquire().expect("it is free");
         let mut cold = pin!(read_piece(permit(), &file, 10, 110));

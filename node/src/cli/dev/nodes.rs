@@ -124,8 +124,8 @@ impl<'a> Nodes<'a> {
         let config = &self.configs[at];
         let disks = disks(config)?;
         let pages = Pages::open(config, &disks, false).await?;
-        let world = world(self.cluster.to_owned(), disks, self.configs.len());
-        let disks = world.disks.clone();
+        let world = world(self.cluster.to_owned(), &disks, self.configs.len());
+        let disks = disks.into_iter().map(|(_, disk)| disk).collect();
         let of_node = |why: String| format!("node {}: {why}", config.node);
         let security = Security::load(config).map_err(of_node)?;
         let bucket = remote::open(config).map_err(of_node)?;

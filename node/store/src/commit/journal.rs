@@ -484,9 +484,9 @@ mod tests {
     use crate::{Identity, MetaProperties, Options, SpacePolicy, Store, contract, format, open};
     use klamm_log::store::op::StoreOp;
     use klamm_protocol::id::{BrokerId, DirId, Ticket, Uuid};
-    use klamm_sys::fs::Disk;
+    use klamm_sys::fs::{AnyFs, Disk};
 
-    async fn run(store: &mut Store<Disk>, op: StoreOp) {
+    async fn run(store: &mut Store, op: StoreOp) {
         store.start(Ticket(1), op);
         store.completion().await.1.unwrap();
     }
@@ -494,7 +494,7 @@ mod tests {
     #[tokio::test]
     async fn both_files_are_emptied_when_the_directory_is_below_its_reserve() {
         let root = std::env::temp_dir().join(format!("klamm-journal-{}", std::process::id()));
-        let (disk, dir, log) = (Disk::new(&root).unwrap(), DirId(0), LogId(0));
+        let (disk, dir, log) = (AnyFs::new(Disk::new(&root).unwrap()), DirId(0), LogId(0));
         let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
         format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) })
             .await

@@ -9,7 +9,7 @@ use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
-use klamm_sys::fs::{File, Fs, Open};
+use klamm_sys::fs::{AnyFs, Open};
 use std::collections::BTreeSet;
 
 /// Two records, whose keys are the last digits of their offsets, halved.
@@ -43,14 +43,14 @@ fn clean(dirty: i64, until: i64, segment_bytes: u32) -> StoreOp {
     }
 }
 
-impl<F: Fs + Clone> Subject<F> {
+impl Subject {
     /// Three sealed segments of ten records each, and one of four that is active; all of it
     /// durable.
-    async fn compactable(fs: &F) -> Self {
+    async fn compactable(fs: &AnyFs) -> Self {
         Self::compactable_with(fs, OPTIONS).await
     }
 
-    async fn compactable_with(fs: &F, options: Options) -> Self {
+    async fn compactable_with(fs: &AnyFs, options: Options) -> Self {
         let mut s = Self::first_with(fs, options).await;
         for base in (0..34).step_by(2) {
             if base > 0 && base % 10 == 0 {
@@ -92,13 +92,13 @@ impl<F: Fs + Clone> Subject<F> {
     }
 }
 
-async fn bytes_of<F: Fs + Clone>(s: &Subject<F>, located: &Located) -> Bytes {
+async fn bytes_of(s: &Subject, located: &Located) -> Bytes {
     let file = s.store.files().resolve(&located.region).await.expect("it is there");
     file.read_at(located.region.position, located.region.len as usize).await.expect("readable")
 }
 
 /// No file is kept open here.
-pub(super) async fn what_was_located_before_a_cleaning_is_read_there<F: Fs + Clone>(fs: &F) {
+pub(super) async fn what_was_located_before_a_cleaning_is_read_there(fs: &AnyFs) {
     let mut s = Subject::compactable_with(fs, Options { open_files: 0, ..OPTIONS }).await;
     let mut before = Vec::new();
     for at in [2, 12, 22] {
@@ -113,8 +113,8 @@ pub(super) async fn what_was_located_before_a_cleaning_is_read_there<F: Fs + Clo
 
 /// Seed 207075 of four nodes: a log was filled anew, and whoever fetched was sent bytes of a
 /// segment that a cleaning had joined to another before.
-pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + Clone>(
-    fs: &F,
+pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name(
+    fs: &AnyFs,
     empty: StoreOp,
 ) {
     let mut s = Subject::compactable(fs).await;
@@ -138,7 +138,7 @@ pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name<F: Fs + 
 /// What is left: of the sealed segments the last record of each key.
 const LEFT: [i64; 9] = [21, 23, 25, 27, 29, 30, 31, 32, 33];
 
-pub(super) async fn the_newest_of_each_key_stays<F: Fs + Clone>(fs: &F) {
+pub(super) async fn the_newest_of_each_key_stays(fs: &AnyFs) {
     let mut s = Subject::compactable(fs).await;
     let located = s.locate(LOG, 12, ALL, u32::MAX).await.expect("there");
     let before = bytes_of(&s, &located).await;
@@ -171,7 +171,7 @@ pub(super) async fn the_newest_of_each_key_stays<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.offsets(log).await, LEFT);
 }
 
-pub(super) async fn a_cut_goes_into_what_was_cleaned<F: Fs + Clone>(fs: &F) {
+pub(super) async fn a_cut_goes_into_what_was_cleaned(fs: &AnyFs) {
     let mut s = Subject::compactable(fs).await;
     s.cleaned(clean(0, 30, 1)).await;
     assert_eq!(s.offsets(LOG).await, LEFT);
@@ -204,7 +204,7 @@ pub(super) async fn a_cut_goes_into_what_was_cleaned<F: Fs + Clone>(fs: &F) {
     assert_eq!(s.reopened(StoreOp::Restart { log, at: Offset(7) }).await.cleaned, Offset::ZERO);
 }
 
-pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning<F: Fs + Clone>(fs: &F) {
+pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning(fs: &AnyFs) {
     for delete in [false, true] {
         let mut s =
             if delete { Subject::again(fs).await.0 } else { Subject::compactable(fs).await };
@@ -241,7 +241,7 @@ pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning<F: Fs + Clone>
     }
 }
 
-pub(super) async fn gaps_are_damage_unless_they_were_noted<F: Fs + Clone>(fs: &F) {
+pub(super) async fn gaps_are_damage_unless_they_were_noted(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 10, 5).await;
     let behind = StoreOp::Append { log: LOG, at: Offset(10), batches: vec![keyed(20), keyed(40)] };
@@ -271,7 +271,7 @@ pub(super) async fn gaps_are_damage_unless_they_were_noted<F: Fs + Clone>(fs: &F
     assert_eq!(s.ask(StoreOp::Remove { dir: DIR, name: "t-0/x".into() }).await, Ok(Stored::Done));
 }
 
-pub(super) async fn a_run_of_raised_base_offsets_is_not_a_gap<F: Fs + Clone>(fs: &F) {
+pub(super) async fn a_run_of_raised_base_offsets_is_not_a_gap(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     let batches: Vec<Batch> = (20..60).step_by(2).map(keyed).collect();
     let size = u64::from(batches[0].header().bytes);
@@ -298,7 +298,7 @@ pub(super) async fn a_run_of_raised_base_offsets_is_not_a_gap<F: Fs + Clone>(fs:
 
 /// Seed 209945 of four nodes: a leader told that an epoch had lasted until the first batch that was
 /// left of the next, and a follower kept a record that was never committed.
-pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap<F: Fs + Clone>(fs: &F) {
+pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     let batches = vec![keyed(0), keyed(20).stamp(Offset(20), LeaderEpoch(3))];
     s.ask(StoreOp::Append { log: LOG, at: Offset::ZERO, batches }).await.expect("there is room");

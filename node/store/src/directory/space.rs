@@ -1,14 +1,14 @@
 //! Free-space checks, and closing deleted segments so that their space is freed.
 
 use super::Dir;
-use crate::segment::cache::OpenFiles;
+use crate::segment::cache::Files;
 use klamm_log::store::op::{Outcome, Stored};
 use klamm_sys::fs::Space;
 
 /// Executes `StoreOp::Space`. A file system that discards freed blocks stalls the disk for each
 /// deleted segment, so once that `has_delayed_commits`, the others wait for the next check.
 pub(crate) async fn check(
-    files: &OpenFiles,
+    files: &Files,
     dir: &Dir,
     has_delayed_commits: impl Fn() -> bool,
 ) -> Outcome {
@@ -30,7 +30,7 @@ pub(crate) async fn check(
 
 /// Closes the directory's deleted segments if writing `bytes` would otherwise reach into the
 /// reserve.
-pub(crate) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
+pub(crate) async fn make_room(files: &Files, dir: &Dir, bytes: u64) {
     let reserve = files.policy().reserve_bytes();
     if reserve > 0
         && files.has_retired(&dir.fs)
@@ -42,12 +42,7 @@ pub(crate) async fn make_room(files: &OpenFiles, dir: &Dir, bytes: u64) {
 
 /// The last close of a deleted file frees its blocks, which can take long: it must not run on the
 /// store's thread.
-async fn close_expired(
-    files: &OpenFiles,
-    dir: &Dir,
-    max_checks: u64,
-    must_pause: impl Fn() -> bool,
-) {
+async fn close_expired(files: &Files, dir: &Dir, max_checks: u64, must_pause: impl Fn() -> bool) {
     while let Some(file) = files.take_expired(&dir.fs, max_checks) {
         let closing = dir.fs.together(|_| async move {
             drop(file);
@@ -74,7 +69,7 @@ mod tests {
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let (dir, root) = Dir::temporary("retired").await;
         let (files, region) = (
-            OpenFiles::new(8),
+            Files::new(8),
             Region {
                 log: LogId(0),
                 segment: Offset::ZERO,
@@ -108,7 +103,7 @@ mod tests {
      {
         for (reserve, is_slow, expected) in [(0, false, 1), (0, true, 4), (u64::MAX, true, 1)] {
             let (dir, root) = Dir::temporary("paced").await;
-            let (files, log) = (OpenFiles::new(8), LogId(0));
+            let (files, log) = (Files::new(8), LogId(0));
             dir.fs.create_dir("t-0").await.unwrap();
             files.set_policy(SpacePolicy::new(reserve, 0));
             files.place(log, &dir.fs, &Permits::new(8), "t-0");

@@ -7,7 +7,7 @@ use crate::journal::StagingLimits;
 use crate::options::Options;
 use crate::pacer::Pacer;
 use crate::permits::Permits;
-use crate::segment::cache::OpenFiles;
+use crate::segment::cache::Files;
 use crate::segment::decode::Decoding;
 use crate::tasks::Spawner;
 use klamm_log::store::op::Outcome;
@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 pub(crate) struct DirContext {
     pub(crate) dir: Arc<Dir>,
     pub(crate) options: Options,
-    pub(crate) files: OpenFiles,
+    pub(crate) files: Files,
     permits: Permits,
     metadata_permits: Permits,
     pub(crate) spawner: Spawner,
@@ -30,7 +30,7 @@ impl DirContext {
     pub(crate) fn new(
         dir: Arc<Dir>,
         options: Options,
-        files: OpenFiles,
+        files: Files,
         permits: Permits,
         spawner: Spawner,
     ) -> Arc<Self> {
@@ -88,7 +88,7 @@ impl DirContext {
             Self::new(
                 Arc::new(dir),
                 Options::default(),
-                OpenFiles::new(8),
+                Files::new(8),
                 Permits::new(8),
                 tasks.spawner(),
             ),

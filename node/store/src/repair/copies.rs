@@ -12,7 +12,6 @@ use klamm_log::log::replaced::ALL;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::wire::batch::{Batch, BatchHeader, CRC_FROM};
-use klamm_sys::fs::Fs;
 use std::io;
 use std::ops::Range;
 
@@ -117,7 +116,7 @@ fn is_version_of(header: &BatchHeader, hole: &[u8], skipped: Skipped) -> bool {
     (is_same_size && [stored, actual].contains(&header.crc)) || (may_differ && is_at_same_offset)
 }
 
-impl<F: Fs> Directory<F> {
+impl Directory {
     /// Searches `others` for each lost range, and this directory's own replaced segments.
     pub(super) async fn find_in_copies(
         &self,

@@ -9,14 +9,13 @@ use klamm_metadata::controller::Controller;
 use klamm_metadata::controller::snapshot::{self, Contents};
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::records::control::{ControlRecord, QuorumOf};
-use klamm_sys::fs::Fs;
 use std::io;
 
 /// The least that offsets and the quorum's epoch advance by. Other nodes may have been ahead of the
 /// repaired one.
 const MARGIN: i64 = 1_000_000;
 
-impl<F: Fs> Directory<F> {
+impl Directory {
     /// Lets the repair of another node's metadata log use this directory's copy.
     pub async fn lend_metadata(&self, damage: &mut Damage) -> io::Result<()> {
         damage.copies = self.metadata_parts(damage).await?;

@@ -18,7 +18,6 @@ use klamm_metadata::controller::snapshot;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::wire::batch::Batch;
-use klamm_sys::fs::Fs;
 use std::io;
 use std::ops::Range;
 
@@ -78,7 +77,7 @@ impl Parts {
     }
 }
 
-impl<F: Fs> Directory<F> {
+impl Directory {
     /// Adds what the segments do not show: records that no valid snapshot covers, and those that
     /// the node has set aside at a start.
     pub(super) async fn check_metadata(&self, damage: &mut Damage) -> io::Result<()> {

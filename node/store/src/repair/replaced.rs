@@ -14,7 +14,6 @@ use klamm_log::log::replaced::ALL;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerId};
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_sys::fs::Fs;
 use std::io;
 use std::ops::Range;
 
@@ -39,7 +38,7 @@ impl LogEnd {
     }
 }
 
-impl<F: Fs> Directory<F> {
+impl Directory {
     /// The offsets after the end of a log that its replaced segments have. `None` if they have
     /// none, or have diverged from the log.
     ///

@@ -11,9 +11,9 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LogId, Offset};
 use klamm_protocol::probe;
 use klamm_sys::descriptors::{self, FileCache};
-use klamm_sys::fs::{AnyFile, AnyFs, Fs, Open};
+use klamm_sys::fs::{AnyFile, AnyFs, Open};
 use std::io;
-use std::marker::PhantomData;
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use tokio::sync::OwnedSemaphorePermit;
@@ -47,7 +47,7 @@ struct Inner {
 /// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays
 /// open for the whole delete delay.
 pub struct Awaited {
-    files: OpenFiles,
+    files: Files,
     segments: Vec<SegmentId>,
 }
 
@@ -63,54 +63,14 @@ impl Drop for Awaited {
 /// that is closed before its sync is reopened for it: Linux reports a write-back error that nobody
 /// has seen yet on a new descriptor too, as long as the inode stays cached. Handles are cheap
 /// clones of one cache; connections hold one to send regions.
-pub struct Files<F: Fs>(OpenFiles, PhantomData<fn() -> F>);
-
-impl<F: Fs> Clone for Files<F> {
-    fn clone(&self) -> Self {
-        Self::new(self.0.clone())
-    }
-}
-
-impl<F: Fs> Files<F> {
-    pub(crate) fn new(files: OpenFiles) -> Self {
-        Self(files, PhantomData)
-    }
-
-    /// The file that holds a region. Stays readable while the handle lives, even when the segment
-    /// is removed.
-    ///
-    /// # Errors
-    /// `NotFound` where log or segment is gone; what the disk says.
-    pub async fn resolve(&self, region: &Region) -> io::Result<F::File> {
-        Ok(self.0.resolve(region).await?.downcast::<F>().clone())
-    }
-
-    /// How many files the cache holds open.
-    #[must_use]
-    pub fn open(&self) -> usize {
-        self.0.count()
-    }
-
-    pub fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
-        self.0.await_regions(regions)
-    }
-
-    /// Waits until one more connection may wait for the disk that holds `region`.
-    pub async fn warm_permit(&self, region: Region) -> Option<(OwnedSemaphorePermit, Arc<Pacer>)> {
-        let permits = lock(&self.0.0.inner).places.get(&region.log)?.permits.clone();
-        Some((permits.acquire(Activity::Warm).await, Arc::clone(permits.pacer())))
-    }
-}
-
-/// The store's own handle of the cache behind [`Files`].
 #[derive(Clone)]
-pub(crate) struct OpenFiles(Arc<Shared>);
+pub struct Files(Arc<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
 }
 
-impl OpenFiles {
+impl Files {
     pub(crate) fn new(limit: usize) -> Self {
         let inner = Inner {
             places: SortedMap::new(),
@@ -128,7 +88,12 @@ impl OpenFiles {
         Self(inner)
     }
 
-    pub(crate) async fn resolve(&self, region: &Region) -> io::Result<AnyFile> {
+    /// The file that holds a region. Stays readable while the handle lives, even when the segment
+    /// is removed.
+    ///
+    /// # Errors
+    /// `NotFound` if the log or segment is gone; otherwise as the disk reports.
+    pub async fn resolve(&self, region: &Region) -> io::Result<AnyFile> {
         let former = segment_of(region);
         if let Some(file) = lock(&self.0.inner).retired.get(former) {
             return Ok(file);
@@ -142,8 +107,14 @@ impl OpenFiles {
         inner.retired.get(former).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    /// Waits until one more connection may wait for the disk that holds `region`.
+    pub async fn warm_permit(&self, region: Region) -> Option<(OwnedSemaphorePermit, Arc<Pacer>)> {
+        let permits = lock(&self.0.inner).places.get(&region.log)?.permits.clone();
+        Some((permits.acquire(Activity::Warm).await, Arc::clone(permits.pacer())))
+    }
+
     /// Notes that a response with these regions waits for its reader.
-    pub(crate) fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
+    pub fn await_regions(&self, regions: impl Iterator<Item = Region>) -> Awaited {
         let segments: Vec<SegmentId> = regions.map(|region| segment_of(&region)).collect();
         lock(&self.0.inner).retired.add_awaited(&segments);
         Awaited { files: self.clone(), segments }
@@ -306,6 +277,7 @@ impl OpenFiles {
         inner.versions.retain(|(of, _), _| *of != log);
     }
 
+    #[cfg(test)]
     pub(crate) fn count(&self) -> usize {
         lock(&self.0.inner).open.len()
     }

@@ -6,7 +6,7 @@
 
 use crate::format::io::{remove_if_there, sync_dir};
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_sys::fs::{AnyFs, Fs, Open};
+use klamm_sys::fs::{AnyFs, Open};
 use std::io;
 use std::time::Duration;
 
@@ -15,8 +15,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Creates the file, as soon as a directory has the metadata log and space for it. The node must
 /// hold their locks.
-pub async fn keep_kafka_out<F: Fs>(dirs: Vec<F>) {
-    let dirs: Vec<AnyFs> = dirs.into_iter().map(AnyFs::new).collect();
+pub async fn keep_kafka_out(dirs: Vec<AnyFs>) {
     loop {
         for fs in &dirs {
             if fs.open(&format!("{METADATA_FOLDER}/{FILE}"), Open::Empty).await.is_ok()
@@ -33,6 +32,6 @@ pub async fn keep_kafka_out<F: Fs>(dirs: Vec<F>) {
 ///
 /// # Errors
 /// Those of the disk.
-pub async fn let_kafka_in<F: Fs>(dir: F) -> io::Result<()> {
-    remove_if_there(&AnyFs::new(dir), &format!("{METADATA_FOLDER}/{FILE}")).await
+pub async fn let_kafka_in(fs: &AnyFs) -> io::Result<()> {
+    remove_if_there(fs, &format!("{METADATA_FOLDER}/{FILE}")).await
 }

@@ -1,5 +1,4 @@
-//! An [`Fs`] and its files behind trait objects, so that the store is compiled once and not for
-//! each implementation.
+//! The file system and file types that the node uses: any [`Fs`] or [`File`] behind a trait object.
 
 use super::{Entry, File, Fs, Open, Space};
 use bytes::Bytes;
@@ -7,11 +6,13 @@ use klamm_protocol::time::Timestamp;
 use std::any::Any;
 use std::io;
 use std::ops::Deref;
+use std::os::fd::BorrowedFd;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A boxed future.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type Io<'a, T> = Boxed<'a, io::Result<T>>;
 type Work = Box<dyn FnOnce(AnyFs) -> Io<'static, Box<dyn Any + Send>> + Send>;
@@ -31,6 +32,7 @@ impl UnwindSafe for AnyFs {}
 impl RefUnwindSafe for AnyFs {}
 
 impl AnyFs {
+    /// Wraps a file system.
     pub fn new(fs: impl Fs) -> Self {
         Self(Arc::new(Erased(fs)))
     }
@@ -56,7 +58,8 @@ impl AnyFs {
 }
 
 impl AnyFile {
-    fn new(file: impl File) -> Self {
+    /// Wraps a file.
+    pub fn new(file: impl File) -> Self {
         Self(Arc::new(Erased(file)))
     }
 
@@ -70,10 +73,9 @@ impl AnyFile {
         retry(|| self.0.warm(at, len)).await
     }
 
-    /// The file as its own type. Panics unless it was opened by an `F`.
-    pub fn downcast<F: Fs>(&self) -> &F::File {
-        let file: &dyn Any = &*self.0;
-        &file.downcast_ref::<Erased<F::File>>().expect("all directories of a store have one type").0
+    /// [`File::read_at`], without retries: for callers that lose only a connection if it fails.
+    pub async fn read_once(&self, at: u64, len: usize) -> io::Result<Bytes> {
+        self.0.read_at(at, len).await
     }
 }
 
@@ -124,7 +126,7 @@ pub trait DynFs: Send + Sync {
 }
 
 /// The methods of [`File`].
-pub trait DynFile: Any + Send + Sync {
+pub trait DynFile: Send + Sync {
     fn write_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()>;
     fn append_at<'a>(&'a self, at: u64, pieces: &'a [Bytes]) -> Io<'a, ()>;
     fn read_at(&self, at: u64, len: usize) -> Io<'_, Bytes>;
@@ -135,6 +137,7 @@ pub trait DynFile: Any + Send + Sync {
     fn warm(&self, at: u64, len: usize) -> Io<'_, ()>;
     fn start_writeback(&self, at: u64, len: u64);
     fn evict(&self, at: u64, len: u64);
+    fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }
 
 struct Erased<T>(T);
@@ -217,5 +220,8 @@ impl<F: File> DynFile for Erased<F> {
     }
     fn evict(&self, at: u64, len: u64) {
         self.0.evict(at, len);
+    }
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.0.descriptor()
     }
 }

@@ -1,5 +1,5 @@
 //! The file system interface that the store uses, and its real implementation. The simulator
-//! provides an `Fs` that injects faults.
+//! provides an `Fs` that injects faults. Users of a file system take it as an `AnyFs`.
 //!
 //! Paths are relative to one log directory, use `/` as the separator, and never contain `..`.
 //! Nothing is durable until it is synced: a file's contents and length by `File::sync`, and
@@ -31,6 +31,7 @@ use bytes::Bytes;
 use klamm_protocol::time::Timestamp;
 use std::future::Future;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 /// How a file is opened; always for reading and writing.
@@ -160,6 +161,10 @@ pub trait File: Clone + Send + Sync + 'static {
     fn start_writeback(&self, _at: u64, _len: u64) {}
     /// A hint to drop these bytes from the page cache, unless they are unsynced.
     fn evict(&self, _at: u64, _len: u64) {}
+    /// Its descriptor, for `sendfile`.
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
     /// Its length in bytes.
     fn size(&self) -> impl Future<Output = io::Result<u64>> + Send;
 }
@@ -319,13 +324,6 @@ mod real {
                 claim,
                 _release: release.map(Arc::new),
             }
-        }
-    }
-
-    impl AsFd for DiskFile {
-        /// For `sendfile`.
-        fn as_fd(&self) -> BorrowedFd<'_> {
-            self.file.as_fd()
         }
     }
 
@@ -552,6 +550,10 @@ mod real {
     }
 
     impl File for DiskFile {
+        fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+            Some(self.file.as_fd())
+        }
+
         async fn write_at(&self, at: u64, pieces: &[Bytes]) -> io::Result<()> {
             self.write(at, pieces, false).await
         }

@@ -29,7 +29,7 @@ use std::io;
 use std::net::SocketAddr;
 pub(crate) use system::canonical_name;
 use system::{Door, split};
-pub use system::{Reader, Sendable, Writer};
+pub use system::{Reader, Writer};
 use tokio::net::TcpListener;
 pub use vectored::write_memory;
 

@@ -5,7 +5,7 @@ pub mod encrypted;
 mod late;
 
 use super::Sockets;
-use crate::fs;
+use crate::fs::AnyFile;
 use crate::syscalls;
 use bytes::BufMut;
 use late::LateResults;
@@ -41,10 +41,6 @@ enum Writing {
     #[cfg(feature = "http")]
     Encrypted(encrypted::Writer),
 }
-
-/// A file that a connection can send from: a real one has a descriptor.
-pub trait Sendable: fs::File + AsFd {}
-impl<F: fs::File + AsFd> Sendable for F {}
 
 /// The system itself knows who listens.
 #[derive(Debug)]
@@ -248,7 +244,7 @@ impl Writer {
     /// ends at or before `position`.
     pub fn try_send_file(
         &mut self,
-        file: &impl Sendable,
+        file: &AnyFile,
         position: u64,
         len: usize,
     ) -> io::Result<Option<usize>> {
@@ -257,9 +253,9 @@ impl Writer {
             #[cfg(feature = "http")]
             Writing::Encrypted(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
-        match socket.try_io(Interest::WRITABLE, || {
-            syscalls::send_file(socket.as_fd(), file.as_fd(), position, len)
-        }) {
+        let file = file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
+        let send = || syscalls::send_file(socket.as_fd(), file, position, len);
+        match socket.try_io(Interest::WRITABLE, send) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             sent => unless_full(sent),
         }

@@ -5,7 +5,7 @@ pub mod weather;
 mod window;
 
 use super::Sockets;
-use crate::fs;
+use crate::fs::AnyFile;
 use bytes::BufMut;
 use klamm_protocol::ApiKey;
 use madsim::plugin;
@@ -42,10 +42,6 @@ pub struct Writer {
     was_partial: bool,
     has_unflushed: bool,
 }
-
-/// A file that a connection can send from.
-pub trait Sendable: fs::File {}
-impl<F: fs::File> Sendable for F {}
 
 /// How much of a region is sent at a time.
 const PIECE_BYTES: usize = 16 << 10;
@@ -293,12 +289,7 @@ impl Writer {
 
     /// Always `Unsupported`: the simulated disk has no page cache that would keep the verified
     /// bytes.
-    pub fn try_send_file(
-        &mut self,
-        _: &impl Sendable,
-        _: u64,
-        _: usize,
-    ) -> io::Result<Option<usize>> {
+    pub fn try_send_file(&mut self, _: &AnyFile, _: u64, _: usize) -> io::Result<Option<usize>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
