@@ -49,7 +49,7 @@ pub struct Sizes {
     pub tail_bytes: u64,
     /// Below so many free bytes a log directory takes no more records of clients.
     pub reserve_bytes: u64,
-    /// How the store works.
+    /// How the store works. The node sets the journal's size, the salt and the space policy.
     pub store: store::Options,
 }
 
@@ -176,12 +176,18 @@ impl Node {
             vec![0; config.listeners.clients.len() + config.listeners.controllers.len()],
             vec![Uuid::ZERO; config.log_dirs.len()],
         );
-        drop(config.broker(&world.cluster, &nameless, &nowhere)?);
+        let settings = config.broker(&world.cluster, &nameless, &nowhere)?;
+        let delete_delay_ms = settings.topic_defaults().file_delete_delay_ms;
+        let options = store::Options {
+            journal_bytes: settings.journal_bytes(),
+            space_policy: SpacePolicy::new(world.sizes.reserve_bytes, delete_delay_ms),
+            ..world.sizes.store
+        };
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
 
         let (mut store, mut recovered) =
-            open(config, &world.cluster, &world.disks, world.sizes.store).await?;
+            open(config, &world.cluster, &world.disks, options).await?;
         recovered.write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let ports = listeners
@@ -200,13 +206,10 @@ impl Node {
             ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)?
         };
         let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
-        store.set_space_policy(SpacePolicy::new(
-            reserve_bytes,
-            told.broker.topic_defaults().file_delete_delay_ms,
-        ));
+
         let mut salt = [0; 8];
         random::fill(&mut salt);
-        store.use_journal(told.broker.journal_bytes(), u64::from_le_bytes(salt));
+        store.set_salt(u64::from_le_bytes(salt));
         let with_path = |(dir, counters): (DirId, _)| {
             Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters))
         };
@@ -278,8 +281,13 @@ impl Node {
         }
         let unsent_records = of_clients.budget.unsent_records();
         drop((of_clients, of_quorum, leave));
-        let peers = Peers::new(config.node, SetupTimeout::of(&config.given), news);
-        let peers = peers.secured(security.to_brokers().clone(), security.to_controllers().clone());
+        let peers = Peers::new(
+            config.node,
+            SetupTimeout::of(&config.given),
+            security.to_brokers().clone(),
+            security.to_controllers().clone(),
+            news,
+        );
         let mut driver = Driver::new(
             broker,
             world.clock,

@@ -43,9 +43,7 @@ impl Pages {
             warn!("passwords reach the HTTP port unencrypted; set `http.ssl.enable=true`");
         }
         let address = format!("{}://{bound}", protection.scheme());
-        let status = Arc::new(
-            Status::new(disks).protected_by(protection.clone()).with_stored_acls(has_acls),
-        );
+        let status = Arc::new(Status::new(disks, protection.clone(), has_acls));
         let server = tokio::spawn(http::serve_protected(listener, status.clone(), protection));
         Ok(Some(Self { status, address, server }))
     }

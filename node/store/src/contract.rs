@@ -50,8 +50,7 @@ struct Subject {
 }
 
 /// A short segment's worth of index entries, so that small tests have some.
-const OPTIONS: Options =
-    Options { index_interval_bytes: 200, index_run: 64, open_files: 512, recoveries: 2 };
+const OPTIONS: Options = Options { index_interval_bytes: 200, recoveries: 2, ..Options::DEFAULT };
 
 impl Subject {
     async fn first(fs: &AnyFs) -> Self {

@@ -51,21 +51,15 @@ mod worker;
 pub use completions::Outstanding;
 pub use format::bounds::{BOUNDS_FILE, synced_ends};
 pub use format::names::CLEAN_FILE;
+pub use format::ownership::{is_volume_entry, obstacles_to_format, undo_interrupted_format};
 pub use format::properties::{Identity, MetaProperties};
-pub use journal::JOURNAL_FILES;
-pub use open::{OpenError, format, properties, put_checkpoint};
-pub use options::Options;
-pub use segment::cache::Files;
-
-pub use format::ownership::is_volume_entry;
-pub use format::ownership::{obstacles_to_format, undo_interrupted_format};
 pub use format::replace::replace;
-pub use journal::JournalCounters;
-pub use open::lock_dir;
+pub use journal::{JOURNAL_FILES, JournalCounters};
+pub use open::{OpenError, format, lock_dir, properties, put_checkpoint};
+pub use options::{Options, SpacePolicy};
 pub use pacer::Pacer;
 pub use router::Router;
-pub use segment::cache::Awaited;
-pub use segment::retired::SpacePolicy;
+pub use segment::cache::{Awaited, Files};
 pub use segment::write_times::write_times;
 pub use worker::Worker;
 
@@ -108,11 +102,9 @@ pub struct Store {
 }
 
 impl Store {
-    /// Gives each directory a journal of at most `bytes`, through which syncs of small appends
-    /// share one disk write. Call it before the first operation. `salt` must be unpredictable for
-    /// clients.
-    pub fn use_journal(&mut self, bytes: u64, salt: u64) {
-        self.workers.values().for_each(|worker| worker.use_journal(bytes, salt));
+    /// Replaces [`Options::salt`]. Call it before the first operation.
+    pub fn set_salt(&mut self, salt: u64) {
+        self.workers.values().for_each(|worker| worker.set_salt(salt));
     }
 
     /// Begins an operation. Its outcome comes from `completion`, once, whatever happens.
@@ -171,12 +163,9 @@ impl Store {
         outcomes
     }
 
+    /// What each directory's journal has counted.
     pub fn journal_counters(&self) -> Vec<(DirId, Arc<JournalCounters>)> {
         self.workers.iter().map(|(dir, worker)| (*dir, worker.journal_counters())).collect()
-    }
-
-    pub fn set_space_policy(&self, policy: SpacePolicy) {
-        self.files.set_policy(policy);
     }
 
     /// For a driver that runs each directory on threads of its own.

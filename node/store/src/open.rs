@@ -162,11 +162,9 @@ async fn open_dirs(dirs: Vec<(DirId, AnyFs)>, identity: &Identity, options: Opti
         async move { (at, recover_log(ready, id, folder, tail, &options).await) }
     });
     let recovered = at_most(options.recoveries, recovering).await;
-    let (files, routes, files_per_dir) = (
-        Files::new(options.open_files),
-        Routes::default(),
-        options.open_files / ready.len().max(1),
-    );
+    let files = Files::new(options.open_files, options.space_policy);
+    let routes = Routes::default();
+    let files_per_dir = options.open_files / ready.len().max(1);
     let mut found: Vec<Vec<(LogState, FoundLog)>> = ready.iter().map(|_| Vec::new()).collect();
     for (at, recovered) in recovered {
         found[at].push(recovered);

@@ -55,9 +55,8 @@ impl Worker {
         self.logs.insert(&log);
     }
 
-    pub(super) fn use_journal(&self, bytes: u64, salt: u64) {
+    pub(super) fn set_salt(&self, salt: u64) {
         self.cx.set_salt(salt);
-        self.committer.use_journal(bytes, salt);
     }
 
     pub(super) fn journal_counters(&self) -> Arc<JournalCounters> {

@@ -128,13 +128,15 @@ impl Peers {
     pub(crate) fn new(
         node: BrokerId,
         setup_timeout: SetupTimeout,
+        to_brokers: Connector,
+        to_controllers: Connector,
         news: mpsc::UnboundedSender<News>,
     ) -> Self {
         Self {
             client_id: format!("{CLIENT_ID_PREFIX}{node}"),
             setup_timeout,
-            to_brokers: Connector::default(),
-            to_controllers: Connector::default(),
+            to_brokers,
+            to_controllers,
             links: SortedMap::new(),
             by_peer: SortedMap::new(),
             calls: SortedMap::new(),
@@ -145,11 +147,6 @@ impl Peers {
             news,
             answers: VecDeque::new(),
         }
-    }
-
-    /// Connects with these, in place of PLAINTEXT.
-    pub(crate) fn secured(self, to_brokers: Connector, to_controllers: Connector) -> Self {
-        Self { to_brokers, to_controllers, ..self }
     }
 
     /// Asks a peer, behind everything that it was asked before on the same lane.

@@ -35,7 +35,9 @@ impl Caller {
         let (teller, news) = mpsc::unbounded_channel();
         let setup_timeout =
             SetupTimeout { first: Duration::from_secs(2), max: Duration::from_secs(2) };
-        Self { peers: Peers::new(BrokerId(1), setup_timeout, teller), news, now: Instant(0) }
+        let plaintext = Connector::default;
+        let peers = Peers::new(BrokerId(1), setup_timeout, plaintext(), plaintext(), teller);
+        Self { peers, news, now: Instant(0) }
     }
 
     fn vote(&mut self, call: u64, to: &Peer) {

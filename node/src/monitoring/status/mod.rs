@@ -87,25 +87,15 @@ struct Lag {
 }
 
 impl Status {
-    /// Of a node that has these log directories and is about to start.
+    /// Of a node that has these log directories and is about to start. `protection` is that of the
+    /// HTTP port, whose certificates it reports. If the node's metadata `has_acls`, nothing
+    /// protected is shown until it is current, even without an authorizer.
     #[must_use]
-    pub fn new<'a>(disks: impl IntoIterator<Item = &'a (PathBuf, Disk)>) -> Self {
+    pub fn new(disks: &[(PathBuf, Disk)], protection: Protection, has_acls: bool) -> Self {
         let syncs =
-            disks.into_iter().map(|(path, disk)| (klamm_net::config::absolute(path), disk.syncs()));
-        Self { syncs: syncs.collect(), ..Self::default() }
-    }
-
-    /// Also reports the certificates of the HTTP port.
-    #[must_use]
-    pub fn protected_by(self, protection: Protection) -> Self {
-        Self { protection, ..self }
-    }
-
-    /// If the node's metadata has ACLs, nothing protected is shown until it is current, even
-    /// without an authorizer.
-    #[must_use]
-    pub fn with_stored_acls(self, has_acls: bool) -> Self {
-        Self { logins: Arc::new(Logins::new(has_acls)), ..self }
+            disks.iter().map(|(path, disk)| (klamm_net::config::absolute(path), disk.syncs()));
+        let logins = Arc::new(Logins::new(has_acls));
+        Self { syncs: syncs.collect(), protection, logins, ..Self::default() }
     }
 
     /// The node runs. If it is a broker, `broker` is its inter-broker listener.

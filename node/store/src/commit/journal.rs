@@ -47,9 +47,6 @@ pub(super) struct Journal {
 struct State {
     /// The size limit of each file. 0 turns the journal off.
     file_bytes: u64,
-    /// Added to a generation's number on disk. It is secret, so that no record's content can pass
-    /// for a frame when a file is reused.
-    salt: u64,
     /// The files that exist.
     files: [Option<AnyFile>; 2],
     /// How far each file has been written.
@@ -78,10 +75,9 @@ struct State {
 }
 
 impl Journal {
-    pub(super) fn new(pending: Leftovers) -> Self {
+    pub(super) fn new(file_bytes: u64, pending: Leftovers) -> Self {
         let state = State {
-            file_bytes: 0,
-            salt: 0,
+            file_bytes,
             files: [None, None],
             lengths: [0, 0],
             is_space_low: false,
@@ -110,14 +106,6 @@ impl Journal {
 impl Committer {
     fn journal(&self) -> MutexGuard<'_, State> {
         lock(&self.journal.state)
-    }
-
-    /// See `Store::use_journal`.
-    pub(crate) fn use_journal(&self, bytes: u64, salt: u64) {
-        let state = &mut *self.journal();
-        assert!(state.files[0].is_none(), "the journal is configured before its first use");
-        (state.file_bytes, state.salt) = (bytes / 2, salt);
-        self.cx.staging.set_file_bytes(state.file_bytes);
     }
 
     pub(crate) fn journal_counters(&self) -> Arc<JournalCounters> {
@@ -172,7 +160,9 @@ impl Committer {
         let (generation, id, mut room) = {
             let state = self.journal();
             let room = state.file_bytes.saturating_sub(state.position + frame::HEADER_BYTES as u64);
-            (state.generation, state.salt.wrapping_add(state.generation), room)
+            // The salt is secret, so that no record's content can pass for a frame when a file is
+            // reused.
+            (state.generation, self.cx.salt().wrapping_add(state.generation), room)
         };
         let (mut entries, mut syncs) =
             (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));
@@ -494,13 +484,18 @@ mod tests {
     #[tokio::test]
     async fn both_files_are_emptied_when_the_directory_is_below_its_reserve() {
         let root = std::env::temp_dir().join(format!("klamm-journal-{}", std::process::id()));
-        let (disk, dir, log) = (AnyFs::new(Disk::new(&root).unwrap()), DirId(0), LogId(0));
+        let (disk, dir, log) = (Disk::new(&root).unwrap(), DirId(0), LogId(0));
         let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-        format(&disk, &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) })
-            .await
-            .unwrap();
-        let mut store = open(vec![(dir, disk)], &owner, Options::default()).await.store;
-        store.use_journal(64 << 10, 7);
+        format(
+            &AnyFs::new(disk.clone()),
+            &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
+        )
+        .await
+        .unwrap();
+        let space_policy = SpacePolicy::new(1, 0);
+        let options =
+            Options { journal_bytes: 64 << 10, salt: 7, space_policy, ..Options::DEFAULT };
+        let mut store = open(vec![(dir, AnyFs::new(disk.clone()))], &owner, options).await.store;
         run(&mut store, StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) })
             .await;
         for at in 0..12 {
@@ -528,7 +523,7 @@ mod tests {
         );
         assert!((7..=12).contains(&(commits + counters.overflows.get())), "{counters:?}");
 
-        store.set_space_policy(SpacePolicy::new(u64::MAX, 0));
+        disk.set_full(true);
         for _ in 0..6000 {
             if lengths() != [0, 0] {
                 run(&mut store, StoreOp::Space { dir }).await;

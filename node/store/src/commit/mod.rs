@@ -41,7 +41,7 @@ impl Committer {
     pub(crate) fn new(cx: &Arc<DirContext>, pending: Leftovers) -> Arc<Self> {
         Arc::new(Self {
             cx: Arc::clone(cx),
-            journal: Journal::new(pending),
+            journal: Journal::new(cx.options.journal_file_bytes(), pending),
             next_round: WaitingLogs::new(),
             sealed: WaitingLogs::new(),
         })

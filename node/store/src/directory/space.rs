@@ -60,8 +60,8 @@ async fn close_expired(files: &Files, dir: &Dir, max_checks: u64, must_pause: im
 mod tests {
     use super::*;
     use crate::format::names::Kind;
+    use crate::options::SpacePolicy;
     use crate::permits::Permits;
-    use crate::segment::retired::SpacePolicy;
     use klamm_log::store::Region;
     use klamm_protocol::id::{LogId, Offset};
 
@@ -69,7 +69,7 @@ mod tests {
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
         let (dir, root) = Dir::temporary("retired").await;
         let (files, region) = (
-            Files::new(8),
+            Files::new(8, policy),
             Region {
                 log: LogId(0),
                 segment: Offset::ZERO,
@@ -80,7 +80,7 @@ mod tests {
             },
         );
         dir.fs.create_dir("t-0").await.unwrap();
-        files.set_policy(policy);
+
         files.place(region.log, &dir.fs, &Permits::new(8), "t-0");
         files.create(region.log, region.segment, Kind::Log).await.unwrap();
         let _awaited = files.await_regions(is_awaited.then_some(region).into_iter());
@@ -103,9 +103,9 @@ mod tests {
      {
         for (reserve, is_slow, expected) in [(0, false, 1), (0, true, 4), (u64::MAX, true, 1)] {
             let (dir, root) = Dir::temporary("paced").await;
-            let (files, log) = (Files::new(8), LogId(0));
+            let (files, log) = (Files::new(8, SpacePolicy::new(reserve, 0)), LogId(0));
             dir.fs.create_dir("t-0").await.unwrap();
-            files.set_policy(SpacePolicy::new(reserve, 0));
+
             files.place(log, &dir.fs, &Permits::new(8), "t-0");
             for base in (0..4).map(Offset) {
                 files.create(log, base, Kind::Log).await.unwrap();

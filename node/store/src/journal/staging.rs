@@ -5,7 +5,6 @@ use super::frame::Entry;
 use bytes::Bytes;
 use klamm_protocol::id::Offset;
 use klamm_sys::limiter::{Charge, Limiter};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A log with more unsynced bytes than this syncs its own segment, which then costs less than
 /// writing them twice.
@@ -13,19 +12,19 @@ const LOG_BYTES_MAX: u64 = 64 << 10;
 /// The memory for appends that wait for a commit, in one directory.
 const STAGED_BYTES_MAX: usize = 8 << 20;
 
-/// What the logs of one directory may stage. Nothing, until the journal has a size.
+/// What the logs of one directory may stage.
 pub(crate) struct StagingLimits {
-    log_bytes: AtomicU64,
+    log_bytes: u64,
     memory: Limiter,
 }
 
 impl StagingLimits {
-    pub(crate) fn new() -> Self {
-        Self { log_bytes: AtomicU64::new(0), memory: Limiter::new(STAGED_BYTES_MAX) }
-    }
-
-    pub(crate) fn set_file_bytes(&self, bytes: u64) {
-        self.log_bytes.store(LOG_BYTES_MAX.min(bytes / 4), Ordering::Relaxed);
+    /// `file_bytes` is the size limit of a journal file.
+    pub(crate) fn new(file_bytes: u64) -> Self {
+        Self {
+            log_bytes: LOG_BYTES_MAX.min(file_bytes / 4),
+            memory: Limiter::new(STAGED_BYTES_MAX),
+        }
     }
 }
 
@@ -57,8 +56,8 @@ impl Staging {
         pieces: &[Bytes],
         limits: &StagingLimits,
     ) {
-        let (bytes_max, memory) =
-            (limits.log_bytes.load(Ordering::Relaxed) as usize, &limits.memory);
+        let bytes_max = limits.log_bytes as usize;
+        let memory = &limits.memory;
         let len: usize = pieces.iter().map(Bytes::len).sum();
         if self.staged_bytes().unwrap_or(0) + len > bytes_max || memory.is_exceeded() {
             return self.bypass();
@@ -126,8 +125,7 @@ mod tests {
 
     #[test]
     fn after_too_many_bytes_the_journal_is_bypassed_until_the_log_is_flushed() {
-        let (mut staging, limits) = (Staging::default(), StagingLimits::new());
-        limits.set_file_bytes(40);
+        let (mut staging, limits) = (Staging::default(), StagingLimits::new(40));
         let push = |staging: &mut Staging, len| {
             staging.push((Offset(5), 0), &[Bytes::from(vec![0; len])], &limits);
             staging.staged_bytes()

@@ -11,7 +11,8 @@ use crate::segment::cache::Files;
 use crate::segment::decode::Decoding;
 use crate::tasks::Spawner;
 use klamm_log::store::op::Outcome;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) struct DirContext {
     pub(crate) dir: Arc<Dir>,
@@ -23,7 +24,7 @@ pub(crate) struct DirContext {
     pub(crate) decoding: Decoding,
     pub(crate) staging: StagingLimits,
     pub(crate) completions: Completions,
-    salt: OnceLock<u64>,
+    salt: AtomicU64,
 }
 
 impl DirContext {
@@ -34,31 +35,27 @@ impl DirContext {
         permits: Permits,
         spawner: Spawner,
     ) -> Arc<Self> {
-        let (decoding, staging, completions) =
-            (Decoding::new(&dir.fs), StagingLimits::new(), Completions::default());
-        let (permits, metadata_permits, salt) =
-            (permits.paced(&dir.fs), Permits::new(0), OnceLock::new());
         Arc::new(Self {
+            decoding: Decoding::new(&dir.fs),
+            staging: StagingLimits::new(options.journal_file_bytes()),
+            completions: Completions::default(),
+            permits: permits.paced(&dir.fs),
+            metadata_permits: Permits::new(0),
+            salt: AtomicU64::new(options.salt),
             dir,
             options,
             files,
-            permits,
-            metadata_permits,
             spawner,
-            decoding,
-            staging,
-            completions,
-            salt,
         })
     }
 
     pub(crate) fn set_salt(&self, salt: u64) {
-        self.salt.get_or_init(|| salt);
+        self.salt.store(salt, Ordering::Relaxed);
     }
 
     /// A number that clients cannot predict.
     pub(crate) fn salt(&self) -> u64 {
-        self.salt.get().copied().unwrap_or_default()
+        self.salt.load(Ordering::Relaxed)
     }
 
     /// The pacer of the data logs.
@@ -88,7 +85,7 @@ impl DirContext {
             Self::new(
                 Arc::new(dir),
                 Options::default(),
-                Files::new(8),
+                Files::new(8, Options::DEFAULT.space_policy),
                 Permits::new(8),
                 tasks.spawner(),
             ),

@@ -1,8 +1,9 @@
 //! A bounded cache of open files, so that thousands of partitions do not need thousands of
 //! descriptors.
 
-use super::retired::{Retired, SegmentId, SpacePolicy, segment_of};
+use super::retired::{Retired, SegmentId, segment_of};
 use crate::format::names::Kind;
+use crate::options::SpacePolicy;
 use crate::pacer::Pacer;
 use crate::permits::{Activity, Permits};
 use crate::tasks::lock;
@@ -41,7 +42,6 @@ struct Inner {
     /// The last version that was given.
     newest: u32,
     retired: Retired,
-    policy: SpacePolicy,
 }
 
 /// Marks segments as awaited by a slow reader, until it is dropped: if one is deleted, it stays
@@ -68,10 +68,11 @@ pub struct Files(Arc<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
+    policy: SpacePolicy,
 }
 
 impl Files {
-    pub(crate) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize, policy: SpacePolicy) -> Self {
         let inner = Inner {
             places: SortedMap::new(),
             open: SortedMap::new(),
@@ -81,9 +82,8 @@ impl Files {
             versions: SortedMap::new(),
             newest: 0,
             retired: Retired::new(),
-            policy: SpacePolicy::default(),
         };
-        let inner = Arc::new(Shared { inner: Mutex::new(inner) });
+        let inner = Arc::new(Shared { inner: Mutex::new(inner), policy });
         descriptors::register(Arc::<Shared>::downgrade(&inner));
         Self(inner)
     }
@@ -127,12 +127,8 @@ impl Files {
         Some(permit.await)
     }
 
-    pub(crate) fn set_policy(&self, policy: SpacePolicy) {
-        lock(&self.0.inner).policy = policy;
-    }
-
     pub(crate) fn policy(&self) -> SpacePolicy {
-        lock(&self.0.inner).policy
+        self.0.policy
     }
 
     pub(crate) fn has_retired(&self, fs: &AnyFs) -> bool {

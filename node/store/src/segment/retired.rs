@@ -105,37 +105,3 @@ impl Retired {
         }
     }
 }
-
-/// When deleted segments are closed even though a response still refers to them.
-#[derive(Clone, Copy, Debug)]
-pub struct SpacePolicy {
-    /// At once, when fewer bytes than this are free.
-    reserve_bytes: u64,
-    /// Otherwise after this many checks.
-    delay_checks: u64,
-}
-
-impl SpacePolicy {
-    /// `delete_delay_ms` is `log.segment.delete.delay.ms`.
-    pub fn new(reserve_bytes: u64, delete_delay_ms: i64) -> Self {
-        Self { reserve_bytes, delay_checks: u64::try_from(delete_delay_ms / 1_000).unwrap_or(0) }
-    }
-
-    pub(crate) fn is_low(self, free: u64) -> bool {
-        free < self.reserve_bytes
-    }
-
-    pub(crate) fn reserve_bytes(self) -> u64 {
-        self.reserve_bytes
-    }
-
-    pub(crate) fn delay_checks(self) -> u64 {
-        self.delay_checks
-    }
-}
-
-impl Default for SpacePolicy {
-    fn default() -> Self {
-        Self::new(0, 60_000)
-    }
-}
