@@ -28,7 +28,7 @@ mod close;
 mod commit;
 mod compaction;
 mod completions;
-#[doc(hidden)]
+#[cfg(any(test, feature = "contract"))]
 pub mod contract;
 mod directory;
 mod format;
