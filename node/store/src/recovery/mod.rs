@@ -8,10 +8,12 @@
 mod aborted;
 mod checkpoints;
 pub(super) mod first_snapshot;
+mod rebuild;
 pub(super) mod reconcile;
 mod replay;
 pub(super) mod restart;
 pub(super) mod salvage;
+mod scan;
 mod segments;
 mod snapshots;
 mod torn;
@@ -19,36 +21,29 @@ mod walk;
 
 use super::directory::Dir;
 use super::format::bound::Bound;
-use super::format::bounds::BOUNDS_FILE;
 use super::format::deletion::{log_deletion, unlink};
 use super::format::inventory::Inventory;
-use super::format::io::{LARGE_BYTES, read_at_most, remove_if_there, sync_dir, sync_file};
+use super::format::io::{remove_if_there, sync_dir, sync_file};
 use super::format::names::{EPOCHS_FILE, Kind, snapshot_path};
 use super::format::replace::replace;
 use super::format::swap::{self, Compacted};
 use super::options::Options;
-use super::segment::cursor::Cursor;
 
-use super::segment::layout::Layout;
 use super::segment::segments::Segments;
-use super::segment::window::Unreadable;
-use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Recovered;
 use klamm_log::log::epochs::Epochs;
-use klamm_log::log::producers::{Producers, SNAPSHOTS_LOST};
+use klamm_log::log::producers::SNAPSHOTS_LOST;
 use klamm_log::log::segments::Segment;
 use klamm_log::store::StoreFault;
 use klamm_protocol::collections::SortedSet;
-use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::{guard, mutant, probe, required};
+use klamm_protocol::id::Offset;
+use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::{AnyFile, Open};
 use replay::Replay;
-use salvage::salvage;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use tracing::{info, warn};
-use walk::{Rules, Walk, walk};
+use walk::{Rules, Walk};
 
 /// A scan reads so much at a time.
 const SCAN_BYTES: usize = 1 << 20;
@@ -417,235 +412,6 @@ impl<'a> Loader<'a> {
         Ok(walks)
     }
 
-    /// Checks every batch from the segment that holds `point` on, and cuts the log before the first
-    /// bad one. If that is the last segment, it may begin near a synced producer snapshot instead,
-    /// and then leaves the replay to the caller.
-    async fn scan(
-        &mut self,
-        inventory: &mut Inventory,
-        point: Offset,
-    ) -> Result<(Vec<Walk>, Option<Replay>), StoreFault> {
-        let first = *inventory.logs.keys().next().expect("a log has a segment");
-        let from = inventory.logs.range(..=point).next_back().map_or(first, |(base, _)| *base);
-        let mut walks = self.sealed(inventory, ..from).await?;
-        let mut resumed = self.skip_synced(inventory, from).await?;
-        let mut replay =
-            if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
-        let (mut next, synced) = (from, self.synced());
-        let scanned: Vec<(Offset, u64)> =
-            inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
-        for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
-            let (mut cursor, begun) = match resumed.take() {
-                Some(resumed) => resumed,
-                None => (self.cursor(inventory, base, bytes, SCAN_BYTES).await?, Walk::empty(base)),
-            };
-            let mut walk = walk(begun, &mut cursor, self.rules(true), replay.as_mut()).await;
-            self.unsynced.push(cursor.window().file().clone());
-            next = walk.next;
-            if let Some(stop) = &walk.stopped
-                && required!(TornTakenForCorruption, stop.verified < synced || stop.unreadable)
-            {
-                probe!("recovery found damage below the recovery point");
-                return Err(damaged(stop.verified, &stop.why));
-            }
-            // A crash may take a sealed segment's end at the border of a batch.
-            let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
-            let is_compacted = Compacted::allows_gap_before(self.compacted, following);
-            let broken =
-                walk.stopped.is_some() || following < next || (following > next && !is_compacted);
-            if broken && next < synced {
-                probe!("a segment ended below the recovery point");
-                return Err(damaged(
-                    next,
-                    format!("a segment ends there, but the log was synced up to offset {synced}"),
-                ));
-            }
-            if broken {
-                self.require_bound(inventory, next).await?;
-                self.require_torn(inventory, &walk).await?;
-            }
-            if guard!(PageCacheTrusted, next >= synced) {
-                self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
-            }
-            drop(cursor);
-            if walk.stopped.is_some() {
-                probe!("recovery cut a torn tail");
-                self.cut(&walk).await?;
-            }
-            if !broken {
-                next = following;
-            }
-            // As while appending, a short active segment needs no index files yet.
-            let has_files = [Kind::Offsets, Kind::Times]
-                .iter()
-                .any(|kind| inventory.indexes.contains(&(base, *kind)));
-            if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
-                self.write_indexes(&mut walk).await?;
-            }
-            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken))
-                .await?;
-            walks.push(walk);
-            if broken {
-                self.drop_above(inventory, base).await?;
-                break;
-            }
-        }
-        replay.iter_mut().for_each(|replay| replay.reach(next));
-        Ok((walks, replay))
-    }
-
-    /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been
-    /// synced.
-    async fn require_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
-        if !self.dir.bounds.may_be_lost(self.folder) {
-            return Ok(());
-        }
-        self.extend_bound(inventory, end).await?;
-        Err(damaged(
-            end,
-            format!(
-                "the batch there is invalid or missing, and may have been synced: {BOUNDS_FILE} \
-                 has a corrupt record"
-            ),
-        ))
-    }
-
-    /// Before a truncation to the end of `walk`. The bound of the metadata log is durable before
-    /// each acknowledgement.
-    async fn require_torn(&self, inventory: &Inventory, walk: &Walk) -> Result<(), StoreFault> {
-        let may_be_acknowledged =
-            self.tail == InvalidTail::Inspect && self.folder != METADATA_FOLDER;
-        if !guard!(RecentCorruptionTruncated, may_be_acknowledged) {
-            return Ok(());
-        }
-        let Some(stop) = &walk.stopped else { return Ok(()) };
-        let Segment { base, bytes: position, .. } = walk.segment;
-        let rest = self
-            .open(Kind::Log, base)
-            .await?
-            .read_at(position, (inventory.logs[&base] - position) as usize)
-            .await;
-        if !torn::is_corrupt(
-            &rest.map_err(|error| self.offline("reading a segment of", self.folder, &error))?,
-            position,
-            walk.next,
-        ) {
-            return Ok(());
-        }
-        probe!("recovery found corruption above the durable bound");
-        self.extend_bound(inventory, walk.next).await?;
-        Err(damaged(
-            walk.next,
-            format!(
-                "the batch there is complete but invalid, and may have been acknowledged ({})",
-                stop.why
-            ),
-        ))
-    }
-
-    /// Makes the bound cover the invalid batch at `end` and all intact ones. That keeps the log
-    /// corrupt at later starts, and lets a repair salvage them.
-    async fn extend_bound(&self, inventory: &Inventory, end: Offset) -> Result<(), StoreFault> {
-        let (base, bytes) = inventory.logs.last_key_value().expect("a log has a segment");
-        let file = self.open(Kind::Log, *base).await?;
-        let found = async {
-            let content = file.read_at(0, *bytes as usize).await?;
-            salvage(&content, *base..base.plus(1 << 31), LeaderEpoch(0), Layout::new(*base, None))
-                .await
-        };
-        let found = found
-            .await
-            .map_err(|error| self.offline("reading a segment of", self.folder, &error))?;
-        let last = found.batches.last().map_or(*base, |(_, batch)| batch.header().next_offset());
-        self.dir
-            .bounds
-            .raise(self.folder, last.max(end.plus(1)), LeaderEpoch(-1))
-            .await
-            .map_err(|error| self.dir.bounds_failed(&error))?;
-        self.dir.flush_bounds().await
-    }
-
-    /// Writes the valid batches above the synced offset again, and the file's length. After a
-    /// failed sync the page cache has changes that the disk lacks, and another sync would skip
-    /// them. The batches are verified again, because their pages may have been evicted since the
-    /// walk.
-    async fn rewrite_unsynced(
-        &self,
-        cursor: &mut Cursor,
-        walk: &Walk,
-        file_bytes: u64,
-    ) -> Result<(), StoreFault> {
-        let (synced, end, file) =
-            (self.synced(), walk.segment.bytes, cursor.window().file().clone());
-        let check = |outcome: io::Result<()>| match outcome {
-            // A full copy-on-write file system refuses even this. The log must open, or no records
-            // could be deleted to free space.
-            Err(error) if !klamm_sys::fs::is_full(&error) => Err(self.offline(
-                "rewriting",
-                &Kind::Log.path(self.folder, walk.segment.base),
-                &error,
-            )),
-            Ok(()) | Err(_) => Ok(()),
-        };
-        if walk.next > synced && end > 0 {
-            let unreadable = |why| damaged(synced.max(walk.segment.base), why);
-            cursor.rewind();
-            if let Some(entry) = walk.tail.floors(synced).first() {
-                cursor.jump(*entry).await.map_err(unreadable)?;
-            }
-            cursor.find(synced).await.map_err(unreadable)?;
-            while cursor.position() < end {
-                let (position, mut bytes) = (cursor.position(), Vec::new());
-                while cursor.position() < end && bytes.len() < SCAN_BYTES {
-                    let batch = cursor
-                        .next_batch()
-                        .await
-                        .map_err(unreadable)?
-                        .expect("the file does not end before the walk");
-                    batch.pieces().for_each(|piece| bytes.extend_from_slice(piece));
-                }
-                check(file.write_at(position, &[bytes.into()]).await)?;
-            }
-        }
-        check(file.set_len(file_bytes).await)
-    }
-
-    /// Removes the segments behind `base`, newest first.
-    async fn drop_above(
-        &mut self,
-        inventory: &mut Inventory,
-        base: Offset,
-    ) -> Result<(), StoreFault> {
-        let above: Vec<Offset> =
-            inventory.logs.range(base.plus(1)..).rev().map(|(base, _)| *base).collect();
-        for base in above {
-            probe!("recovery removed a segment behind a torn one");
-            warn!(
-                "{}: truncating the log: deleting unsynced segment {base}, which follows an \
-                 incomplete one",
-                self.folder
-            );
-            self.unlink(inventory, base).await?;
-        }
-        Ok(())
-    }
-
-    async fn cut(&mut self, walk: &Walk) -> Result<(), StoreFault> {
-        let path = Kind::Log.path(self.folder, walk.segment.base);
-        let why = walk.stopped.as_ref().map_or("", |stop| &stop.why);
-        warn!(
-            "{}: truncating the log to offset {}: the write after the last sync is incomplete \
-             ({why})",
-            self.folder, walk.next
-        );
-        let file = self.open(Kind::Log, walk.segment.base).await?;
-        file.set_len(walk.segment.bytes)
-            .await
-            .map_err(|error| self.offline("truncating", &path, &error))?;
-        self.unsynced.push(file);
-        Ok(())
-    }
-
     /// Writes both index files of a segment whole. What does not fit a full disk is left out: that
     /// makes reads slow, not wrong.
     async fn write_indexes(&mut self, walk: &mut Walk) -> Result<(), StoreFault> {
@@ -678,158 +444,6 @@ impl<'a> Loader<'a> {
                 Err(error) => return Err(self.offline("writing", &path, &error)),
             }
             walk.tail.mark_written(kind);
-        }
-        Ok(())
-    }
-
-    /// The replay up to where a scan begins.
-    async fn replay_below(
-        &mut self,
-        inventory: &mut Inventory,
-        from: Offset,
-    ) -> Result<Replay, StoreFault> {
-        let first = *inventory.logs.keys().next().expect("a log has a segment");
-        let (mut replay, begin) = self.prepare(inventory, from, first).await?;
-        let segments: Vec<(Offset, u64)> =
-            inventory.logs.range(..from).map(|(base, bytes)| (*base, *bytes)).collect();
-        self.replay_headers(inventory, &mut replay, &segments, begin, from).await?;
-        Ok(replay)
-    }
-
-    /// The replay of a log that was not scanned.
-    async fn replay_all(
-        &mut self,
-        inventory: &Inventory,
-        walks: &[Walk],
-        end: Offset,
-    ) -> Result<Replay, StoreFault> {
-        let first = walks[0].segment.base;
-        let (mut replay, begin) = self.prepare(inventory, end, first).await?;
-        let segments: Vec<(Offset, u64)> =
-            walks.iter().map(|walk| (walk.segment.base, walk.segment.bytes)).collect();
-        self.replay_headers(inventory, &mut replay, &segments, begin, end).await?;
-        replay.reach(end);
-        Ok(replay)
-    }
-
-    /// What checkpoint and snapshots say, and where a replay up to `until` must begin.
-    async fn prepare(
-        &mut self,
-        inventory: &Inventory,
-        until: Offset,
-        first: Offset,
-    ) -> Result<(Replay, Offset), StoreFault> {
-        let saved = self.saved_epochs.as_deref().map(Epochs::decode);
-        mutant!(SpoiltEpochsNone, let saved = saved.map(|it| it.or(Some(Epochs::default()))));
-        let mut epochs = saved.flatten();
-        let noted = epochs.clone().unwrap_or_default();
-        // What the checkpoint says of batches that are scanned anyway may be newer, or older, than
-        // what is there.
-        if let Some(epochs) = &mut epochs {
-            guard!(EpochCacheNotCut, self.cut_epochs(epochs, first, until));
-        }
-        let mut snapshots = BTreeMap::new();
-        // What is older than the log knows nothing of producers of segments that are gone.
-        for offset in inventory.snapshots.range(first..).rev() {
-            if let Some(producers) = self.read_snapshot(*offset).await? {
-                snapshots.insert(*offset, producers);
-                if *offset <= until {
-                    break;
-                }
-            }
-        }
-        let snapshot = snapshots.keys().next().copied().filter(|offset| *offset <= until);
-        let begin = match (&epochs, snapshot) {
-            (Some(_), Some(snapshot)) => snapshot,
-            (Some(_) | None, _) => {
-                probe!("a log was replayed from its beginning");
-                first
-            }
-        };
-        // The same holds for all that is replayed: a full disk may have kept a truncation from
-        // reaching the checkpoint.
-        if begin < until
-            && let Some(epochs) = &mut epochs
-        {
-            guard!(EpochCacheNotCut, epochs.cut_end(begin));
-        }
-        let synced =
-            self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
-        Ok((
-            Replay {
-                epochs: epochs.unwrap_or_default(),
-                noted,
-                synced,
-                next: begin,
-                snapshots,
-                ..Replay::default()
-            },
-            begin,
-        ))
-    }
-
-    /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else
-    /// its file says is of records that are no more.
-    fn cut_epochs(&self, epochs: &mut Epochs, start: Offset, end: Offset) {
-        if self.folder == METADATA_FOLDER { epochs.cut_end(end) } else { epochs.cut_to(start, end) }
-    }
-
-    async fn read_snapshot(&mut self, offset: Offset) -> Result<Option<Producers>, StoreFault> {
-        let path = snapshot_path(self.folder, offset);
-        // As large as its log has producers; and it may be all that remembers them, so that none is
-        // too large.
-        let bytes = read_at_most(&self.dir.fs, &path, LARGE_BYTES)
-            .await
-            .map_err(|error| self.offline("reading", &path, &error))?;
-        if let Some(Ok(producers)) = bytes.map(Producers::decode) {
-            return Ok(Some(producers));
-        }
-        probe!("a producer snapshot was no good");
-        mutant!(SpoiltProducersNone, return Ok(Some(Producers::default())));
-        warn!("deleting the corrupt producer snapshot {path}");
-        self.remove(&path).await?;
-        Ok(None)
-    }
-
-    /// Takes the headers of `begin..until` into the replay.
-    async fn replay_headers(
-        &mut self,
-        inventory: &Inventory,
-        replay: &mut Replay,
-        segments: &[(Offset, u64)],
-        begin: Offset,
-        until: Offset,
-    ) -> Result<(), StoreFault> {
-        let skip = segments.partition_point(|(base, _)| *base <= begin).saturating_sub(1);
-        for (base, bytes) in
-            segments[skip..].iter().copied().filter(|(base, _)| *base < until && begin < until)
-        {
-            let mut cursor = self.cursor(inventory, base, bytes, WALK_BYTES).await?;
-            let index =
-                if base < begin { self.open_index(Kind::Offsets, base).await? } else { None };
-            let replayed = async {
-                if let Some(index) = index {
-                    cursor.seek(&index, |entry| entry.is_below(base, begin)).await?;
-                }
-                while let Some(header) = cursor.peek().await? {
-                    let (position, is_replayed) =
-                        (cursor.position(), (begin..until).contains(&header.base_offset));
-                    // These headers decide which records count as duplicates or as aborted.
-                    if is_replayed && (header.is_idempotent() || header.is_transactional()) {
-                        cursor.skip_checked().await?;
-                    } else {
-                        cursor.skip(&header);
-                    }
-                    if is_replayed {
-                        replay.visit(cursor.window(), position, &header).await?;
-                    }
-                }
-                Ok::<_, Unreadable>(())
-            };
-            if let Err(why) = replayed.await {
-                mutant!(TornTailKept, return Ok(()));
-                return Err(damaged(cursor.offset(), why));
-            }
         }
         Ok(())
     }
