@@ -38,18 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err(TransactionError::Fatal(code).into());
     }
 
-    // Only transactions commit offsets.
-    let group = GroupConfig {
-        auto_commit: None,
-        session_timeout: Duration::from_secs(10),
-        ..GroupConfig::new(format!("{input}-to-{output}"))
-    };
-    let config = consumer::Config {
-        group: Some(group),
-        reset: Reset::Earliest,
-        isolation: Isolation::ReadCommitted,
-        ..consumer::Config::new(common)
-    };
+    let config = consumer_config(common, format!("{input}-to-{output}"));
     let mut consumer = Client::new(Consumer::new(config, seed), Clock::new(), id);
     consumer.tell(consumer::Command::Subscribe { topics: [input.as_str().into()].into() });
 
@@ -68,17 +57,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         // partitions move to another member.
         let Some(offsets) = consumer.machine().group_offsets() else { continue };
         for record in polled.iter().flat_map(|(_, records)| records) {
-            let payload = Payload {
-                value: record.payload.value.as_ref().map(|value| value.to_ascii_uppercase().into()),
-                ..record.payload.clone()
-            };
-            producer.tell(Command::Send(NewRecord {
-                token: Token(0),
-                topic: output.as_str().into(),
-                partition: None,
-                timestamp: None,
-                payload,
-            }));
+            producer.tell(Command::Send(transform(&record.payload, output)));
         }
         // A record that was rejected, for example because the buffer is full, is not part of the
         // transaction.
@@ -104,5 +83,31 @@ async fn main() -> Result<(), Box<dyn Error>> {
             "copied {} record(s)",
             polled.iter().map(|(_, records)| records.len()).sum::<usize>()
         );
+    }
+}
+
+fn consumer_config(common: Common, group_id: String) -> consumer::Config {
+    // Only transactions commit offsets.
+    let group = GroupConfig {
+        auto_commit: None,
+        session_timeout: Duration::from_secs(10),
+        ..GroupConfig::new(group_id)
+    };
+    consumer::Config {
+        group: Some(group),
+        reset: Reset::Earliest,
+        isolation: Isolation::ReadCommitted,
+        ..consumer::Config::new(common)
+    }
+}
+
+fn transform(input: &Payload, topic: &str) -> NewRecord {
+    let value = input.value.as_ref().map(|value| value.to_ascii_uppercase().into());
+    NewRecord {
+        token: Token(0),
+        topic: topic.into(),
+        partition: None,
+        timestamp: None,
+        payload: Payload { value, ..input.clone() },
     }
 }

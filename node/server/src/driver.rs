@@ -16,6 +16,7 @@ use crate::storage::StoreQueues;
 use bytes::Bytes;
 use klamm_core::broker::io::{Halt, Level};
 use klamm_core::broker::{Broker, Effect, Input, RecordCheck, Report, SecurityEvent, View};
+use klamm_log::remote::RemoteOp;
 use klamm_log::store::op::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::guard;
@@ -380,33 +381,8 @@ impl Driver {
                 Effect::Mute { conn } => self.tell(conn, Out::Mute { muted: true }),
                 Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
                 Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
-                Effect::Store { ticket, op } => {
-                    let is_append = matches!(op, StoreOp::Append { .. });
-                    // Under load, connections may wait for the memory that an append releases.
-                    let can_wait = is_append
-                        && self.appending.is_empty()
-                        && self.broker.view().awaits_only_sync(ticket);
-                    if let Some(decided) = decided.as_ref().filter(|_| is_append) {
-                        self.appending.insert(ticket, Arc::clone(decided));
-                    }
-                    self.store.submit(ticket, op, !can_wait);
-                }
-                Effect::Remote { ticket, op } => {
-                    let (events, outcome) = (
-                        self.events.clone(),
-                        self.bucket.as_ref().expect("the core has a bucket").perform(op),
-                    );
-                    tokio::spawn(async move {
-                        drop(
-                            events
-                                .send(Event::Input(Input::Remote {
-                                    ticket,
-                                    outcome: outcome.await,
-                                }))
-                                .await,
-                        )
-                    });
-                }
+                Effect::Store { ticket, op } => self.start_store(ticket, op, decided.as_ref()),
+                Effect::Remote { ticket, op } => self.start_remote(ticket, op),
                 Effect::Call { call, to, version, body } => {
                     self.peers.call(self.clock.now().at, call, to, version, body)
                 }
@@ -441,7 +417,28 @@ impl Driver {
         None
     }
 
-    /// A connection that is gone meanwhile misses it.
+    /// An append keeps `decided`, the memory of its input's produce requests, until it is written.
+    fn start_store(&mut self, ticket: Ticket, op: StoreOp, decided: Option<&Arc<Vec<Charge>>>) {
+        let is_append = matches!(op, StoreOp::Append { .. });
+        // Under load, connections may wait for the memory that an append releases.
+        let can_wait =
+            is_append && self.appending.is_empty() && self.broker.view().awaits_only_sync(ticket);
+        if is_append && let Some(decided) = decided {
+            self.appending.insert(ticket, Arc::clone(decided));
+        }
+        self.store.submit(ticket, op, !can_wait);
+    }
+
+    fn start_remote(&self, ticket: Ticket, op: RemoteOp) {
+        let events = self.events.clone();
+        let outcome = self.bucket.as_ref().expect("the core has a bucket").perform(op);
+        tokio::spawn(async move {
+            let input = Input::Remote { ticket, outcome: outcome.await };
+            drop(events.send(Event::Input(input)).await);
+        });
+    }
+
+    /// Does nothing if the connection has closed.
     fn tell(&self, conn: ConnId, out: Out) {
         if let Some(to) = self.conns.get(&conn) {
             drop(to.out.send(out));

@@ -8,11 +8,11 @@ use crate::connection::{Budget, Shared};
 use crate::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::observer::{self, Activity};
-use crate::peer::{Peers, SetupTimeout};
+use crate::peer::{News, Peers, SetupTimeout};
 use crate::remote::Bucket;
 use crate::security::{DynamicSecurity, Security};
 use crate::slow_lane::SlowLane;
-use crate::storage;
+use crate::storage::{self, StoreShutdown};
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
@@ -21,14 +21,14 @@ use klamm_net::buffer_pool::Pool;
 use klamm_net::config::{Config, Durability};
 use klamm_protocol::id::{DirId, ListenerId, Offset, Uuid};
 use klamm_protocol::probe::IS_SIMULATED;
-use klamm_store::{self as store, JournalCounters, OpenError, SpacePolicy, Store};
+use klamm_store::{self as store, Files, JournalCounters, OpenError, SpacePolicy, Store};
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::AnyFs;
 use klamm_sys::latency::Meter;
 use klamm_sys::net::{self, Listener};
 use klamm_sys::offload::Offload;
 use klamm_sys::random;
-use std::future::Future;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 /// How long connections may take to send their last answers when the node stops.
-const FAREWELL: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What requests of the quorum in work may hold together.
 const QUORUM_HELD_BYTES: usize = 16 << 20;
@@ -99,6 +99,9 @@ pub struct Node {
     last: Option<Stopped>,
 }
 
+/// The journal counters of the open directories, by path.
+type Journals = Vec<(PathBuf, Arc<JournalCounters>)>;
+
 /// Sees a running node from outside: its core, and what its connections have counted.
 #[derive(Clone, Debug)]
 pub struct Viewer {
@@ -107,7 +110,7 @@ pub struct Viewer {
     security: Security,
     /// Of the listeners for clients, and of those for the quorum.
     limits: [(Budget, Arc<Limiter>); 2],
-    journals: Vec<(PathBuf, Arc<JournalCounters>)>,
+    journals: Journals,
 }
 
 impl Viewer {
@@ -169,152 +172,61 @@ impl Node {
         bucket: Option<Arc<dyn Bucket>>,
         world: World,
     ) -> Result<Self, String> {
-        // An address that cannot be had, and a setting that cannot be, are told before the logs are
-        // touched: their marks of a clean shutdown are used up by that.
+        // An unusable address or an invalid setting is reported before the logs are opened, which
+        // consumes their clean shutdown markers.
         drop(bind(config).await?);
-        let (nowhere, nameless) = (
-            vec![0; config.listeners.clients.len() + config.listeners.controllers.len()],
-            vec![Uuid::ZERO; config.log_dirs.len()],
-        );
-        let settings = config.broker(&world.cluster, &nameless, &nowhere)?;
-        let delete_delay_ms = settings.topic_defaults().file_delete_delay_ms;
-        let options = store::Options {
-            journal_bytes: settings.journal_bytes(),
-            space_policy: SpacePolicy::new(world.sizes.reserve_bytes, delete_delay_ms),
-            ..world.sizes.store
-        };
+        let options = store_options(config, &world)?;
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
-
         let (mut store, mut recovered) =
             open(config, &world.cluster, &world.disks, options).await?;
         recovered.write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
-        let ports = listeners
-            .iter()
-            .map(|l| l.local_addr().map(|a| a.port()))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|e| e.to_string())?;
-        let told = config.broker(&world.cluster, &directory_ids(config, &recovered), &ports)?;
-        let Sizes { tail_bytes: tail_bytes_max, reserve_bytes, store: _ } = world.sizes;
-        let told = broker::Config {
-            tail_bytes_max,
-            reserve_bytes,
+        let broker_config = broker::Config {
+            tail_bytes_max: world.sizes.tail_bytes,
+            reserve_bytes: world.sizes.reserve_bytes,
             sasl: security.sasl(),
             has_bucket: bucket.is_some(),
             has_dynamic_security: true,
-            ..broker::Config::of(told, config.metadata_dir, &recovered.dirs)?
+            ..broker_config(config, &world.cluster, &recovered, &listeners)?
         };
-        let remedy = metadata_remedy(config, &world.cluster, told.quorum.dir);
-
-        let mut salt = [0; 8];
-        random::fill(&mut salt);
-        store.set_salt(u64::from_le_bytes(salt));
-        let with_path = |(dir, counters): (DirId, _)| {
-            Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters))
-        };
-        let journals = store.journal_counters().into_iter().filter_map(with_path).collect();
-        let observed = IS_SIMULATED.then(|| recovered.clone());
-        let broker = Broker::new(told, world.seed, recovered);
-        observed
-            .into_iter()
-            .for_each(|recovered| observer::notify(broker.view(), Activity::Recovered(&recovered)));
+        let remedy = metadata_remedy(config, &world.cluster, broker_config.quorum.dir);
+        store.set_salt(random_salt());
+        let journals = journals(config, &store);
+        let broker = new_broker(broker_config, world.seed, recovered);
         let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
         let (done, stored) = super::outcomes::channel();
         let (stop, stopping) = watch::channel(false);
-        let (files, offload) = (store.files(), Offload::new(None));
+        let files = store.files();
         let (to_store, store_shutdown) = storage::start(store, world.run_store, done)
             .map_err(|e| format!("cannot start the store: {e}"))?;
 
         let (news, from_peers) = mpsc::unbounded_channel();
         let inbox = Inbox { events: from_conns, stored, news: from_peers, stop: stopping, limits };
-        // A node that hands over still votes, and may be elected: were it to refuse connections,
-        // several that stop at once would keep each other waiting. A channel for each listener:
-        // tokio wakes several receivers of one in an order that no seed decides.
-        let stop_accepting: Vec<_> = listeners.iter().map(|_| watch::Sender::new(false)).collect();
         let (leave, all_left) = mpsc::channel(1);
-        let pool = Pool::default();
-        let meter = Arc::<Meter>::default();
-        let shared = |held_bytes_max, is_for_quorum| {
-            Arc::new(Shared {
-                events: events.clone(),
-                files: files.clone(),
-                budget: Budget::new(held_bytes_max),
-                gate: dynamic.gate(is_for_quorum),
-                slow_lane: SlowLane::new(),
-                pool: pool.clone(),
-                offload: offload.clone(),
-                frame_bytes_max: config.frame_bytes_max,
-                idle_max: config.idle_max,
-                clock: world.clock.clone(),
-                meter: Arc::clone(&meter),
-                _leave: leave.clone(),
-            })
+        let sides = Sides::new(config, &events, &files, &dynamic, &world.clock, leave, limiter);
+        let viewer = sides.viewer(&security, journals);
+        let unsent_records = sides.clients.shared.budget.unsent_records();
+        let stop_accepting = sides.accept(config, &security, listeners);
+        let peers = peers(config, &security, news);
+        let storage = (to_store, bucket);
+        let security = (security, dynamic);
+        let mut driver =
+            Driver::new(broker, world.clock, peers, storage, unsent_records, security, events);
+        let shutdown = Shutdown {
+            stop_accepting,
+            all_left,
+            store: store_shutdown,
+            durability: config.durability,
+            paths: config.log_dirs.clone(),
+            remedy,
         };
-        // The quorum has its own memory and limiter, so that clients cannot starve it.
-        let (of_clients, of_quorum) =
-            (shared(config.held_bytes_max, false), shared(QUORUM_HELD_BYTES, true));
-        let quorum_limiter = Arc::new(limiter.unbounded());
-        let limits = [
-            (of_clients.budget.clone(), Arc::clone(&limiter)),
-            (of_quorum.budget.clone(), Arc::clone(&quorum_limiter)),
-        ];
-        let viewer =
-            Viewer { events: events.clone(), meter, security: security.clone(), limits, journals };
-        for (index, listener) in listeners.into_iter().enumerate() {
-            let id = ListenerId(u16::try_from(index).expect("few listeners"));
-            let is_client = index < config.listeners.clients.len();
-            let (shared, limiter) =
-                if is_client { (&of_clients, &limiter) } else { (&of_quorum, &quorum_limiter) };
-            let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
-            let secured = (id, Arc::clone(&security.listeners()[index]));
-            tokio::spawn(accept(
-                listener,
-                secured,
-                is_for_nodes,
-                Arc::clone(shared),
-                Arc::clone(limiter),
-                stop_accepting[index].subscribe(),
-            ));
-        }
-        let unsent_records = of_clients.budget.unsent_records();
-        drop((of_clients, of_quorum, leave));
-        let peers = Peers::new(
-            config.node,
-            SetupTimeout::of(&config.given),
-            security.to_brokers().clone(),
-            security.to_controllers().clone(),
-            news,
-        );
-        let mut driver = Driver::new(
-            broker,
-            world.clock,
-            peers,
-            (to_store, bucket),
-            unsent_records,
-            (security, dynamic),
-            events,
-        );
         let (end, ended) = oneshot::channel();
-        let (durability, paths) = (config.durability, config.log_dirs.clone());
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
-            for shut in &stop_accepting {
-                shut.send_replace(true);
-            }
-            if matches!(
-                halt,
-                Halt::Stopped | Halt::Unregistered { .. } | Halt::Misconfigured { .. }
-            ) {
-                store_shutdown.request(clean_mark(durability, driver.broker_epoch()));
-            }
-            // Lets go of connections and store: each finishes what it has.
-            drop(driver);
-            drop(end.send(
-                wind_up(halt, &remedy, all_left, store_shutdown.wait(&paths, durability)).await,
-            ));
+            drop(end.send(shutdown.run(halt, driver).await));
         });
         Ok(Self { addresses, viewer, stop, ended, last: None })
     }
@@ -346,6 +258,158 @@ impl Node {
         }
         self.last.clone().expect("set above")
     }
+}
+
+/// What a group of listeners shares.
+struct Side {
+    shared: Arc<Shared>,
+    limiter: Arc<Limiter>,
+}
+
+impl Side {
+    fn limits(&self) -> (Budget, Arc<Limiter>) {
+        (self.shared.budget.clone(), Arc::clone(&self.limiter))
+    }
+}
+
+/// The quorum's listeners have their own memory and limiter, so that clients cannot starve them.
+struct Sides {
+    clients: Side,
+    quorum: Side,
+}
+
+impl Sides {
+    /// `leave` is dropped when the last connection has closed. `limiter` is that of the clients.
+    fn new(
+        config: &Config,
+        events: &mpsc::Sender<Event>,
+        files: &Files,
+        dynamic: &DynamicSecurity,
+        clock: &Clock,
+        leave: mpsc::Sender<()>,
+        limiter: Arc<Limiter>,
+    ) -> Self {
+        let offload = Offload::new(None);
+        let pool = Pool::default();
+        let meter = Arc::<Meter>::default();
+        let shared = |held_bytes_max, is_for_quorum| {
+            Arc::new(Shared {
+                events: events.clone(),
+                files: files.clone(),
+                budget: Budget::new(held_bytes_max),
+                gate: dynamic.gate(is_for_quorum),
+                slow_lane: SlowLane::new(),
+                pool: pool.clone(),
+                offload: offload.clone(),
+                frame_bytes_max: config.frame_bytes_max,
+                idle_max: config.idle_max,
+                clock: clock.clone(),
+                meter: Arc::clone(&meter),
+                _leave: leave.clone(),
+            })
+        };
+        let clients = Side { shared: shared(config.held_bytes_max, false), limiter };
+        let quorum = Side {
+            shared: shared(QUORUM_HELD_BYTES, true),
+            limiter: Arc::new(clients.limiter.unbounded()),
+        };
+        Self { clients, quorum }
+    }
+
+    fn viewer(&self, security: &Security, journals: Journals) -> Viewer {
+        let Shared { events, meter, .. } = &*self.clients.shared;
+        Viewer {
+            events: events.clone(),
+            meter: Arc::clone(meter),
+            security: security.clone(),
+            limits: [self.clients.limits(), self.quorum.limits()],
+            journals,
+        }
+    }
+
+    /// Starts a task for each listener, and returns the channels that stop them. Each has its own,
+    /// because tokio wakes several receivers of one channel in an order that no seed decides.
+    fn accept(
+        self,
+        config: &Config,
+        security: &Security,
+        listeners: Vec<Listener>,
+    ) -> Vec<watch::Sender<bool>> {
+        let mut stops = Vec::new();
+        for (index, listener) in listeners.into_iter().enumerate() {
+            let id = ListenerId(u16::try_from(index).expect("few listeners"));
+            let is_client = index < config.listeners.clients.len();
+            let side = if is_client { &self.clients } else { &self.quorum };
+            let is_for_nodes = !is_client || config.listeners.protected() == Some(id);
+            let secured = (id, Arc::clone(&security.listeners()[index]));
+            let stop = watch::Sender::new(false);
+            tokio::spawn(accept(
+                listener,
+                secured,
+                is_for_nodes,
+                Arc::clone(&side.shared),
+                Arc::clone(&side.limiter),
+                stop.subscribe(),
+            ));
+            stops.push(stop);
+        }
+        stops
+    }
+}
+
+/// Validates the broker's settings, and derives the store's from them.
+fn store_options(config: &Config, world: &World) -> Result<store::Options, String> {
+    let ports = vec![0; config.listeners.clients.len() + config.listeners.controllers.len()];
+    let dir_ids = vec![Uuid::ZERO; config.log_dirs.len()];
+    let broker = config.broker(&world.cluster, &dir_ids, &ports)?;
+    let delete_delay_ms = broker.topic_defaults().file_delete_delay_ms;
+    Ok(store::Options {
+        journal_bytes: broker.journal_bytes(),
+        space_policy: SpacePolicy::new(world.sizes.reserve_bytes, delete_delay_ms),
+        ..world.sizes.store
+    })
+}
+
+fn random_salt() -> u64 {
+    let mut salt = [0; 8];
+    random::fill(&mut salt);
+    u64::from_le_bytes(salt)
+}
+
+/// The broker's configuration, with the ports that were bound and the directories that were found.
+fn broker_config(
+    config: &Config,
+    cluster: &str,
+    recovered: &RecoveredNode,
+    listeners: &[Listener],
+) -> Result<broker::Config, String> {
+    let ports = listeners.iter().map(|listener| listener.local_addr().map(|at| at.port()));
+    let ports = ports.collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+    let broker = config.broker(cluster, &directory_ids(config, recovered), &ports)?;
+    broker::Config::of(broker, config.metadata_dir, &recovered.dirs)
+}
+
+/// Creates the broker, and shows a simulation what it has recovered.
+fn new_broker(config: broker::Config, seed: u64, recovered: RecoveredNode) -> Broker {
+    let observed = IS_SIMULATED.then(|| recovered.clone());
+    let broker = Broker::new(config, seed, recovered);
+    if let Some(recovered) = observed {
+        observer::notify(broker.view(), Activity::Recovered(&recovered));
+    }
+    broker
+}
+
+fn peers(config: &Config, security: &Security, news: mpsc::UnboundedSender<News>) -> Peers {
+    let to_brokers = security.to_brokers().clone();
+    let to_controllers = security.to_controllers().clone();
+    Peers::new(config.node, SetupTimeout::of(&config.given), to_brokers, to_controllers, news)
+}
+
+fn journals(config: &Config, store: &Store) -> Journals {
+    let with_path = |(dir, counters): (DirId, _)| {
+        Some((config.log_dirs.get(usize::from(dir.0))?.clone(), counters))
+    };
+    store.journal_counters().into_iter().filter_map(with_path).collect()
 }
 
 /// Opens the log directories. The node does without those whose disks fail, but not without the
@@ -463,26 +527,46 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
     Ok((listeners, addresses))
 }
 
-/// After the core's halt: waits until the last answers have left and the store is closed.
-async fn wind_up(
-    halt: Halt,
-    remedy: &str,
-    mut all_left: mpsc::Receiver<()>,
-    closed: impl Future<Output = Result<(), String>>,
-) -> Stopped {
-    drop(tokio::time::timeout(FAREWELL, all_left.recv()).await);
-    match halt {
-        Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
-        Halt::Unregistered { why } | Halt::Misconfigured { why } => {
-            Stopped::Failed(closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}")))
+/// What is stopped after the core has halted.
+struct Shutdown {
+    /// Not before the halt: a node that hands over its leadership still votes and may be elected.
+    /// If it refused connections, several that stop at once would keep each other waiting.
+    stop_accepting: Vec<watch::Sender<bool>>,
+    /// Closes when the last connection has closed.
+    all_left: mpsc::Receiver<()>,
+    store: StoreShutdown,
+    durability: Durability,
+    paths: Vec<PathBuf>,
+    /// What the operator can do if the metadata log has failed.
+    remedy: String,
+}
+
+impl Shutdown {
+    /// Waits until the last responses are sent and the store is closed.
+    async fn run(mut self, halt: Halt, driver: Driver) -> Stopped {
+        for stop in &self.stop_accepting {
+            stop.send_replace(true);
         }
-        Halt::DirsOffline { why } => Stopped::Failed(format!(
-            "{why}; the node cannot run without that log directory. Repair or replace its disk, \
+        if matches!(halt, Halt::Stopped | Halt::Unregistered { .. } | Halt::Misconfigured { .. }) {
+            self.store.request(clean_mark(self.durability, driver.broker_epoch()));
+        }
+        // Releases the connections and the store, which finish their work.
+        drop(driver);
+        let closed = self.store.wait(&self.paths, self.durability);
+        drop(tokio::time::timeout(DRAIN_TIMEOUT, self.all_left.recv()).await);
+        match halt {
+            Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
+            Halt::Unregistered { why } | Halt::Misconfigured { why } => Stopped::Failed(
+                closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}")),
+            ),
+            Halt::DirsOffline { why } => Stopped::Failed(format!(
+                "{why}; the node cannot run without that log directory. Repair or replace its disk, \
              then restart"
-        )),
-        // The disk is not at fault, and the message has its own remedy.
-        Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),
-        Halt::Metadata { why } => Stopped::Failed(format!("{why}; {remedy}")),
+            )),
+            // The disk is not at fault, and the message has its own remedy.
+            Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),
+            Halt::Metadata { why } => Stopped::Failed(format!("{why}; {}", self.remedy)),
+        }
     }
 }
 

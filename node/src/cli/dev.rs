@@ -226,20 +226,8 @@ impl Dev {
         (1..=nodes).map(|node| self.address(node, above)).collect::<Vec<_>>().join(",")
     }
 
-    fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
-        let is_controller = node <= self.controllers();
-        let mut listeners = format!(
-            "{}://{}",
-            if self.secure { "SASL_SSL" } else { "PLAINTEXT" },
-            self.address(node, 0)
-        );
-        let has_internal_listener = self.faults.chaos || self.host.is_some();
-        if has_internal_listener {
-            listeners = chaos::Ports(self.port).listeners(node, self.faults.chaos);
-        }
-        if is_controller {
-            listeners += &format!(",CONTROLLER://{}", self.address(node, CONTROLLERS_ABOVE));
-        }
+    /// The properties that `-o` can override.
+    fn defaults(&self, files: Option<&Files>) -> Result<Given, Failure> {
         let replicas = self.brokers.min(3).to_string();
         let min_isr = if self.brokers < 3 { "1" } else { "2" }.to_owned();
         let mut given = Given::default();
@@ -265,10 +253,27 @@ impl Dev {
             given.fallback("remote.log.upload.interval.ms", "5000".to_owned());
             given.fallback("remote.log.manager.task.interval.ms", "1000".to_owned());
         }
-        files
-            .into_iter()
-            .flat_map(Files::node_properties)
-            .for_each(|(key, value)| given.fallback(key, value));
+        for (key, value) in files.into_iter().flat_map(Files::node_properties) {
+            given.fallback(key, value);
+        }
+        Ok(given)
+    }
+
+    fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
+        let is_controller = node <= self.controllers();
+        let mut listeners = format!(
+            "{}://{}",
+            if self.secure { "SASL_SSL" } else { "PLAINTEXT" },
+            self.address(node, 0)
+        );
+        let has_internal_listener = self.faults.chaos || self.host.is_some();
+        if has_internal_listener {
+            listeners = chaos::Ports(self.port).listeners(node, self.faults.chaos);
+        }
+        if is_controller {
+            listeners += &format!(",CONTROLLER://{}", self.address(node, CONTROLLERS_ABOVE));
+        }
+        let mut given = self.defaults(files)?;
         for option in &self.options {
             given.option(option).map_err(|e| vec![e])?;
         }

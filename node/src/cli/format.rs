@@ -2,10 +2,12 @@
 //! first start.
 
 use super::Failure;
+use bytes::Bytes;
 use clap::{Args, FromArgMatches as _};
 use klamm_metadata::controller::security::bootstrap_checkpoint;
 use klamm_net::config::given::Given;
 use klamm_net::config::{self, Config, Loaded, environment};
+use klamm_protocol::id::Uuid;
 use klamm_server::bootstrap::identity::{self, Plan};
 use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
 use klamm_server::bootstrap::preflight;
@@ -94,19 +96,7 @@ impl Format {
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
         let mut founders =
             self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
-        let users = self
-            .add_scram
-            .iter()
-            .map(|text| super::scram::parse(text))
-            .collect::<Result<Vec<_>, _>>();
-        let users = users.map_err(|why| vec![format!("--add-scram: {why}")])?;
-        if !users.is_empty() && !config.roles.controller {
-            eprintln!(
-                "klamm: warning: --add-scram has no effect on a node that is not a controller"
-            );
-        }
-        let bootstrap =
-            (!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall));
+        let bootstrap = self.bootstrap(config)?;
         let disks = super::serve::named(&super::serve::disks(config).map_err(|e| vec![e])?);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
@@ -155,18 +145,7 @@ impl Format {
             .map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, bootstrap, ..plan };
         let done = runtime.block_on(identity::format(&plan, &disks)).map_err(|e| vec![e])?;
-        println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
-        for (path, id) in &done {
-            println!("formatted {} with directory id {id}", path.display());
-        }
-        if done.is_empty() {
-            let users = if self.add_scram.is_empty() {
-                ""
-            } else {
-                "; no user was added, use `klamm user set` for that"
-            };
-            println!("all log directories are already formatted{users}");
-        }
+        self.print_result(&plan, &done);
         if self.cluster_id.is_none()
             && before.is_none()
             && !founding::other_controllers(config).is_empty()
@@ -180,6 +159,37 @@ impl Format {
             );
         }
         Ok(())
+    }
+
+    /// The checkpoint with the users of `--add-scram`, if there are any.
+    fn bootstrap(&self, config: &Config) -> Result<Option<Bytes>, Failure> {
+        let users = self
+            .add_scram
+            .iter()
+            .map(|text| super::scram::parse(text))
+            .collect::<Result<Vec<_>, _>>();
+        let users = users.map_err(|why| vec![format!("--add-scram: {why}")])?;
+        if !users.is_empty() && !config.roles.controller {
+            eprintln!(
+                "klamm: warning: --add-scram has no effect on a node that is not a controller"
+            );
+        }
+        Ok((!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall)))
+    }
+
+    fn print_result(&self, plan: &Plan, done: &[(PathBuf, Uuid)]) {
+        println!("cluster id {}, node id {}", plan.owner.cluster, plan.owner.node);
+        for (path, id) in done {
+            println!("formatted {} with directory id {id}", path.display());
+        }
+        if done.is_empty() {
+            let users = if self.add_scram.is_empty() {
+                ""
+            } else {
+                "; no user was added, use `klamm user set` for that"
+            };
+            println!("all log directories are already formatted{users}");
+        }
     }
 
     fn founders(&self) -> Result<Founders, String> {

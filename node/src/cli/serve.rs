@@ -145,8 +145,8 @@ impl Serve {
             started = &mut starting => Some(started?),
             _ = signals.next() => None,
         };
-        let mut asked = started.is_none();
-        let mut node = match started {
+        let asked = started.is_none();
+        let node = match started {
             Some(node) => node,
             // Logs that need no scan are open soon, and must be closed as cleanly as they were; a
             // scan can begin anew.
@@ -179,26 +179,7 @@ impl Serve {
         for controller in founding::other_controllers(config) {
             tokio::spawn(compare_cluster_ids(controller, to_controllers.clone(), cluster.clone()));
         }
-        let stopped = loop {
-            let signal = tokio::select! {
-                biased;
-                stopped = node.stopped() => break stopped,
-                signal = signals.next() => signal,
-            };
-            if asked {
-                return Err(format!(
-                    "stopped immediately by a second signal ({signal}); the next start runs log \
-                     recovery"
-                ));
-            }
-            info!("received {signal}; shutting down");
-            asked = true;
-            node.stop();
-        };
-        match stopped {
-            Stopped::Clean => Ok(()),
-            Stopped::Failed(why) => Err(why),
-        }
+        run_until_stopped(node, signals, asked).await
     }
 
     async fn identity(
@@ -291,6 +272,35 @@ async fn announce_serving(viewer: Viewer) {
             return println!("klamm is serving clients (Transitioning from RECOVERY to RUNNING)");
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The first signal stops the node cleanly, unless it was `asked` to stop before. The next one ends
+/// the wait.
+async fn run_until_stopped(
+    mut node: Node,
+    mut signals: StopSignals,
+    mut asked: bool,
+) -> Result<(), String> {
+    let stopped = loop {
+        let signal = tokio::select! {
+            biased;
+            stopped = node.stopped() => break stopped,
+            signal = signals.next() => signal,
+        };
+        if asked {
+            return Err(format!(
+                "stopped immediately by a second signal ({signal}); the next start runs log \
+                     recovery"
+            ));
+        }
+        info!("received {signal}; shutting down");
+        asked = true;
+        node.stop();
+    };
+    match stopped {
+        Stopped::Clean => Ok(()),
+        Stopped::Failed(why) => Err(why),
     }
 }
 

@@ -8,7 +8,7 @@ use super::configs::{self, TOPIC, pair};
 use super::configure::Target;
 use super::confirm::{Confirm, records};
 use super::log_dirs::LogDirs;
-use super::offsets;
+use super::offsets::{self, Offsets};
 use super::output::{Output, Table, ids, outln, printable};
 use clap::{Args, Subcommand};
 use klamm_config::remote::ENABLE;
@@ -244,8 +244,7 @@ async fn describe(
     all: bool,
     output: Output,
 ) -> Result<(), String> {
-    let (metadata, mut objects, mut dirs) =
-        (admin.metadata(Some(names)).await?, Vec::new(), LogDirs::default());
+    let metadata = admin.metadata(Some(names)).await?;
     let all_partitions = metadata.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
     });
@@ -254,6 +253,7 @@ async fn describe(
         .map(|(name, it)| TopicPartition::new(name, it.partition_index.0))
         .collect();
     let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
+    let mut dirs = LogDirs::default();
     let has_responded = |id| {
         all_partitions
             .clone()
@@ -264,25 +264,12 @@ async fn describe(
         // Sizes need a permission on the cluster, which a topic's owner may not have.
         drop(briefly(dirs.add(admin, &metadata, broker)).await);
     }
+    let mut objects = Vec::new();
     for mut topic in metadata.topics.clone() {
         let name = topic.name.unwrap_or_default();
         accept(&format!("`{name}`"), topic.error_code, None)?;
         topic.partitions.shared_sort_by_key(|p| p.partition_index);
-        let rows = topic.partitions.iter().map(|p| {
-            let part = TopicPartition::new(name.as_str(), p.partition_index.0);
-            let error = if output.json { Value::Null } else { json!(p.error_code.name()) };
-            [
-                json!(p.partition_index.0),
-                if p.error_code.is_none() { json!(p.leader_id.0) } else { error },
-                ids(&p.replica_nodes),
-                ids(&p.isr_nodes),
-                json!(starts.get(&part).map(|it| it.0)),
-                json!(ends.get(&part).map(|it| it.0)),
-                json!(dirs.sizes.get(&part)),
-            ]
-        });
-        let mut table =
-            Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows);
+        let mut table = partitions_table(&name, &topic.partitions, &starts, &ends, &dirs, output);
         let settings = configs::describe(admin, None, TOPIC, &name).await;
         if settings.as_ref().is_ok_and(|settings| configs::value(settings, ENABLE) == Some("true"))
         {
@@ -301,18 +288,46 @@ async fn describe(
         settings.retain(|s| all || s.config_source == DYNAMIC_TOPIC);
         if output.json {
             let settings: Value = settings.into_iter().map(|s| (s.name, s.value)).collect();
-            objects.push(json!({ "topic": name, "id": id, "partitions": table.to_json(), "configs": settings }));
+            let partitions = table.to_json();
+            objects.push(
+                json!({ "topic": name, "id": id, "partitions": partitions, "configs": settings }),
+            );
         } else if !settings.is_empty() {
             outln!("settings:");
-            settings.iter().for_each(|s| {
-                outln!("  {}={}", s.name, printable(s.value.as_deref().unwrap_or("")))
-            });
+            for s in &settings {
+                outln!("  {}={}", s.name, printable(s.value.as_deref().unwrap_or("")));
+            }
         }
     }
     if output.json {
         outln!("{}", Value::Array(objects));
     }
     Ok(())
+}
+
+fn partitions_table(
+    name: &str,
+    partitions: &[MetadataResponsePartition],
+    starts: &Offsets,
+    ends: &Offsets,
+    dirs: &LogDirs,
+    output: Output,
+) -> Table {
+    let rows = partitions.iter().map(|p| {
+        let part = TopicPartition::new(name, p.partition_index.0);
+        let error = if output.json { Value::Null } else { json!(p.error_code.name()) };
+        [
+            json!(p.partition_index.0),
+            if p.error_code.is_none() { json!(p.leader_id.0) } else { error },
+            ids(&p.replica_nodes),
+            ids(&p.isr_nodes),
+            json!(starts.get(&part).map(|it| it.0)),
+            json!(ends.get(&part).map(|it| it.0)),
+            json!(dirs.sizes.get(&part)),
+        ]
+    });
+
+    Table::new(["PARTITION", "LEADER", "REPLICAS", "ISR", "START", "END", "BYTES"], rows)
 }
 
 /// What the leaders of a tiered topic report.

@@ -992,37 +992,7 @@ async fn derived_state_is_rebuilt(fs: &AnyFs) {
     for harm in
         ["none", "stale snapshot", "bad snapshot", "no snapshot", "huge snapshot", "bad epochs"]
     {
-        match harm {
-            "stale snapshot" => {
-                let file =
-                    fs.open("t-0/00000000000000000011.snapshot", Open::Empty).await.expect("made");
-                file.write_at(0, &[Producers::default().encode()]).await.expect("written");
-            }
-            "bad snapshot" => {
-                let file = fs
-                    .open("t-0/00000000000000000006.snapshot", Open::Existing)
-                    .await
-                    .expect("there");
-                file.write_at(8, &[Bytes::from_static(b"?")]).await.expect("written");
-            }
-            "huge snapshot" => {
-                let file =
-                    fs.open("t-0/00000000000000000006.snapshot", Open::Empty).await.expect("made");
-                file.write_at(17 << 20, &[Bytes::from_static(b"?")]).await.expect("written");
-            }
-            "no snapshot" => assert!(
-                fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.is_err(),
-                "a bad one is removed"
-            ),
-            "bad epochs" => {
-                let file = fs
-                    .open("t-0/leader-epoch-checkpoint", Open::Existing)
-                    .await
-                    .expect("recovery wrote it");
-                file.write_at(0, &[Bytes::from_static(b"?")]).await.expect("written");
-            }
-            _ => {}
-        }
+        damage_derived_state(fs, harm).await;
         let (s, found) = Subject::again(fs).await;
         let state = found.logs[0].state.as_ref().expect("whole");
         assert_eq!(state.producers, all, "{harm}");
@@ -1039,6 +1009,38 @@ async fn derived_state_is_rebuilt(fs: &AnyFs) {
         s.store.close(Bytes::new()).await;
         let (_, found) = Subject::again(fs).await;
         assert_eq!(found.logs[0].state.as_ref().expect("whole").producers, all, "{harm}, clean");
+    }
+}
+
+async fn damage_derived_state(fs: &AnyFs, harm: &str) {
+    match harm {
+        "stale snapshot" => {
+            let file =
+                fs.open("t-0/00000000000000000011.snapshot", Open::Empty).await.expect("made");
+            file.write_at(0, &[Producers::default().encode()]).await.expect("written");
+        }
+        "bad snapshot" => {
+            let file =
+                fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.expect("there");
+            file.write_at(8, &[Bytes::from_static(b"?")]).await.expect("written");
+        }
+        "huge snapshot" => {
+            let file =
+                fs.open("t-0/00000000000000000006.snapshot", Open::Empty).await.expect("made");
+            file.write_at(17 << 20, &[Bytes::from_static(b"?")]).await.expect("written");
+        }
+        "no snapshot" => assert!(
+            fs.open("t-0/00000000000000000006.snapshot", Open::Existing).await.is_err(),
+            "a bad one is removed"
+        ),
+        "bad epochs" => {
+            let file = fs
+                .open("t-0/leader-epoch-checkpoint", Open::Existing)
+                .await
+                .expect("recovery wrote it");
+            file.write_at(0, &[Bytes::from_static(b"?")]).await.expect("written");
+        }
+        _ => {}
     }
 }
 

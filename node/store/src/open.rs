@@ -289,38 +289,19 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let has_epoch_file = entries.iter().any(|entry| entry.name == EPOCH_FILE);
     let mut saved = read_root(&fs, &entries, &checksums).await.map_err(disk)?;
     let points = decode_offsets(saved.remove(POINTS_FILE).as_ref());
-    let ready_logs = own_logs(&fs, &entries, |folder| {
+    let logs = own_logs(&fs, &entries, |folder| {
         bounds.get(folder).is_some() || points.contains_key(folder)
     })
     .await;
     let is_own =
         |name: &String| is_root_file(name) || is_stray_folder(name) || name.starts_with("journal-");
     fs.make_private(
-        entries
-            .into_iter()
-            .map(|entry| entry.name)
-            .filter(is_own)
-            .chain(ready_logs.clone())
-            .collect(),
+        entries.into_iter().map(|entry| entry.name).filter(is_own).chain(logs.clone()).collect(),
     )
     .await;
-    let folders = ready_logs.clone();
+    let folders = logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
-    if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
-        let rebuilt = reconcile::starts_file(bounds.all());
-        match replace(&fs, STARTS_FILE, rebuilt.clone()).await {
-            Err(error) if !is_full(&error) => return Err(disk(error)),
-            Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
-        };
-    }
-    // The broker must not take these for absent if they are corrupt or lost.
-    for (name, substitute) in
-        [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))]
-    {
-        if !checksums.of(name).is_empty() {
-            saved.entry(name.to_owned()).or_insert(substitute.into());
-        }
-    }
+    substitute_lost_files(&fs, &checksums, &bounds, &mut saved).await.map_err(disk)?;
     let may_have_synced =
         ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
     let starts = decode_offsets(saved.get(STARTS_FILE));
@@ -332,16 +313,32 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
         (SYNCED_METADATA.to_owned(), checkpoint::encode_tail((bound.epoch, bound.end)))
     }));
     let dir = Arc::new(Dir::new(id, fs, Some(held), points, bounds));
-    Ok(Ready {
-        dir,
-        properties,
-        clean,
-        saved,
-        logs: ready_logs,
-        starts,
-        leftovers,
-        may_have_synced,
-    })
+    Ok(Ready { dir, properties, clean, saved, logs, starts, leftovers, may_have_synced })
+}
+
+/// Adds to `saved` what stands in for small files that have a checksum, but are corrupt or lost.
+async fn substitute_lost_files(
+    fs: &AnyFs,
+    checksums: &Checksums,
+    bounds: &Bounds,
+    saved: &mut BTreeMap<String, Bytes>,
+) -> io::Result<()> {
+    if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
+        let rebuilt = reconcile::starts_file(bounds.all());
+        match replace(fs, STARTS_FILE, rebuilt.clone()).await {
+            Err(error) if !is_full(&error) => return Err(error),
+            Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
+        };
+    }
+    // The broker must not take these for absent if they are corrupt or lost.
+    for (name, substitute) in
+        [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))]
+    {
+        if !checksums.of(name).is_empty() {
+            saved.entry(name.to_owned()).or_insert(substitute.into());
+        }
+    }
+    Ok(())
 }
 
 /// Reads the small files of a directory, and removes what interrupted operations have left there.

@@ -32,7 +32,7 @@ use klamm_log::log::repair::{NO_EPOCH, first_dropped, marker_path};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerId, Uuid};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::reduce::reduce;
 use klamm_sys::fs::{AnyFile, AnyFs, Entry, Open};
@@ -165,33 +165,17 @@ impl Directory {
 
     async fn scan(&self, folder: &str, found: copies::Found) -> io::Result<Option<Damage>> {
         let inventory = self.inventory(folder).await?;
-        if inventory.restart.is_some() || !inventory.swaps.is_empty() {
-            return Err(io::Error::other(
-                "a compaction or truncation was interrupted; start the node once to complete it",
-            ));
-        }
+        require_settled(&inventory)?;
         let first = inventory.logs.keys().next().copied();
-        let point = self.offsets(POINTS_FILE).await?.get(folder).copied().unwrap_or_default();
-        let checkpointed =
-            self.offsets(STARTS_FILE).await?.get(folder).copied().unwrap_or_default();
+        let point = self.checkpointed(POINTS_FILE, folder).await?;
+        let checkpointed = self.checkpointed(STARTS_FILE, folder).await?;
         let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
+        let synced = bound.end.max(point);
         let start = bound.start.min(first.unwrap_or(checkpointed));
         let compacted = read_compacted(&self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
         let is_cleaned_part_whole = bound.cleaned.missing_from(&inventory.logs) == 0;
-        let (lost, epochs_after, restored, interrupted, segments, copies) = Default::default();
-        let mut damage = Damage {
-            folder: folder.to_owned(),
-            lost,
-            epochs_after,
-            found,
-            restored,
-            interrupted,
-            segments,
-            offsets: start..start,
-            epoch: bound.epoch,
-            copies,
-        };
+        let mut damage = Damage::new(folder, start, bound.epoch, found);
         let mut intact_segments = Vec::new();
         damage.skip_to(first.unwrap_or(start), Skipped::Unknown);
         let mut epoch = LeaderEpoch(0);
@@ -203,21 +187,14 @@ impl Directory {
             let Salvaged { batches, tail, .. } = segment;
             let is_whole = tail == Skipped::Nothing
                 && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
-            let (found, before) = (damage.lost.len(), epoch);
-            for (skipped, batch) in batches
+            let lost_before = damage.lost.len();
+            let epoch_before = epoch;
+            let in_segment = batches
                 .iter()
-                .take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none())
-            {
-                let header = batch.header();
-                // In a compacted log, a gap is a loss only where bytes were skipped.
-                if !(has_gaps && *skipped == Skipped::Nothing)
-                    && damage.offsets.end < bound.end.max(point)
-                {
-                    damage.skip_to(header.base_offset, *skipped);
-                }
-                damage.epochs_after.resize(damage.lost.len(), header.leader_epoch);
-                damage.interrupted.on_batch(header);
-                (damage.offsets.end, epoch) = (header.next_offset(), header.leader_epoch);
+                .take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none());
+            for (skipped, batch) in in_segment {
+                damage.on_batch(batch.header(), *skipped, has_gaps, synced);
+                epoch = batch.header().leader_epoch;
             }
             let is_cleaned = |next| {
                 compacted
@@ -232,37 +209,32 @@ impl Directory {
                     && (bound.cleaned.from..bound.cleaned.until).contains(base)
                     && first == Some(bound.cleaned.from);
                 damage.skip_to(
-                    offsets.end.min(bound.end.max(point)),
+                    offsets.end.min(synced),
                     if has_its_size { tail } else { Skipped::Unknown },
                 );
             }
             damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
-            if (!is_whole && damage.lost.len() > found) || !restored.is_empty() {
-                damage.segments.push((offsets, before));
+            if (!is_whole && damage.lost.len() > lost_before) || !restored.is_empty() {
+                damage.segments.push((offsets, epoch_before));
             } else {
-                intact_segments.push((offsets, before));
+                intact_segments.push((offsets, epoch_before));
             }
             damage.restored.extend(restored);
         }
         damage.skip_to(bound.end, Skipped::Unknown);
         damage.epochs_after.resize(damage.lost.len(), bound.epoch);
-        let dropped: SortedSet<Offset> = damage.interrupted.batches().collect();
-        let has_dropped = |offsets: &Range<Offset>| {
-            dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end)
-        };
-        // These come first, so that a repair that is cut short still finds the loss.
-        damage
-            .segments
-            .splice(..0, intact_segments.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
+        damage.add_segments_to_drop_from(intact_segments);
         damage.epoch = damage.epoch.max(epoch);
         if folder == METADATA_FOLDER {
             self.check_metadata(&mut damage).await?;
         }
-        Ok((!damage.lost.is_empty()
-            || !damage.restored.is_empty()
-            || compacted.is_err()
-            || damage.offsets.end < point)
-            .then_some(damage))
+        let lacks_batches = !damage.lost.is_empty() || !damage.restored.is_empty();
+        Ok((lacks_batches || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+    }
+
+    /// A log's offset in a checkpoint file; zero if it has none.
+    async fn checkpointed(&self, file: &str, folder: &str) -> io::Result<Offset> {
+        Ok(self.offsets(file).await?.get(folder).copied().unwrap_or_default())
     }
 
     /// Repairs a log, and returns the files that hold its original bytes. The offsets of lost
@@ -441,6 +413,43 @@ impl Directory {
 }
 
 impl Damage {
+    /// Of a log that is read from `start`, before its first batch.
+    fn new(folder: &str, start: Offset, epoch: LeaderEpoch, found: copies::Found) -> Self {
+        Self {
+            folder: folder.to_owned(),
+            lost: Vec::new(),
+            epochs_after: Vec::new(),
+            found,
+            restored: Vec::new(),
+            interrupted: Interrupted::default(),
+            segments: Vec::new(),
+            offsets: start..start,
+            epoch,
+            copies: metadata::Parts::default(),
+        }
+    }
+
+    /// Records an intact batch, and the loss before it if that is below `synced`.
+    fn on_batch(&mut self, header: &BatchHeader, skipped: Skipped, has_gaps: bool, synced: Offset) {
+        // In a compacted log, a gap is a loss only where bytes were skipped.
+        if !(has_gaps && skipped == Skipped::Nothing) && self.offsets.end < synced {
+            self.skip_to(header.base_offset, skipped);
+        }
+        self.epochs_after.resize(self.lost.len(), header.leader_epoch);
+        self.interrupted.on_batch(header);
+        self.offsets.end = header.next_offset();
+    }
+
+    /// Also rewrites those of the `intact` segments that hold batches of interrupted transactions.
+    fn add_segments_to_drop_from(&mut self, intact: Vec<(Range<Offset>, LeaderEpoch)>) {
+        let dropped: SortedSet<Offset> = self.interrupted.batches().collect();
+        let has_dropped = |offsets: &Range<Offset>| {
+            dropped.range(offsets.start..).next().is_some_and(|base| *base < offsets.end)
+        };
+        // These come first, so that a repair that is cut short still finds the loss.
+        self.segments.splice(..0, intact.into_iter().filter(|(offsets, _)| has_dropped(offsets)));
+    }
+
     /// Records that nothing readable lies between the end reached so far and `offset`.
     fn skip_to(&mut self, offset: Offset, skipped: Skipped) {
         if offset > self.offsets.end {
@@ -451,6 +460,15 @@ impl Damage {
             self.offsets.end = offset;
         }
     }
+}
+
+fn require_settled(inventory: &Inventory) -> io::Result<()> {
+    if inventory.restart.is_some() || !inventory.swaps.is_empty() {
+        return Err(io::Error::other(
+            "a compaction or truncation was interrupted; start the node once to complete it",
+        ));
+    }
+    Ok(())
 }
 
 fn pieces_of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Vec<Bytes> {

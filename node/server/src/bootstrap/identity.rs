@@ -194,40 +194,11 @@ pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uu
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
-        let id = plan.metadata_id.filter(|_| is_metadata);
+        let (id, checkpoint) =
+            if is_metadata { (plan.metadata_id, plan.checkpoint.clone()) } else { (None, None) };
         match meta(path, fs).await? {
-            None => todo.push((
-                path,
-                fs,
-                id.unwrap_or_else(new_uuid),
-                plan.checkpoint.clone().filter(|_| is_metadata),
-            )),
-            Some(meta) if !plan.ignore_formatted => {
-                return Err(format!(
-                    "{} is already formatted; use `--ignore-formatted` to skip it and format only \
-                     the other directories, or empty it if it should not belong to {}",
-                    path.display(),
-                    meta.owner
-                ));
-            }
-            Some(meta) if meta.owner != plan.owner => {
-                return Err(format!(
-                    "{} is formatted for {}, not for {}; use another directory, or empty this one \
-                     if its data is not needed",
-                    path.display(),
-                    meta.owner,
-                    plan.owner
-                ));
-            }
-            Some(meta) if id.is_some_and(|id| id != meta.directory) => {
-                return Err(format!(
-                    "{} is formatted with directory id {}, which differs from the one in \
-                     --initial-controllers",
-                    path.display(),
-                    meta.directory
-                ));
-            }
-            Some(_) => {}
+            None => todo.push((path, fs, id.unwrap_or_else(new_uuid), checkpoint)),
+            Some(meta) => require_skippable(plan, path, &meta, id)?,
         }
     }
     for (path, fs, ..) in &todo {
@@ -252,30 +223,68 @@ pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uu
     todo.shared_sort_by_key(|(.., checkpoint)| checkpoint.is_none());
     let mut done = Vec::new();
     for (path, fs, id, checkpoint) in todo {
-        fs.make_private(Vec::new()).await;
-        store::undo_interrupted_format(fs)
-            .await
-            .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
-        // Before the identity: what is formatted knows its voters.
-        if let Some(checkpoint) = checkpoint {
-            store::put_checkpoint(fs, checkpoint)
-                .await
-                .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
-        }
-        if let Some(bootstrap) =
-            plan.bootstrap.clone().filter(|_| *path == disks[usize::from(plan.metadata_dir.0)].0)
-        {
-            store::replace(fs, BOOTSTRAP_FILE, bootstrap)
-                .await
-                .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
-        }
+        let has_metadata = *path == disks[usize::from(plan.metadata_dir.0)].0;
+        let bootstrap = if has_metadata { plan.bootstrap.clone() } else { None };
         let meta = MetaProperties { owner: plan.owner.clone(), directory: id };
-        store::format(fs, &meta)
+        write_files(fs, checkpoint, bootstrap, &meta)
             .await
             .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
         done.push((path.clone(), id));
     }
     Ok(done)
+}
+
+/// Fails unless the plan may skip a directory that is formatted. `id` is the id that it must have.
+fn require_skippable(
+    plan: &Plan,
+    path: &Path,
+    meta: &MetaProperties,
+    id: Option<Uuid>,
+) -> Result<(), String> {
+    if !plan.ignore_formatted {
+        return Err(format!(
+            "{} is already formatted; use `--ignore-formatted` to skip it and format only \
+                     the other directories, or empty it if it should not belong to {}",
+            path.display(),
+            meta.owner
+        ));
+    }
+    if meta.owner != plan.owner {
+        return Err(format!(
+            "{} is formatted for {}, not for {}; use another directory, or empty this one \
+                     if its data is not needed",
+            path.display(),
+            meta.owner,
+            plan.owner
+        ));
+    }
+    if id.is_some_and(|id| id != meta.directory) {
+        return Err(format!(
+            "{} is formatted with directory id {}, which differs from the one in \
+                     --initial-controllers",
+            path.display(),
+            meta.directory
+        ));
+    }
+    Ok(())
+}
+
+async fn write_files(
+    fs: &AnyFs,
+    checkpoint: Option<Bytes>,
+    bootstrap: Option<Bytes>,
+    meta: &MetaProperties,
+) -> std::io::Result<()> {
+    fs.make_private(Vec::new()).await;
+    store::undo_interrupted_format(fs).await?;
+    // Before the identity, so that a formatted directory always has its voters.
+    if let Some(checkpoint) = checkpoint {
+        store::put_checkpoint(fs, checkpoint).await?;
+    }
+    if let Some(bootstrap) = bootstrap {
+        store::replace(fs, BOOTSTRAP_FILE, bootstrap).await?;
+    }
+    store::format(fs, meta).await
 }
 
 /// Another of the node's directories may be nested in this one.

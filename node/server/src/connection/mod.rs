@@ -221,47 +221,25 @@ impl Reading<'_> {
         let event = match decoded {
             Ok((header, Decoded::Produce(body, batches, work))) => {
                 if !is_expensive {
-                    self.work += work.spent();
-                    if work.is_exceeded() {
-                        flow.mark_expensive();
-                    }
+                    self.count_work(&work);
                 }
-                flow.widen(
-                    &mut place,
-                    body.topic_data.iter().map(|topic| topic.partition_data.len()).sum(),
-                )
-                .await;
+                let partitions = body.topic_data.iter().map(|topic| topic.partition_data.len());
+                flow.widen(&mut place, partitions.sum()).await;
                 // The records' memory is released once they are appended. The rest of the request
                 // lives until it is answered, but is worth counting only if it is large.
-                let rest =
-                    announced.len.saturating_sub(guard!(MemoryHeldUntilAck, batches.bytes()));
-                flow.begin(
-                    place,
-                    Arrived {
-                        api: header.api,
-                        at,
-                        charge: (rest > OWN_BYTES).then(|| charge.split(rest)),
-                    },
-                );
-                Event::Produce {
-                    conn,
-                    input: Input::Request { conn, header, body: body.into(), batches },
-                    charge,
-                }
+                let record_bytes = guard!(MemoryHeldUntilAck, batches.bytes());
+                let rest = announced.len.saturating_sub(record_bytes);
+                let held = (rest > OWN_BYTES).then(|| charge.split(rest));
+                flow.begin(place, Arrived { api: header.api, at, charge: held });
+                let input = Input::Request { conn, header, body: body.into(), batches };
+                Event::Produce { conn, input, charge }
             }
             Ok((header, Decoded::Other(body))) => {
                 let admission = self.admit(&announced).await;
                 flow.begin(place, Arrived { api: header.api, at, charge: Some(charge) });
-                Event::Request {
-                    conn,
-                    input: Input::Request {
-                        conn,
-                        header,
-                        body,
-                        batches: ProduceBatches::default(),
-                    },
-                    admission,
-                }
+                let batches = ProduceBatches::default();
+                let input = Input::Request { conn, header, body, batches };
+                Event::Request { conn, input, admission }
             }
             Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
@@ -281,6 +259,14 @@ impl Reading<'_> {
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Counts the work of decoding a produce request on this task.
+    fn count_work(&mut self, work: &Work) {
+        self.work += work.spent();
+        if work.is_exceeded() {
+            self.flow.mark_expensive();
+        }
     }
 
     /// Waits until a request other than Produce may enter the decision loop. Requests of other

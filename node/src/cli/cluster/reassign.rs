@@ -13,6 +13,7 @@ use crate::cli::log_dirs::LogDirs;
 use crate::cli::output::{Table, ids, outln};
 use clap::Args;
 use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -148,30 +149,12 @@ impl Options {
             return Ok(());
         }
         for broker in layout.metadata.brokers.iter().filter(|it| brokers.contains(&it.node_id)) {
-            let (id, change) =
-                (broker.node_id, configs::change(CORDON.to_owned(), Some("*".to_owned())));
-            match configs::alter(
-                admin,
-                Some(&address(broker)),
-                BROKER,
-                &[id.to_string()],
-                &[change],
-            )
-            .await
-            {
-                Ok(()) => outln!(
-                    "cordoned broker {id}; to keep it after all, run `klamm cluster config \
-                     --broker {id} --unset {CORDON}`"
-                ),
-                Err(why) => {
-                    eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why}")
-                }
-            }
+            cordon(admin, broker.node_id, &address(broker)).await;
         }
         self.execute(admin, &layout, &moves).await?;
         // A topic may have been created meanwhile.
-        let (after, voters) =
-            (Layout::read(admin, None).await?, quorum(admin).await?.current_voters);
+        let after = Layout::read(admin, None).await?;
+        let voters = quorum(admin).await?.current_voters;
         for broker in brokers {
             if let Some(part) = holds(&after, broker) {
                 return Err(format!(
@@ -191,18 +174,7 @@ impl Options {
                 );
                 continue;
             }
-            let response = admin
-                .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0)
-                .await?;
-            let Response::UnregisterBroker(response) = response else {
-                return Err(unexpected_response(&response));
-            };
-            accept(
-                &format!("cannot unregister broker {broker}"),
-                response.error_code,
-                response.error_message.as_deref(),
-            )?;
-            outln!("unregistered broker {broker}");
+            unregister(admin, broker).await?;
         }
         Ok(())
     }
@@ -500,4 +472,34 @@ async fn registered(admin: &mut Admin) -> Option<BTreeSet<BrokerId>> {
         .error_code
         .is_none()
         .then(|| cluster.brokers.iter().map(|broker| broker.broker_id).collect())
+}
+
+/// Keeps new replicas off a broker, or warns that it cannot.
+async fn cordon(admin: &mut Admin, id: BrokerId, at: &Address) {
+    let change = configs::change(CORDON.to_owned(), Some("*".to_owned()));
+    match configs::alter(admin, Some(at), BROKER, &[id.to_string()], &[change]).await {
+        Ok(()) => outln!(
+            "cordoned broker {id}; to keep it after all, run `klamm cluster config \
+                     --broker {id} --unset {CORDON}`"
+        ),
+        Err(why) => {
+            eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why}")
+        }
+    }
+}
+
+async fn unregister(admin: &mut Admin, broker: BrokerId) -> Result<(), String> {
+    let response = admin
+        .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0)
+        .await?;
+    let Response::UnregisterBroker(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    accept(
+        &format!("cannot unregister broker {broker}"),
+        response.error_code,
+        response.error_message.as_deref(),
+    )?;
+    outln!("unregistered broker {broker}");
+    Ok(())
 }

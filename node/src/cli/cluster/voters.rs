@@ -8,7 +8,9 @@ use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
+use klamm_protocol::wire::api::add_raft_voter::{
+    AddRaftVoterRequest, AddRaftVoterResponse, Listener,
+};
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_store::MetaProperties;
 use std::path::PathBuf;
@@ -62,18 +64,7 @@ pub(super) async fn add(
             .collect(),
         ..Default::default()
     };
-    let deadline = Instant::now() + CATCH_UP;
-    let response = loop {
-        let response = ask_any(admin, request.clone()).await?;
-        let Response::AddRaftVoter(response) = response else {
-            return Err(unexpected_response(&response));
-        };
-        // The leader refuses at once, with this error, a node that has not caught up yet.
-        if response.error_code != ErrorCode::REQUEST_TIMED_OUT || Instant::now() >= deadline {
-            break response;
-        }
-        tokio::time::sleep(super::moves::POLL_INTERVAL).await;
-    };
+    let response = send_until_caught_up(admin, request).await?;
     if response.error_code == ErrorCode::REQUEST_TIMED_OUT {
         let quorum = quorum(admin).await?;
         if quorum
@@ -95,6 +86,24 @@ pub(super) async fn add(
     )?;
     outln!("added voter {id} with directory id {directory}");
     Ok(())
+}
+
+async fn send_until_caught_up(
+    admin: &mut Admin,
+    request: AddRaftVoterRequest,
+) -> Result<AddRaftVoterResponse, String> {
+    let deadline = Instant::now() + CATCH_UP;
+    loop {
+        let response = ask_any(admin, request.clone()).await?;
+        let Response::AddRaftVoter(response) = response else {
+            return Err(unexpected_response(&response));
+        };
+        // The leader refuses at once, with this error, a node that has not caught up yet.
+        if response.error_code != ErrorCode::REQUEST_TIMED_OUT || Instant::now() >= deadline {
+            return Ok(response);
+        }
+        tokio::time::sleep(super::moves::POLL_INTERVAL).await;
+    }
 }
 
 pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String> {

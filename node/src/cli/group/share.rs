@@ -72,14 +72,32 @@ pub(super) async fn find(
         }
     }
 
+    let (starts, lags) = start_offsets(admin, at, name).await?;
+    Ok(Some(ShareGroup {
+        state: group.group_state,
+        members: group.members.len(),
+        assignor: group.assignor_name,
+        owners,
+        starts,
+        lags,
+    }))
+}
+
+/// The start offset and, where the broker knows it, the lag of each partition of a share group.
+async fn start_offsets(
+    admin: &mut Admin,
+    at: &Address,
+    name: &str,
+) -> Result<(Offsets, BTreeMap<TopicPartition, i64>), String> {
     let groups =
         vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
     let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 1).await?;
     let Response::DescribeShareGroupOffsets(response) = response else {
         return Err(unexpected_response(&response));
     };
-    let (mut starts, mut lags, what) =
-        (Offsets::new(), BTreeMap::new(), format!("cannot fetch the offsets of `{name}`"));
+    let mut starts = Offsets::new();
+    let mut lags = BTreeMap::new();
+    let what = format!("cannot fetch the offsets of `{name}`");
     for result in response.groups {
         accept(&what, result.error_code, result.error_message.as_deref())?;
         for (topic, it) in result
@@ -98,14 +116,7 @@ pub(super) async fn find(
             }
         }
     }
-    Ok(Some(ShareGroup {
-        state: group.group_state,
-        members: group.members.len(),
-        assignor: group.assignor_name,
-        owners,
-        starts,
-        lags,
-    }))
+    Ok((starts, lags))
 }
 
 pub(super) async fn reset(

@@ -191,25 +191,7 @@ impl<'a> Loader<'a> {
         if inventory.has_epochs_file {
             self.saved_epochs = Some(self.read_epochs(&inventory, start).await?);
         }
-        let first = inventory.logs.keys().next().copied();
-        if let Some((first, bound)) =
-            first.zip(self.bound()).filter(|(first, bound)| *first > bound.start)
-        {
-            return Err(damaged(
-                bound.start,
-                format!("the segments below offset {first} are missing"),
-            ));
-        }
-        let cleaned = self.bound().map(|bound| bound.cleaned).unwrap_or_default();
-        if let missing @ 1.. = cleaned.missing_from(&inventory.logs) {
-            return Err(damaged(
-                cleaned.from,
-                format!(
-                    "{missing} bytes of the compacted segments below offset {} are missing",
-                    cleaned.until
-                ),
-            ));
-        }
+        self.require_segments(&inventory)?;
         if inventory.logs.is_empty() {
             self.begin(&mut inventory, start).await?;
         }
@@ -261,6 +243,30 @@ impl<'a> Loader<'a> {
             return Err(damaged(loaded.recovered.start, SNAPSHOTS_LOST));
         }
         Ok(loaded)
+    }
+
+    /// Fails if segments are missing that the durable bound records.
+    fn require_segments(&self, inventory: &Inventory) -> Result<(), StoreFault> {
+        let first = inventory.logs.keys().next().copied();
+        if let Some((first, bound)) =
+            first.zip(self.bound()).filter(|(first, bound)| *first > bound.start)
+        {
+            return Err(damaged(
+                bound.start,
+                format!("the segments below offset {first} are missing"),
+            ));
+        }
+        let cleaned = self.bound().map(|bound| bound.cleaned).unwrap_or_default();
+        if let missing @ 1.. = cleaned.missing_from(&inventory.logs) {
+            return Err(damaged(
+                cleaned.from,
+                format!(
+                    "{missing} bytes of the compacted segments below offset {} are missing",
+                    cleaned.until
+                ),
+            ));
+        }
+        Ok(())
     }
 
     fn bound(&self) -> Option<Bound> {

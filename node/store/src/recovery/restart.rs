@@ -23,7 +23,7 @@ use klamm_log::log::replaced::ALL;
 use klamm_log::store::StoreFault;
 use klamm_protocol::id::Offset;
 use klamm_protocol::{guard, probe};
-use klamm_sys::fs::Open;
+use klamm_sys::fs::{AnyFs, Open};
 use std::io;
 use std::ops::Range;
 
@@ -88,17 +88,36 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
             .await
             .map_err(failed)?;
     }
-    remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await.map_err(failed)?;
+    remove_files(fs, folder, &inventory, &bases).await.map_err(failed)?;
+    // What takes room comes when room was made.
+    create_empty(dir, folder, at).await?;
+    sync_dir(fs, folder).await.map_err(failed)?;
+    remove_if_there(fs, &mark(at)).await.map_err(failed)?;
+    sync_dir(fs, folder).await.map_err(failed)
+}
+
+/// Removes the epochs, snapshots and indexes of a log, and the segments at `bases`.
+async fn remove_files(
+    fs: &AnyFs,
+    folder: &str,
+    inventory: &Inventory,
+    bases: &[Offset],
+) -> io::Result<()> {
+    remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await?;
     for snapshot in &inventory.snapshots {
-        remove_if_there(fs, &snapshot_path(folder, *snapshot)).await.map_err(failed)?;
+        remove_if_there(fs, &snapshot_path(folder, *snapshot)).await?;
     }
     for (base, kind) in
         inventory.indexes.iter().filter(|(base, _)| !inventory.logs.contains_key(base))
     {
-        remove_if_there(fs, &kind.path(folder, *base)).await.map_err(failed)?;
+        remove_if_there(fs, &kind.path(folder, *base)).await?;
     }
-    unlink(fs, folder, &bases).await.map_err(failed)?;
-    // What takes room comes when room was made.
+    unlink(fs, folder, bases).await
+}
+
+/// Resets the recovery point and the record of gaps, and creates the first segment.
+async fn create_empty(dir: &Dir, folder: &str, at: Offset) -> Result<(), StoreFault> {
+    let fs = &dir.fs;
     dir.lower_point(folder, None).await?;
     if !read_compacted(fs, folder)
         .await
@@ -111,10 +130,9 @@ pub(crate) async fn restart_at(dir: &Dir, folder: &str, at: Offset) -> Result<()
     let path = Kind::Log.path(folder, at);
     let segment =
         fs.open(&path, Open::New).await.map_err(|error| dir.fault("creating", &path, &error))?;
-    sync_file(&segment).await.map_err(failed)?;
-    sync_dir(fs, folder).await.map_err(failed)?;
-    remove_if_there(fs, &mark(at)).await.map_err(failed)?;
-    sync_dir(fs, folder).await.map_err(failed)
+    sync_file(&segment)
+        .await
+        .map_err(|error| dir.take_offline(format!("emptying {folder}: {error}")))
 }
 
 /// The offsets of the segments that have records from `at` on.

@@ -34,7 +34,8 @@ impl Loader<'_> {
         let mut resumed = self.skip_synced(inventory, from).await?;
         let mut replay =
             if resumed.is_some() { None } else { Some(self.replay_below(inventory, from).await?) };
-        let (mut next, synced) = (from, self.synced());
+        let mut next = from;
+        let synced = self.synced();
         let scanned: Vec<(Offset, u64)> =
             inventory.logs.range(from..).map(|(base, bytes)| (*base, *bytes)).collect();
         for (at, (base, bytes)) in scanned.iter().copied().enumerate() {
@@ -45,28 +46,8 @@ impl Loader<'_> {
             let mut walk = walk(begun, &mut cursor, self.rules(true), replay.as_mut()).await;
             self.unsynced.push(cursor.window().file().clone());
             next = walk.next;
-            if let Some(stop) = &walk.stopped
-                && required!(TornTakenForCorruption, stop.verified < synced || stop.unreadable)
-            {
-                probe!("recovery found damage below the recovery point");
-                return Err(damaged(stop.verified, &stop.why));
-            }
-            // A crash may take a sealed segment's end at the border of a batch.
             let following = scanned.get(at + 1).map_or(next, |(following, _)| *following);
-            let is_compacted = Compacted::allows_gap_before(self.compacted, following);
-            let broken =
-                walk.stopped.is_some() || following < next || (following > next && !is_compacted);
-            if broken && next < synced {
-                probe!("a segment ended below the recovery point");
-                return Err(damaged(
-                    next,
-                    format!("a segment ends there, but the log was synced up to offset {synced}"),
-                ));
-            }
-            if broken {
-                self.require_bound(inventory, next).await?;
-                self.require_torn(inventory, &walk).await?;
-            }
+            let is_torn = self.ends_in_torn_write(inventory, &walk, following, synced).await?;
             if guard!(PageCacheTrusted, next >= synced) {
                 self.rewrite_unsynced(&mut cursor, &walk, bytes).await?;
             }
@@ -75,7 +56,7 @@ impl Loader<'_> {
                 probe!("recovery cut a torn tail");
                 self.cut(&walk).await?;
             }
-            if !broken {
+            if !is_torn {
                 next = following;
             }
             // As while appending, a short active segment needs no index files yet.
@@ -85,16 +66,52 @@ impl Loader<'_> {
             if at + 1 < scanned.len() || has_files || walk.tail.unwritten() >= self.index_run {
                 self.write_indexes(&mut walk).await?;
             }
-            self.save_layout(inventory, &mut walk, inventory.base_after(base).filter(|_| !broken))
-                .await?;
+            let next_base = if is_torn { None } else { inventory.base_after(base) };
+            self.save_layout(inventory, &mut walk, next_base).await?;
             walks.push(walk);
-            if broken {
+            if is_torn {
                 self.drop_above(inventory, base).await?;
                 break;
             }
         }
-        replay.iter_mut().for_each(|replay| replay.reach(next));
+        if let Some(replay) = &mut replay {
+            replay.reach(next);
+        }
         Ok((walks, replay))
+    }
+
+    /// Whether the log must be truncated where `walk` ends. The next segment begins at `following`.
+    /// Fails if that would lose batches that may have been synced.
+    async fn ends_in_torn_write(
+        &self,
+        inventory: &Inventory,
+        walk: &Walk,
+        following: Offset,
+        synced: Offset,
+    ) -> Result<bool, StoreFault> {
+        let next = walk.next;
+        if let Some(stop) = &walk.stopped
+            && required!(TornTakenForCorruption, stop.verified < synced || stop.unreadable)
+        {
+            probe!("recovery found damage below the recovery point");
+            return Err(damaged(stop.verified, &stop.why));
+        }
+        // A crash may take a sealed segment's end at the border of a batch.
+        let is_compacted = Compacted::allows_gap_before(self.compacted, following);
+        let is_torn =
+            walk.stopped.is_some() || following < next || (following > next && !is_compacted);
+        if is_torn && next < synced {
+            probe!("a segment ended below the recovery point");
+            return Err(damaged(
+                next,
+                format!("a segment ends there, but the log was synced up to offset {synced}"),
+            ));
+        }
+        if is_torn {
+            self.require_bound(inventory, next).await?;
+            self.require_torn(inventory, walk).await?;
+        }
+        Ok(is_torn)
     }
 
     /// Before a truncation to `end`. If the log's bound is corrupt, what follows may have been
