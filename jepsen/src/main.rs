@@ -82,7 +82,7 @@ const NOT_RUN: u8 = 3;
 fn main() -> ExitCode {
     let (verdict, failure) = match Arguments::parse().command {
         Command::Check(arguments) => (
-            judge(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())),
+            check_history(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())),
             UNDECIDED,
         ),
         Command::Run(arguments) => (arguments.run(), NOT_RUN),
@@ -102,7 +102,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn judge(arguments: &Check) -> Result<Verdict, String> {
+fn check_history(arguments: &Check) -> Result<Verdict, String> {
     let text = read(&arguments.file).map_err(|e| e.to_string())?;
     let history = history(&text)?;
     let report = check(&history, &options(arguments));
@@ -111,7 +111,7 @@ fn judge(arguments: &Check) -> Result<Verdict, String> {
     } else {
         report.to_string()
     };
-    // Whoever reads it may have seen enough and gone: the verdict stands.
+    // The reader may have closed the pipe, which does not change the verdict.
     let _ = io::Write::write_fmt(&mut io::stdout(), format_args!("{text}\n"));
     Ok(report.verdict)
 }

@@ -22,7 +22,7 @@ struct Bench {
     tickets: u64,
     logs: u64,
     /// Submitted, and its outcome not yet taken.
-    flying: usize,
+    in_flight: usize,
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
@@ -33,7 +33,7 @@ fn now() -> Instant {
 impl Bench {
     fn submit(&mut self, op: StoreOp) {
         self.tickets += 1;
-        self.flying += 1;
+        self.in_flight += 1;
         self.store.start(Ticket(self.tickets), op);
     }
 
@@ -43,7 +43,7 @@ impl Bench {
     }
 
     async fn take(&mut self) -> Outcome {
-        self.flying -= 1;
+        self.in_flight -= 1;
         self.store.completion().await.1
     }
 
@@ -84,11 +84,11 @@ impl Bench {
             }
             (at, written, segment, appends) =
                 (at + records, written + size, segment + size, appends + 1);
-            while self.flying > DEPTH {
+            while self.in_flight > DEPTH {
                 self.take().await.expect("written");
             }
         }
-        while self.flying > 0 {
+        while self.in_flight > 0 {
             self.take().await.expect("written");
         }
         (begun.elapsed(), appends)
@@ -108,7 +108,7 @@ async fn start(folder: &Path) -> (Bench, u64) {
         .iter()
         .map(|log| u64::try_from(log.state.as_ref().expect("whole").end.0).expect("not negative"))
         .sum();
-    (Bench { store: opened.store, tickets: 0, logs: 0, flying: 0 }, ends)
+    (Bench { store: opened.store, tickets: 0, logs: 0, in_flight: 0 }, ends)
 }
 
 fn per_second(count: u64, time: Duration) -> f64 {

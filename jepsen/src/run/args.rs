@@ -276,7 +276,7 @@ impl Run {
         } else {
             vec![SubVia::Assign]
         };
-        // Of a key nobody reads more than it ever held, so keys are few and long enough to see
+        // A key is read only as far as it was written, so keys are few and live long enough to see
         // several faults each.
         workload::Options {
             threads: self.concurrency,
@@ -291,7 +291,7 @@ impl Run {
         }
     }
 
-    pub(super) fn judging(&self) -> check::Options {
+    pub(super) fn check_options(&self) -> check::Options {
         // Each client tells with a poll which partitions came and went before it.
         check::Options {
             subscribes: Some(self.subscribes()),
@@ -330,16 +330,16 @@ impl Run {
     }
 
     pub(super) fn properties(&self) -> Vec<String> {
-        let careless =
-            ["unclean.leader.election.enable=true", "min.insync.replicas=1"].map(str::to_owned);
-        let of_share_group =
-            super::share::properties(self.nodes).into_iter().filter(|_| self.shares());
-        careless
-            .into_iter()
-            .filter(|_| self.r#unsafe)
-            .chain(of_share_group)
-            .chain(self.options.iter().cloned())
-            .collect()
+        let mut properties = Vec::new();
+        if self.r#unsafe {
+            let settings = ["unclean.leader.election.enable=true", "min.insync.replicas=1"];
+            properties.extend(settings.map(str::to_owned));
+        }
+        if self.shares() {
+            properties.extend(super::share::properties(self.nodes));
+        }
+        properties.extend(self.options.iter().cloned());
+        properties
     }
 
     pub(super) fn faketime(&self) -> Result<Option<PathBuf>, String> {
@@ -358,8 +358,8 @@ impl Run {
         })
     }
 
-    /// The run in words, for its page.
-    pub(super) fn words(&self) -> Vec<(&'static str, String)> {
+    /// The run's parameters, for its page.
+    pub(super) fn summary(&self) -> Vec<(&'static str, String)> {
         let name = |value: Option<clap::builder::PossibleValue>| {
             value.expect("none is hidden").get_name().to_owned()
         };
@@ -368,7 +368,7 @@ impl Run {
         let target = name(self.target.to_possible_value());
         let protocol =
             if self.subscribes() && self.protocol == Protocol::Consumer { ", KIP-848" } else { "" };
-        let mut words = vec![
+        let mut summary = vec![
             ("target", if self.r#unsafe { format!("{target}, unsafe") } else { target }),
             ("nodes", self.nodes.to_string()),
             ("partitions by", name(self.sub_via.to_possible_value()) + protocol),
@@ -379,18 +379,18 @@ impl Run {
             ("seed", self.seed().to_string()),
         ];
         let isolation = self.isolation();
-        words.extend(self.txn.then(|| {
+        summary.extend(self.txn.then(|| {
             ("transactions", format!("version {}, {isolation}", self.transaction_version))
         }));
-        words.extend(self.tiered.then(|| ("storage", "tiered".to_owned())));
-        words.extend(
+        summary.extend(self.tiered.then(|| ("storage", "tiered".to_owned())));
+        summary.extend(
             self.upgrade_to.as_ref().map(|path| ("upgrade to", path.display().to_string())),
         );
-        words
+        summary
     }
 }
 
-/// The binary at a path that somebody named.
+/// The binary at a path from the command line.
 fn named(path: &Path) -> Result<PathBuf, String> {
     std::path::absolute(path)
         .ok()
@@ -434,9 +434,9 @@ mod tests {
     #[test]
     fn the_page_names_an_upgrade_only_if_there_is_one() {
         let upgrade = |more: &[&str]| {
-            let words =
-                Arguments::parse_from(["run", "--seed", "1"].iter().chain(more)).run.words();
-            words.into_iter().find(|(name, _)| *name == "upgrade to").map(|(_, path)| path)
+            let summary =
+                Arguments::parse_from(["run", "--seed", "1"].iter().chain(more)).run.summary();
+            summary.into_iter().find(|(name, _)| *name == "upgrade to").map(|(_, path)| path)
         };
         assert_eq!(upgrade(&[]), None);
         assert_eq!(upgrade(&["--upgrade-to", "new"]).as_deref(), Some("new"));

@@ -55,8 +55,8 @@ impl Book {
         Some(action)
     }
 
-    /// Notes how it ended. Answers who goes on: another process, if nobody knows what became of the
-    /// operation.
+    /// Records the completion. Returns the process that continues: a new one if the outcome is
+    /// unknown.
     pub(super) fn end(&self, process: Process, completion: Completion) -> Process {
         let mut pages = self.pages();
         let Pages { workload, share, recorder, ended, .. } = &mut *pages;
@@ -94,7 +94,7 @@ impl Book {
         self.pages().ended
     }
 
-    /// The history so far; it begins anew.
+    /// Takes the history, and leaves it empty.
     pub(super) fn take_history(&self) -> History {
         std::mem::take(&mut self.pages().recorder).finish()
     }
@@ -105,6 +105,6 @@ impl Book {
     }
 
     fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().expect("nobody panics with the book in hand")
+        self.pages.lock().expect("the lock is not poisoned")
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Cluster {
     freezers: Vec<Freezer>,
     nodes: BTreeMap<u32, State>,
     disks: BTreeMap<u32, Disk>,
-    /// Nodes that ended although nobody had asked them to, in words.
+    /// Messages about nodes that have exited unexpectedly or misbehaved.
     deaths: Vec<String>,
     /// Nodes whose disk is out of order, which may end for that.
     excused: BTreeSet<u32>,
@@ -135,7 +135,7 @@ impl Cluster {
             for node in nodes {
                 let at = self.shape.world.broker(*node).to_string();
                 while TcpStream::connect(&at).await.is_err() {
-                    self.mourn();
+                    self.reap_exited();
                     if matches!(self.nodes[node], State::Down) {
                         return Err(format!(
                             "node {node} exited before it started listening; see {}",
@@ -155,7 +155,7 @@ impl Cluster {
 
     /// Ends a process at once, as a crash does.
     pub(super) fn kill(&mut self, node: u32) {
-        self.mourn();
+        self.reap_exited();
         if let Some(State::Up(mut child) | State::Paused(mut child)) =
             self.nodes.insert(node, State::Down)
         {
@@ -167,7 +167,7 @@ impl Cluster {
 
     /// Asks a node to stop, and waits until it has.
     pub(super) async fn stop(&mut self, node: u32) {
-        self.mourn();
+        self.reap_exited();
         let Some(State::Up(child)) = self.nodes.get_mut(&node) else { return };
         signal(child, "TERM");
         let ended = async {
@@ -218,12 +218,12 @@ impl Cluster {
 
     /// Leaves a node's disk no room.
     pub(super) fn fill_disk(&mut self, node: u32) -> Result<(), String> {
-        self.mourn();
+        self.reap_exited();
         self.excused.insert(node);
         self.disks[&node].fill()
     }
 
-    /// Makes room again, and starts the node anew, as its operator would.
+    /// Frees space and restarts the node, as its operator would.
     pub(super) fn free_disk(&mut self, node: u32) -> Result<(), String> {
         self.disks[&node].free()?;
         self.kill(node);
@@ -233,7 +233,7 @@ impl Cluster {
 
     /// Takes the power from these nodes, all at once.
     pub(super) fn cut_power(&mut self, nodes: &BTreeSet<u32>) -> Result<(), String> {
-        self.mourn();
+        self.reap_exited();
         self.excused.extend(nodes);
         nodes.iter().try_for_each(|node| self.disks[node].cut_power())?;
         for node in nodes {
@@ -260,13 +260,13 @@ impl Cluster {
         self.disks.values().try_for_each(Disk::remove)
     }
 
-    /// Notes that a node did what none may do.
-    pub(super) fn lament(&mut self, what: String) {
+    /// Records that a node has misbehaved.
+    pub(super) fn record_failure(&mut self, what: String) {
         self.deaths.push(what);
     }
 
-    /// Finds the processes that ended unasked.
-    pub(super) fn mourn(&mut self) {
+    /// Records the processes that have exited unexpectedly.
+    pub(super) fn reap_exited(&mut self) {
         for (node, state) in &mut self.nodes {
             if let State::Up(child) | State::Paused(child) = state
                 && let Ok(Some(status)) = child.try_wait()
@@ -284,7 +284,7 @@ impl Cluster {
     }
 
     fn switch(&mut self, node: u32, to: &str) {
-        self.mourn();
+        self.reap_exited();
         let state = self.nodes.insert(node, State::Down).expect("there is such a node");
         let state = match state {
             State::Down => State::Down,

@@ -127,9 +127,9 @@ impl Run {
             if let Some(tiering) = tiering { Some(tiering.finish().await) } else { None };
         bar.finish_and_clear();
 
-        cluster.mourn();
+        cluster.reap_exited();
         let history = book.take_history();
-        let report = check::check(&history, &self.judging());
+        let report = check::check(&history, &self.check_options());
         let deaths = cluster.deaths().to_vec();
         let outcome = Outcome {
             report,
@@ -138,19 +138,19 @@ impl Run {
             bucket_bytes_read,
             deaths,
             faults: brought,
-            run: self.words(),
+            run: self.summary(),
         };
         store.write(&history, &outcome)?;
         println!("{outcome}");
         let verdict = outcome.verdict();
         if verdict == Verdict::Valid {
-            // Nobody will ask what the logs held.
+            // The logs are no longer needed.
             cluster.remove()?;
         }
         Ok(verdict)
     }
 
-    /// Clients work and faults come until the time is over, or somebody is tired of it.
+    /// Runs clients and faults until the time is over or the user interrupts.
     async fn main_phase(
         &self,
         cluster: Cluster,
@@ -160,7 +160,7 @@ impl Run {
         mut stopped: watch::Receiver<bool>,
     ) -> Result<(Cluster, BTreeMap<String, usize>, Vec<Worker>), String> {
         let (stop, stops) = watch::channel(false);
-        let (wrong, mut wrongs) = watch::channel(String::new());
+        let (wrong, mut faults) = watch::channel(String::new());
         let period = Duration::from_secs(1) * self.concurrency / self.rate;
         let mut working = JoinSet::new();
         for (nth, worker) in workers.into_iter().enumerate() {
@@ -186,7 +186,7 @@ impl Run {
                 let book::Ended { ok, fail, info } = book.ended();
                 bar.set_message(format!(
                     "{ok} ok, {fail} failed, {info} unknown; {}",
-                    *wrongs.borrow_and_update()
+                    *faults.borrow_and_update()
                 ));
             }
             stop.send_replace(true);

@@ -169,7 +169,7 @@ impl Name {
         }
     }
 
-    fn words(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             Self::Poll => "successful polls",
             Self::Send => "successful sends",

@@ -19,7 +19,7 @@ pub(super) struct Store {
 /// What came of a run.
 #[derive(Serialize)]
 pub(super) struct Outcome {
-    /// What it was, in words.
+    /// The run's parameters.
     #[serde(serialize_with = "as_map")]
     pub(super) run: Vec<(&'static str, String)>,
     /// How often each fault came.
@@ -81,7 +81,7 @@ impl Store {
 impl Outcome {
     pub(super) fn verdict(&self) -> Verdict {
         match self.report.verdict {
-            // Nobody got to see whether it is there.
+            // The records could not be checked.
             Verdict::Invalid
                 if !self.is_read
                     && self.deaths.is_empty()
@@ -92,7 +92,7 @@ impl Outcome {
             Verdict::Invalid => Verdict::Invalid,
             // A node that ends by itself has found itself wrong, or is.
             Verdict::Valid | Verdict::Undecided if !self.deaths.is_empty() => Verdict::Invalid,
-            // Of what was not read nobody knows whether it is there.
+            // Unread records may or may not exist.
             Verdict::Valid | Verdict::Undecided if self.unread > 0 => Verdict::Undecided,
             // The run has not tested tiered storage.
             Verdict::Valid if self.bucket_bytes_read == Some(0) => Verdict::Undecided,

@@ -27,7 +27,7 @@ impl Worker {
         Self { process: Process::Client(thread), client: None, clients, book }
     }
 
-    /// One operation each `period`, or as fast as they end, until `stop` says so.
+    /// Runs one operation each `period`, or back to back, until `stop` is set.
     pub(super) async fn main_phase(
         mut self,
         period: Duration,

@@ -30,7 +30,7 @@ pub(super) enum World {
     Apart,
 }
 
-/// Who sends to whom; node 0 stands for the clients.
+/// Pairs of sender and receiver; node 0 stands for the clients.
 pub(super) type Ways = BTreeSet<(u32, u32)>;
 
 /// Whether this process runs in namespaces of its own.
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// A command that will run where this node runs, and end with whoever starts it.
+    /// A command that runs where this node runs, and ends with its parent.
     pub(super) fn command(self, node: u32) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);

@@ -43,7 +43,7 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

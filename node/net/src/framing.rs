@@ -37,6 +37,7 @@ pub struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
+    /// `moves` counts the reads that return bytes.
     pub fn new(reader: net::Reader, moves: &'a AtomicU64, pool: Pool) -> Self {
         Self { moves, pool, reader, buf: BytesMut::new(), room: ROOM_MIN }
     }

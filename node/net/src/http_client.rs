@@ -116,6 +116,7 @@ impl Client {
         Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
     }
 
+    /// Sends a request, and returns the response before its body is read.
     pub async fn request(
         &self,
         question: Question<'_>,
@@ -189,6 +190,7 @@ pub fn origin(url: &str) -> String {
     Url::parse(url).map_or_else(|_| "[hidden]".to_owned(), |url| url.origin().ascii_serialization())
 }
 
+/// Whether the URL has a user name or a password.
 pub fn has_login(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| !url.username().is_empty() || url.password().is_some())
 }

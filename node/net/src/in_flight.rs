@@ -24,9 +24,12 @@ const LOGIN_CALL: CallId = CallId(i32::MAX as u64);
 
 /// A request to be written.
 #[derive(Debug)]
-pub struct Ask {
+pub struct Outgoing {
+    /// Identifies the request to the caller.
     pub call: CallId,
+    /// The API version.
     pub version: i16,
+    /// The request's body.
     pub request: Box<Request>,
     /// Whether an answer will come: none does to a Produce request with acks=0.
     pub answered: bool,
@@ -34,9 +37,12 @@ pub struct Ask {
 
 /// A request that has no answer yet.
 #[derive(Debug)]
-pub struct Open {
+pub struct SentRequest {
+    /// Identifies the request to the caller.
     pub call: CallId,
+    /// The request's API.
     pub api: ApiKey,
+    /// The API version.
     pub version: i16,
     /// Who gets the response in place of the caller: a SASL login, or the negotiation of versions.
     pub login: Option<oneshot::Sender<Response>>,
@@ -44,11 +50,11 @@ pub struct Open {
 
 /// Answers come in the order of their requests.
 #[derive(Debug, Default)]
-pub struct Opens(Mutex<VecDeque<Open>>);
+pub struct InFlight(Mutex<VecDeque<SentRequest>>);
 
-impl Opens {
+impl InFlight {
     /// A request is about to be written.
-    pub fn push(&self, open: Open) {
+    pub fn push(&self, open: SentRequest) {
         self.lock().push_back(open);
     }
 
@@ -58,18 +64,18 @@ impl Opens {
     }
 
     /// The request that the next answer is for.
-    pub fn next(&self) -> io::Result<Open> {
+    pub fn next(&self) -> io::Result<SentRequest> {
         self.lock()
             .pop_front()
             .ok_or_else(|| malformed("received a response with no request in flight".to_owned()))
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Open>> {
-        self.0.lock().expect("nobody panics while holding it")
+    fn lock(&self) -> MutexGuard<'_, VecDeque<SentRequest>> {
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
-impl Open {
+impl SentRequest {
     /// Decodes its response. `None` if that was part of a login, and has been passed on.
     pub async fn decode(self, frame: Bytes) -> io::Result<Option<(CallId, Response)>> {
         let name = self.api.name();
@@ -91,32 +97,33 @@ impl Open {
 pub struct Requests<'a> {
     writer: Writer,
     client_id: &'a str,
-    opens: &'a Opens,
+    opens: &'a InFlight,
     chunks: VecDeque<Chunk>,
 }
 
 impl<'a> Requests<'a> {
-    pub fn new(writer: Writer, client_id: &'a str, opens: &'a Opens) -> Self {
+    /// `opens` is shared with the reading half.
+    pub fn new(writer: Writer, client_id: &'a str, opens: &'a InFlight) -> Self {
         Self { writer, client_id, opens, chunks: VecDeque::new() }
     }
 
-    /// Writes requests until `asks` is closed, logging in first whenever that is due. `prepare` may
+    /// Writes requests until `outgoing` is closed, logging in first whenever that is due. `prepare` may
     /// change a request, or withhold it by returning `false`. Calls `left` when a request without a
     /// response has been sent.
     pub async fn write_all(
         mut self,
         mut session: Session,
-        asks: &mut mpsc::UnboundedReceiver<Ask>,
-        prepare: impl Fn(&mut Ask) -> bool,
+        outgoing: &mut mpsc::UnboundedReceiver<Outgoing>,
+        prepare: impl Fn(&mut Outgoing) -> bool,
         left: impl Fn(CallId),
     ) -> io::Result<()> {
         let (mut batch, mut unanswered) = (Vec::with_capacity(AT_ONCE), Vec::new());
-        while asks.recv_many(&mut batch, AT_ONCE).await > 0 {
+        while outgoing.recv_many(&mut batch, AT_ONCE).await > 0 {
             session.renew(&mut self).await?;
             batch.retain_mut(&prepare);
-            for Ask { call, version, request, answered } in batch.drain(..) {
+            for Outgoing { call, version, request, answered } in batch.drain(..) {
                 if answered {
-                    self.opens.push(Open { call, api: request.api(), version, login: None });
+                    self.opens.push(SentRequest { call, api: request.api(), version, login: None });
                 } else {
                     unanswered.push(call);
                 }
@@ -149,7 +156,12 @@ impl<'a> Requests<'a> {
 impl Transport for Requests<'_> {
     async fn exchange(&mut self, version: i16, request: Request) -> io::Result<Response> {
         let (login, response) = oneshot::channel();
-        self.opens.push(Open { call: LOGIN_CALL, api: request.api(), version, login: Some(login) });
+        self.opens.push(SentRequest {
+            call: LOGIN_CALL,
+            api: request.api(),
+            version,
+            login: Some(login),
+        });
         self.encode(LOGIN_CALL, version, &request);
         self.send().await?;
         response.await.map_err(|_| io::ErrorKind::UnexpectedEof.into())

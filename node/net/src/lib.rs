@@ -3,6 +3,7 @@
 //!
 //! It never runs a broker, prints a secret, or falls back to plaintext.
 #![deny(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod buffer_pool;
 pub mod client;

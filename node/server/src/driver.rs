@@ -7,7 +7,7 @@
 use crate::connection_limits::DynamicLimits;
 use crate::observer::{self, Activity};
 use crate::outcomes::OutcomeReceiver;
-use crate::peer::{News, Peers};
+use crate::peer::{LinkEvent, Peers};
 use crate::remote::Bucket;
 use crate::security::audit;
 use crate::security::{DynamicSecurity, Security};
@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, info, warn};
 
-/// Inputs that wait for their turn; whoever has more waits.
+/// The capacity of the input queue. Senders wait while it is full.
 pub(crate) const EVENTS_MAX: usize = 1024;
 /// Inputs taken at once, before the clock is read again.
 const AT_ONCE: usize = 256;
@@ -61,7 +61,7 @@ pub(crate) enum Event {
     Request { conn: ConnId, input: Input, admission: Admission },
     /// Something for the core.
     Input(Input),
-    /// Somebody wants to see the core.
+    /// A read of the core's state.
     Look(Look),
 }
 
@@ -83,8 +83,7 @@ impl Link {
     }
 }
 
-/// What is to be done with a look at the core: it holds up everybody, so it takes what it needs and
-/// goes.
+/// Reads the core's state. It blocks the driver, so it must be quick.
 pub(crate) struct Look(pub(crate) Box<dyn FnOnce(View<'_>) + Send>);
 
 impl fmt::Debug for Look {
@@ -114,7 +113,7 @@ pub(crate) enum Out {
 pub(crate) struct Inbox {
     pub(crate) events: mpsc::Receiver<Event>,
     pub(crate) stored: OutcomeReceiver,
-    pub(crate) news: mpsc::UnboundedReceiver<News>,
+    pub(crate) link_events: mpsc::UnboundedReceiver<LinkEvent>,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) limits: DynamicLimits,
 }
@@ -141,7 +140,7 @@ pub(crate) struct Driver {
 /// What made the driver turn.
 enum Turn {
     Stored,
-    News,
+    LinkEvents,
     Events,
     Deadline,
     Stop,
@@ -187,9 +186,9 @@ impl Driver {
     }
 
     async fn take_inputs(&mut self, mut inbox: Inbox) -> Halt {
-        let mut alarm = Alarm::default();
+        let mut timer = Timer::default();
         let mut fetches_from_files = false;
-        let mut news = Vec::with_capacity(AT_ONCE);
+        let mut link_events = Vec::with_capacity(AT_ONCE);
         let mut events = Vec::with_capacity(AT_ONCE);
         if let Some(halt) = self.settle() {
             return halt;
@@ -202,8 +201,8 @@ impl Driver {
             for ticket in self.broker.view().stalled_appends() {
                 self.appending.remove(&ticket);
             }
-            alarm.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
-            let turn = wait(&mut inbox, &mut alarm, &mut news, &mut events).await;
+            timer.set(&self.clock, self.broker.deadline().map(|(at, _)| at));
+            let turn = wait(&mut inbox, &mut timer, &mut link_events, &mut events).await;
             if self.unsent_records.is_exceeded() != fetches_from_files {
                 fetches_from_files = !fetches_from_files;
                 self.report(Report::FetchFromFiles(fetches_from_files));
@@ -216,7 +215,9 @@ impl Driver {
             }
             let halt = match turn {
                 Turn::Stored => None,
-                Turn::News => news.drain(..).find_map(|news| self.news(news)),
+                Turn::LinkEvents => {
+                    link_events.drain(..).find_map(|event| self.on_link_event(event))
+                }
                 Turn::Events => self.events(&mut events).await,
                 Turn::Deadline => self.input(Input::Tick),
                 Turn::Stop => self.input(Input::Stop),
@@ -280,8 +281,8 @@ impl Driver {
         }
     }
 
-    fn news(&mut self, news: News) -> Option<Halt> {
-        self.peers.news(self.clock.now().at, news);
+    fn on_link_event(&mut self, event: LinkEvent) -> Option<Halt> {
+        self.peers.on_link_event(self.clock.now().at, event);
         self.answers()
     }
 
@@ -329,7 +330,7 @@ impl Driver {
 
     fn on_security(&mut self, event: SecurityEvent) {
         match event {
-            SecurityEvent::Authenticated { conn } => self.tell(conn, Out::Authenticated),
+            SecurityEvent::Authenticated { conn } => self.send_to(conn, Out::Authenticated),
             SecurityEvent::VerifyToken { conn, listener, token } => {
                 let sasl = self.security.listeners()[usize::from(listener.0)].sasl.as_ref();
                 let validator = sasl
@@ -375,12 +376,12 @@ impl Driver {
             observer::notify(self.broker.view(), Activity::Effect(&effect));
             match effect {
                 Effect::Reply { conn, correlation, version, body } => {
-                    self.tell(conn, Out::Reply { correlation, version, body: Box::new(body) })
+                    self.send_to(conn, Out::Reply { correlation, version, body: Box::new(body) })
                 }
-                Effect::Done { conn, correlation: _ } => self.tell(conn, Out::Done),
-                Effect::Mute { conn } => self.tell(conn, Out::Mute { muted: true }),
-                Effect::Unmute { conn } => self.tell(conn, Out::Mute { muted: false }),
-                Effect::Close { conn, why } => self.tell(conn, Out::Close { why }),
+                Effect::Done { conn, correlation: _ } => self.send_to(conn, Out::Done),
+                Effect::Mute { conn } => self.send_to(conn, Out::Mute { muted: true }),
+                Effect::Unmute { conn } => self.send_to(conn, Out::Mute { muted: false }),
+                Effect::Close { conn, why } => self.send_to(conn, Out::Close { why }),
                 Effect::Store { ticket, op } => self.start_store(ticket, op, decided.as_ref()),
                 Effect::Remote { ticket, op } => self.start_remote(ticket, op),
                 Effect::Call { call, to, version, body } => {
@@ -439,7 +440,7 @@ impl Driver {
     }
 
     /// Does nothing if the connection has closed.
-    fn tell(&self, conn: ConnId, out: Out) {
+    fn send_to(&self, conn: ConnId, out: Out) {
         if let Some(to) = self.conns.get(&conn) {
             drop(to.out.send(out));
         }
@@ -448,8 +449,8 @@ impl Driver {
 
 async fn wait(
     inbox: &mut Inbox,
-    alarm: &mut Alarm,
-    news: &mut Vec<News>,
+    timer: &mut Timer,
+    link_events: &mut Vec<LinkEvent>,
     events: &mut Vec<Event>,
 ) -> Turn {
     tokio::select! {
@@ -457,27 +458,27 @@ async fn wait(
         () = inbox.stored.urgent() => Turn::Stored,
         // Before the clients, who may never pause: what other nodes answer is awaited by all of
         // them.
-        n = inbox.news.recv_many(news, AT_ONCE) => {
+        n = inbox.link_events.recv_many(link_events, AT_ONCE) => {
             assert!(n > 0, "the driver itself holds a sender");
-            Turn::News
+            Turn::LinkEvents
         }
         Ok(()) = inbox.stop.changed() => Turn::Stop,
         n = inbox.events.recv_many(events, AT_ONCE) => {
             assert!(n > 0, "the driver itself holds a sender");
             Turn::Events
         }
-        () = alarm.rings() => Turn::Deadline,
+        () = timer.fired() => Turn::Deadline,
     }
 }
 
-/// Wakes the driver at the core's deadline, or before: most deadlines are put off before they come,
-/// and a timer that is set anew for each input costs more than one that rings once in vain.
+/// Wakes the driver at or before the core's deadline. Most deadlines are postponed, and resetting a
+/// timer for each input costs more than an occasional spurious wake-up.
 #[derive(Default)]
-struct Alarm(Option<(Instant, Sleep)>);
+struct Timer(Option<(Instant, Sleep)>);
 
 type Sleep = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-impl Alarm {
+impl Timer {
     fn set(&mut self, clock: &Clock, deadline: Option<Instant>) {
         let Some(at) = deadline else { return self.0 = None };
         if self.0.as_ref().is_none_or(|(set, _)| guard!(TimerNotAdvanced, at < *set)) {
@@ -486,7 +487,7 @@ impl Alarm {
         }
     }
 
-    async fn rings(&mut self) {
+    async fn fired(&mut self) {
         match &mut self.0 {
             Some((_, sleep)) => sleep.await,
             None => std::future::pending().await,

@@ -3,6 +3,7 @@
 //!
 //! It never decides about a request, or times one out.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod acceptor;
 pub mod bootstrap;

@@ -8,7 +8,7 @@ use crate::connection::{Budget, Shared};
 use crate::connection_limits::{DynamicLimits, Limiter, Limits};
 use crate::driver::{Driver, EVENTS_MAX, Event, Inbox, Look};
 use crate::observer::{self, Activity};
-use crate::peer::{News, Peers, SetupTimeout};
+use crate::peer::{LinkEvent, Peers, SetupTimeout};
 use crate::remote::Bucket;
 use crate::security::{DynamicSecurity, Security};
 use crate::slow_lane::SlowLane;
@@ -83,7 +83,7 @@ pub struct World {
 /// How a node ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// As it was told to: everything is on disk, and the next start need not scan.
+    /// On request: everything is on disk, and the next start need not scan.
     Clean,
     /// It stopped itself.
     Failed(String),
@@ -203,14 +203,15 @@ impl Node {
         let (to_store, store_shutdown) = storage::start(store, world.run_store, done)
             .map_err(|e| format!("cannot start the store: {e}"))?;
 
-        let (news, from_peers) = mpsc::unbounded_channel();
-        let inbox = Inbox { events: from_conns, stored, news: from_peers, stop: stopping, limits };
+        let (link_events, from_peers) = mpsc::unbounded_channel();
+        let inbox =
+            Inbox { events: from_conns, stored, link_events: from_peers, stop: stopping, limits };
         let (leave, all_left) = mpsc::channel(1);
         let sides = Sides::new(config, &events, &files, &dynamic, &world.clock, leave, limiter);
         let viewer = sides.viewer(&security, journals);
         let unsent_records = sides.clients.shared.budget.unsent_records();
         let stop_accepting = sides.accept(config, &security, listeners);
-        let peers = peers(config, &security, news);
+        let peers = peers(config, &security, link_events);
         let storage = (to_store, bucket);
         let security = (security, dynamic);
         let mut driver =
@@ -237,7 +238,7 @@ impl Node {
         &self.addresses
     }
 
-    /// For who watches it.
+    /// A handle for monitoring.
     #[must_use]
     pub fn viewer(&self) -> Viewer {
         self.viewer.clone()
@@ -399,10 +400,20 @@ fn new_broker(config: broker::Config, seed: u64, recovered: RecoveredNode) -> Br
     broker
 }
 
-fn peers(config: &Config, security: &Security, news: mpsc::UnboundedSender<News>) -> Peers {
+fn peers(
+    config: &Config,
+    security: &Security,
+    link_events: mpsc::UnboundedSender<LinkEvent>,
+) -> Peers {
     let to_brokers = security.to_brokers().clone();
     let to_controllers = security.to_controllers().clone();
-    Peers::new(config.node, SetupTimeout::of(&config.given), to_brokers, to_controllers, news)
+    Peers::new(
+        config.node,
+        SetupTimeout::of(&config.given),
+        to_brokers,
+        to_controllers,
+        link_events,
+    )
 }
 
 fn journals(config: &Config, store: &Store) -> Journals {
@@ -412,9 +423,8 @@ fn journals(config: &Config, store: &Store) -> Journals {
     store.journal_counters().into_iter().filter_map(with_path).collect()
 }
 
-/// Opens the log directories. The node does without those whose disks fail, but not without the
-/// first, which holds the metadata log; and a folder that is another's, in use, or not formatted is
-/// a mistake that only the operator can mend.
+/// Opens the log directories. One whose disk fails goes offline, unless it holds the metadata log.
+/// One that belongs to another node, is in use or is not formatted is an error.
 async fn open(
     config: &Config,
     cluster: &str,
@@ -584,9 +594,10 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
              can be salvaged"
         );
     }
-    let founders =
+    let voters_option =
         if config.roles.controller && !has_fixed_voters { "--no-initial-controllers " } else { "" };
-    let line = format!("klamm format --ignore-formatted --cluster-id {cluster} {founders}FILE");
+    let line =
+        format!("klamm format --ignore-formatted --cluster-id {cluster} {voters_option}FILE");
     let repair = if config.roles.controller {
         " If it is the only controller, run `klamm repair` and do not empty it."
     } else {

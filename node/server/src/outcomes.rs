@@ -18,7 +18,7 @@ struct Queue(Arc<Mutex<Outcomes>>);
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, Outcomes> {
-        self.0.lock().expect("nothing panics while it holds this lock")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -183,7 +183,7 @@ pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), 
 
 /// What a broker refused, in its own words where it gave some, and what may be done about it.
 pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> String {
-    let words = message.filter(|words| !words.is_empty()).unwrap_or_else(|| code.message());
+    let text = message.filter(|text| !text.is_empty()).unwrap_or_else(|| code.message());
     let remedy = match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
             "; run `klamm topic list` to see the existing topics"
@@ -222,7 +222,7 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         }
         _ => "",
     };
-    format!("{}: {} ({}){remedy}", printable(what), printable(words), code.name())
+    format!("{}: {} ({}){remedy}", printable(what), printable(text), code.name())
 }
 
 /// `Err` with the refusal unless `code` is none.

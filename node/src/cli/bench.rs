@@ -3,7 +3,7 @@
 use super::Failure;
 use super::ask::{Bootstrap, accept, run};
 use super::output::outln;
-use super::produce::{AcksArg, CompressionArg, seed, words};
+use super::produce::{AcksArg, CompressionArg, describe_rejection, seed};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -345,9 +345,9 @@ async fn produce(
                     );
                 }
                 producer::Event::Settled { part, outcome: Err(failure), .. } => {
-                    return Err(format!("{part}: {}", words(failure.why)));
+                    return Err(format!("{part}: {}", describe_rejection(failure.why)));
                 }
-                producer::Event::Rejected { why, .. } => return Err(words(why)),
+                producer::Event::Rejected { why, .. } => return Err(describe_rejection(why)),
                 producer::Event::Flushed { .. } => {}
             }
         }
@@ -435,9 +435,9 @@ async fn end_to_end(
         while let Some(event) = writer.take_event() {
             match event {
                 producer::Event::Settled { part, outcome: Err(failure), .. } => {
-                    return Err(format!("{part}: {}", words(failure.why)));
+                    return Err(format!("{part}: {}", describe_rejection(failure.why)));
                 }
-                producer::Event::Rejected { why, .. } => return Err(words(why)),
+                producer::Event::Rejected { why, .. } => return Err(describe_rejection(why)),
                 producer::Event::Settled { .. } | producer::Event::Flushed { .. } => {}
             }
         }

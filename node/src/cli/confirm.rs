@@ -43,7 +43,7 @@ impl Confirm {
     }
 }
 
-/// A number of offsets in words. Transaction markers and compacted records have offsets too, so
+/// Describes a number of offsets. Transaction markers and compacted records have offsets too, so
 /// there may be fewer records.
 pub(super) fn records(count: Option<i64>) -> String {
     count.map_or_else(

@@ -79,9 +79,9 @@ async fn print(
     let printed = printing.await;
     // Records that may not have been printed must not be committed.
     printed.inspect_err(|_| {
-        firsts.into_iter().for_each(|(part, first)| {
-            client.tell(Command::Seek { part, to: Target::Offset(first) })
-        })
+        for (part, first) in firsts {
+            client.tell(Command::Seek { part, to: Target::Offset(first) });
+        }
     })
 }
 
@@ -366,9 +366,9 @@ impl Consume {
                         )
                         .await?;
                         offsets::clamp(&mut starts, &bounds);
-                        starts.into_iter().for_each(|(part, offset)| {
-                            client.tell(Command::Seek { part, to: Target::Offset(offset) })
-                        });
+                        for (part, offset) in starts {
+                            client.tell(Command::Seek { part, to: Target::Offset(offset) });
+                        }
                         return Ok(());
                     }
                     // The consumer can wait for a partition that has no leader.

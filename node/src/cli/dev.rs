@@ -20,7 +20,7 @@ use klamm_net::config::{self, Config, Loaded};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::{BrokerId, DirId};
 use klamm_server::bootstrap::identity::{self, Found, Voter};
-use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
+use klamm_server::bootstrap::initial_voters::{self, InitialVoters};
 use klamm_server::bootstrap::preflight;
 use klamm_store::{Identity, MetaProperties, is_volume_entry};
 use klamm_sys::clock::Clock;
@@ -415,10 +415,10 @@ impl Dev {
         let bootstrap =
             files.map(Files::users).transpose()?.map(|users| bootstrap_checkpoint(users, now));
         for config in configs {
-            let plan = founding::plan(
+            let plan = initial_voters::plan(
                 config,
                 cluster.clone(),
-                Founders::Listed(voters.clone()),
+                InitialVoters::Listed(voters.clone()),
                 None,
                 now,
             )?;

@@ -9,7 +9,7 @@ use klamm_net::config::given::Given;
 use klamm_net::config::{self, Config, Loaded, environment};
 use klamm_protocol::id::Uuid;
 use klamm_server::bootstrap::identity::{self, Plan};
-use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
+use klamm_server::bootstrap::initial_voters::{self, InitialVoters};
 use klamm_server::bootstrap::preflight;
 use klamm_sys::clock::Clock;
 use std::path::PathBuf;
@@ -94,8 +94,8 @@ impl Format {
 
     pub(super) fn apply(&self, config: &Config) -> Result<(), Failure> {
         preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
-        let mut founders =
-            self.founders().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
+        let mut voters_option =
+            self.voters_option().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
         let bootstrap = self.bootstrap(config)?;
         let disks = super::serve::named(&super::serve::disks(config).map_err(|e| vec![e])?);
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -109,10 +109,12 @@ impl Format {
         } else {
             None
         };
-        if before.is_some() && !founding::is_alone(config) {
+        if before.is_some() && !initial_voters::is_alone(config) {
             // A node that has lost a disk: its cluster is there. Were the lost one to get its old
             // id back, it could vote twice.
-            if known.is_none() && matches!(founders, Founders::Listed(_) | Founders::Standalone) {
+            if known.is_none()
+                && matches!(voters_option, InitialVoters::Listed(_) | InitialVoters::Standalone)
+            {
                 return Err(vec![
                     "another log directory of this node is already formatted, so the voters are \
                      already known. Remove --initial-controllers or --standalone; the new \
@@ -125,8 +127,11 @@ impl Format {
                 .given
                 .get("controller.quorum.voters")
                 .is_some_and(|voters| !voters.is_empty());
-            if founders == Founders::Unsaid && config.roles.controller && !has_fixed_voters {
-                founders = Founders::Elsewhere;
+            if voters_option == InitialVoters::Unspecified
+                && config.roles.controller
+                && !has_fixed_voters
+            {
+                voters_option = InitialVoters::Elsewhere;
             }
         }
         let new = || {
@@ -141,14 +146,15 @@ impl Format {
                 identity::new_uuid()
             )]);
         }
-        let plan = founding::plan(config, cluster, founders, known, Clock::new().now().wall)
-            .map_err(|e| vec![e])?;
+        let plan =
+            initial_voters::plan(config, cluster, voters_option, known, Clock::new().now().wall)
+                .map_err(|e| vec![e])?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, bootstrap, ..plan };
         let done = runtime.block_on(identity::format(&plan, &disks)).map_err(|e| vec![e])?;
         self.print_result(&plan, &done);
         if self.cluster_id.is_none()
             && before.is_none()
-            && !founding::other_controllers(config).is_empty()
+            && !initial_voters::other_controllers(config).is_empty()
         {
             eprintln!(
                 "klamm: warning: generated a new cluster id, but all nodes of a cluster need the \
@@ -192,12 +198,12 @@ impl Format {
         }
     }
 
-    fn founders(&self) -> Result<Founders, String> {
+    fn voters_option(&self) -> Result<InitialVoters, String> {
         Ok(match &self.initial_controllers {
-            Some(list) => Founders::Listed(identity::voters(list)?),
-            None if self.standalone => Founders::Standalone,
-            None if self.no_initial_controllers => Founders::Elsewhere,
-            None => Founders::Unsaid,
+            Some(list) => InitialVoters::Listed(identity::voters(list)?),
+            None if self.standalone => InitialVoters::Standalone,
+            None if self.no_initial_controllers => InitialVoters::Elsewhere,
+            None => InitialVoters::Unspecified,
         })
     }
 }

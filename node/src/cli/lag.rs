@@ -3,7 +3,7 @@
 use super::Failure;
 use super::logging::Logging;
 use crate::monitoring::http;
-use crate::monitoring::lag::{Bell, ConfigFile, Monitor};
+use crate::monitoring::lag::{Alerter, ConfigFile, Monitor};
 use clap::{Args, Subcommand};
 use klamm_sys::clock::Clock;
 use std::path::{Path, PathBuf};
@@ -91,11 +91,11 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
         listen.into_iter().map(|(name, address)| (address, file.protection(&name))).collect();
     let (monitor, watchers) = file.into_monitor(Clock::new());
     if let Some(folder) = &folder {
-        monitor.recall(folder)?;
+        monitor.load_history(folder)?;
     }
-    let bells = hooks
+    let alerters = hooks
         .into_iter()
-        .map(|hook| Bell::new(hook, monitor.clone()))
+        .map(|hook| Alerter::new(hook, monitor.clone()))
         .collect::<Result<Vec<_>, _>>()?;
     let mut addresses = Vec::new();
     for (address, protection) in listen {
@@ -112,7 +112,7 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
     for watcher in watchers {
         tokio::spawn(watcher.run());
     }
-    for bell in bells {
+    for bell in alerters {
         tokio::spawn(bell.run());
     }
     if let Some(folder) = folder.clone() {

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ambiguous_or_not_understood_is_refused() {
+    fn ambiguous_or_invalid_input_is_refused() {
         for (texts, cause) in [
             (&["20200101", "01012020", "202001011200", "20200101120000"][..], "or `2020-01-01`"),
             (&["1799170000", "1799170000000000", "1799170000000000000"], "or `@1799170000`"),

@@ -224,7 +224,7 @@ impl PartitionerArg {
     }
 }
 
-/// A seed that nobody else has.
+/// A random seed.
 pub(super) fn seed() -> u64 {
     let mut seed = [0; 8];
     getrandom::fill(&mut seed).expect("the system gives random bytes");
@@ -276,9 +276,9 @@ impl Tally {
         match event {
             Event::Settled { records, outcome: Ok(_), .. } => self.written += records.len() as u64,
             Event::Settled { part, records, outcome: Err(failure) } => {
-                self.fail(records.len(), &format!("{part}: {}", words(failure.why)))
+                self.fail(records.len(), &format!("{part}: {}", describe_rejection(failure.why)))
             }
-            Event::Rejected { why, .. } => self.fail(1, &words(why)),
+            Event::Rejected { why, .. } => self.fail(1, &describe_rejection(why)),
             Event::Flushed { .. } => {}
         }
     }
@@ -289,8 +289,8 @@ impl Tally {
     }
 }
 
-/// Why a record was given up, and what may help.
-pub(super) fn words(why: Why) -> String {
+/// Why a record was rejected, and what may help.
+pub(super) fn describe_rejection(why: Why) -> String {
     match why {
         Why::TimedOut => "delivery timed out; check the partition's leader with `klamm topic \
                           describe`"

@@ -7,7 +7,7 @@ use clap::Args;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_net::config::Config;
 use klamm_protocol::id::{BrokerId, Offset};
-use klamm_server::bootstrap::initial_voters as founding;
+use klamm_server::bootstrap::initial_voters;
 use klamm_store::properties;
 use klamm_store::repair::{Damage, Directory};
 use klamm_store::takeover::CLEANER_FILE;
@@ -105,7 +105,7 @@ impl Repair {
         {
             return Err(vec![format!("this node has no partition `{}`", unknown.escape_debug())]);
         }
-        let has_peers = !founding::is_alone(config)
+        let has_peers = !initial_voters::is_alone(config)
             || config
                 .given
                 .get("controller.quorum.voters")

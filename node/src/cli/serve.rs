@@ -17,7 +17,7 @@ use klamm_protocol::id::DirId;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_server::Viewer;
 use klamm_server::bootstrap::identity::{self, Found, NamedDisk};
-use klamm_server::bootstrap::initial_voters::{self as founding, Founders};
+use klamm_server::bootstrap::initial_voters::{self, InitialVoters};
 use klamm_server::bootstrap::preflight::{self, Inspection};
 use klamm_server::security::Security;
 use klamm_server::{Node, Sizes, Stopped, World, remote};
@@ -34,7 +34,8 @@ use tracing::{error, info, warn};
 const BLOCKING_THREADS: usize = 32;
 /// What follows where a start is broken off.
 const SCANS_AGAIN: &str = "stopped while opening the logs; the next start runs log recovery";
-/// So long a node that is told to stop may take to start, if it was not closed cleanly before.
+/// How long recovery may continue after a stop signal, if the node was not shut down cleanly
+/// before.
 const START_MAX: Duration = Duration::from_secs(3);
 /// How long to look for the cluster of a folder that is empty.
 const LOOK_MAX: Duration = Duration::from_secs(3);
@@ -148,8 +149,8 @@ impl Serve {
         let asked = started.is_none();
         let node = match started {
             Some(node) => node,
-            // Logs that need no scan are open soon, and must be closed as cleanly as they were; a
-            // scan can begin anew.
+            // Logs that need no scan open quickly, and must be closed cleanly again. A scan can be
+            // repeated.
             None => tokio::select! {
                 biased;
                 started = &mut starting => started?,
@@ -176,7 +177,7 @@ impl Serve {
         if self.is_container {
             tokio::spawn(announce_serving(node.viewer()));
         }
-        for controller in founding::other_controllers(config) {
+        for controller in initial_voters::other_controllers(config) {
             tokio::spawn(compare_cluster_ids(controller, to_controllers.clone(), cluster.clone()));
         }
         run_until_stopped(node, signals, asked).await
@@ -195,7 +196,7 @@ impl Serve {
                 let remedy = self.remedy(
                     config,
                     file,
-                    cluster_there_is(founding::servers(config), connector).await,
+                    cluster_there_is(initial_voters::servers(config), connector).await,
                 );
                 return Err(format!("{} is not formatted; {remedy}", config.log_dirs[0].display()));
             }
@@ -227,18 +228,19 @@ impl Serve {
             .filter(|option| !is_secret(option))
             .map(|option| format!("-o '{option}' "))
             .collect();
-        let line = |cluster: &str, founders: &str| {
+        let line = |cluster: &str, voters_option: &str| {
             format!(
-                "\n\n    klamm format --cluster-id {cluster} {founders}{options}{}\n",
+                "\n\n    klamm format --cluster-id {cluster} {voters_option}{options}{}\n",
                 file.display()
             )
         };
         if let Some(cluster) = there_is {
-            let founders = if config.roles.controller { "--no-initial-controllers " } else { "" };
+            let voters_option =
+                if config.roles.controller { "--no-initial-controllers " } else { "" };
             return format!(
                 "the cluster already exists. To join it, or to replace a node that lost its disk, \
                  run{}",
-                line(&cluster, founders)
+                line(&cluster, voters_option)
             );
         }
         let new = identity::new_uuid().to_string();
@@ -247,7 +249,7 @@ impl Serve {
         if fixed || !config.roles.controller {
             return format!("using the cluster id that all nodes share, run{}", line("ID", ""));
         }
-        if founding::is_alone(config) {
+        if initial_voters::is_alone(config) {
             return format!("to create a single-node cluster, run{}", line(&new, ""));
         }
         let own =
@@ -359,8 +361,8 @@ async fn cluster_there_is(servers: Vec<Address>, connector: &Connector) -> Optio
         .await
         .ok()?
         .ok()?;
-    if let Response::DescribeCluster(told) = answer {
-        told.error_code.is_none().then_some(told.cluster_id)
+    if let Response::DescribeCluster(response) = answer {
+        response.error_code.is_none().then_some(response.cluster_id)
     } else {
         None
     }
@@ -395,10 +397,10 @@ fn file_systems(disks: &[LogDir]) -> Vec<AnyFs> {
 
 /// Formats empty folders as a cluster of one node.
 async fn first_start(config: &Config, disks: &[LogDir]) -> Result<Identity, String> {
-    let plan = founding::plan(
+    let plan = initial_voters::plan(
         config,
         identity::new_uuid().to_string(),
-        Founders::Unsaid,
+        InitialVoters::Unspecified,
         None,
         Clock::new().now().wall,
     )?;

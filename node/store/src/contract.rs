@@ -127,7 +127,7 @@ impl Subject {
         }
     }
 
-    /// The base offsets of the batches that a region holds, as who sends it would read them.
+    /// The base offsets of the batches in a region, read as a connection would.
     async fn bases(&mut self, located: &Located) -> Vec<i64> {
         let file = self.store.files().resolve(&located.region).await.expect("the segment is there");
         let bytes = file
@@ -203,8 +203,8 @@ pub async fn suite(mut fresh: impl FnMut(&str) -> AnyFs) {
     discarded_segments_stay_readable_for_a_while(&fresh("discard")).await;
     a_segment_may_go_before_its_sync(&fresh("early")).await;
     segments_below_the_start_stay_until_they_are_discarded(&fresh("below")).await;
-    snapshots_of_segments_that_are_to_go_hold_nothing_up(&fresh("superseded")).await;
-    a_batch_astray_is_not_taken_for_the_next(&fresh("astray")).await;
+    snapshots_of_segments_due_for_deletion_block_nothing(&fresh("superseded")).await;
+    a_misplaced_batch_is_not_taken_for_the_next(&fresh("astray")).await;
     a_batch_that_does_not_fit_is_damage(&fresh("misfit")).await;
     a_region_ends_before_a_corrupt_batch(&fresh("corrupt")).await;
     truncation_cuts_to_a_batch(&fresh("truncate")).await;
@@ -217,12 +217,12 @@ pub async fn suite(mut fresh: impl FnMut(&str) -> AnyFs) {
     indexes_are_rebuilt(&fresh("indexes")).await;
     leftovers_are_removed(&fresh("leftovers")).await;
     files_that_only_look_like_leftovers_or_logs_stay(&fresh("lookalikes")).await;
-    what_is_somebody_elses_is_passed_over(&fresh("foreign")).await;
+    foreign_files_are_ignored(&fresh("foreign")).await;
     a_directory_is_checked(&fresh("checked")).await;
     clean::the_newest_of_each_key_stays(&fresh("cleaned")).await;
-    clean::a_cut_goes_into_what_was_cleaned(&fresh("cleaned-cut")).await;
-    clean::whoever_cuts_or_deletes_waits_for_no_cleaning(&fresh("cleaning-ends")).await;
-    clean::what_was_located_before_a_cleaning_is_read_there(&fresh("located")).await;
+    clean::truncation_reaches_into_compacted_segments(&fresh("cleaned-cut")).await;
+    clean::truncation_and_deletion_do_not_wait_for_compaction(&fresh("cleaning-ends")).await;
+    clean::a_region_located_before_compaction_stays_readable(&fresh("located")).await;
     clean::gaps_are_damage_unless_they_were_noted(&fresh("gaps")).await;
     clean::a_run_of_raised_base_offsets_is_not_a_gap(&fresh("raised")).await;
     clean::a_segment_is_not_taken_for_a_former_one_of_its_name(
@@ -580,7 +580,7 @@ async fn segments_below_the_start_stay_until_they_are_discarded(fs: &AnyFs) {
 
 /// Seed 523336 of five nodes: each batch began a segment, and minutes of snapshots stood before
 /// each deletion.
-async fn snapshots_of_segments_that_are_to_go_hold_nothing_up(fs: &AnyFs) {
+async fn snapshots_of_segments_due_for_deletion_block_nothing(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     for at in (2..=20).step_by(2) {
         s.fill(LOG, at - 2, at, 2).await;
@@ -611,7 +611,7 @@ async fn snapshots_of_segments_that_are_to_go_hold_nothing_up(fs: &AnyFs) {
 }
 
 /// No checksum covers the base offset of a batch.
-async fn a_batch_astray_is_not_taken_for_the_next(fs: &AnyFs) {
+async fn a_misplaced_batch_is_not_taken_for_the_next(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 10, 2).await;
     drop(s);
@@ -1150,7 +1150,7 @@ async fn files_that_only_look_like_leftovers_or_logs_stay(fs: &AnyFs) {
 }
 
 /// The node's own output, a backup, a core dump.
-async fn what_is_somebody_elses_is_passed_over(fs: &AnyFs) {
+async fn foreign_files_are_ignored(fs: &AnyFs) {
     let mut s = Subject::first(fs).await;
     s.fill(LOG, 0, 8, 4).await;
     drop(s);

@@ -23,6 +23,7 @@
 //! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
 //! | `tasks` `options` `pacer` | the executor · the settings · how much bulk I/O may be in flight |
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod close;
 mod commit;

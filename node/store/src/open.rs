@@ -75,7 +75,7 @@ impl fmt::Display for OpenError {
 /// Makes a log directory: writes its `meta.properties`, replacing an old one.
 ///
 /// # Errors
-/// As the disk says.
+/// As the disk reports.
 pub async fn format(fs: &AnyFs, properties: &MetaProperties) -> io::Result<()> {
     replace(fs, MetaProperties::FILE, properties.encode().into()).await
 }
@@ -83,7 +83,7 @@ pub async fn format(fs: &AnyFs, properties: &MetaProperties) -> io::Result<()> {
 /// Puts the first snapshot of the metadata log into an empty directory.
 ///
 /// # Errors
-/// As the disk says.
+/// As the disk reports.
 pub async fn put_checkpoint(fs: &AnyFs, bytes: Bytes) -> io::Result<()> {
     match fs.create_dir(METADATA_FOLDER).await {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}

@@ -30,6 +30,7 @@ const BULK_IDLE: Duration = Duration::from_secs(1);
 /// Bulk work may always have this many bytes per second, or twice the rate of appends.
 const RATE_MIN: u64 = 64 << 20;
 
+/// Limits the bulk I/O in flight on one disk, so that it does not delay commits.
 pub struct Pacer {
     /// Has the clock. Without one, nothing is limited.
     fs: Option<AnyFs>,
@@ -46,12 +47,13 @@ pub struct Step<'a> {
 }
 
 impl Pacer {
+    /// Uses the clock of `fs`. Without one, it never limits.
     pub fn new(fs: Option<AnyFs>) -> Self {
         Self { fs, window: Mutex::default(), in_flight: Semaphore::new(PERMITS as usize) }
     }
 
     fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().expect("nothing panics while it holds this lock")
+        self.window.lock().expect("the lock is not poisoned")
     }
 
     pub(crate) fn now(&self) -> Duration {

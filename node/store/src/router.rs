@@ -22,6 +22,7 @@ impl Routes {
     }
 }
 
+/// Finds the directory that an operation belongs to.
 #[derive(Default)]
 pub struct Router {
     dirs: SortedSet<DirId>,

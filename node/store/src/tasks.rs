@@ -18,7 +18,7 @@ const PASSES_PER_TURN: usize = 64;
 
 /// Takes a lock that is never held across a panic or an await.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nothing panics while it holds a lock of the store")
+    mutex.lock().expect("the lock is not poisoned")
 }
 
 #[derive(Default)]

@@ -21,6 +21,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
+/// Runs the operations of one log directory.
 pub struct Worker {
     cx: Arc<DirContext>,
     logs: Arc<LogTable>,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+/// Runs `work` on a blocking thread.
 #[cfg(not(madsim))]
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     Ok(tokio::task::spawn_blocking(work).await?)
@@ -22,6 +23,7 @@ pub fn spawn_thread(
     super::thread_group::spawn(&name, &tokio::runtime::Handle::current(), Box::pin(task))
 }
 
+/// The simulator has one thread, so this spawns a task.
 #[cfg(madsim)]
 pub fn spawn_thread(
     _name: String,

@@ -60,7 +60,7 @@ impl Histogram {
 
 /// Requests of one API.
 #[derive(Debug, Default)]
-struct Asked {
+struct ApiStats {
     took: Histogram,
     /// Failures are rare, or else their count is the least trouble.
     errors: Mutex<BTreeMap<ErrorCode, u64>>,
@@ -68,11 +68,11 @@ struct Asked {
 
 /// Requests by API, as the connections see them.
 #[derive(Debug)]
-pub struct Meter(SortedMap<ApiKey, Asked>);
+pub struct Meter(SortedMap<ApiKey, ApiStats>);
 
 impl Default for Meter {
     fn default() -> Self {
-        Self(ApiKey::ALL.iter().map(|api| (*api, Asked::default())).collect())
+        Self(ApiKey::ALL.iter().map(|api| (*api, ApiStats::default())).collect())
     }
 }
 
@@ -87,7 +87,7 @@ impl Meter {
         if errors.is_empty() {
             return;
         }
-        let mut counts = self.0[&api].errors.lock().expect("nobody panics while holding it");
+        let mut counts = self.0[&api].errors.lock().expect("the lock is not poisoned");
         errors.iter().for_each(|code| *counts.entry(*code).or_default() += 1);
     }
 
@@ -104,9 +104,8 @@ impl Meter {
         label: T,
     ) -> Option<(T, Counted, BTreeMap<ErrorCode, u64>)> {
         let (asked, took) = (&self.0[&api], self.0[&api].took.counted());
-        (took.count > 0).then(|| {
-            (label, took, asked.errors.lock().expect("nobody panics while holding it").clone())
-        })
+        (took.count > 0)
+            .then(|| (label, took, asked.errors.lock().expect("the lock is not poisoned").clone()))
     }
 }
 

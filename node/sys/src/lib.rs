@@ -3,6 +3,7 @@
 //! It never makes a decision about a request. It is the only crate of the node that uses
 //! `cfg(madsim)`.
 #![deny(unsafe_code)]
+#![warn(missing_docs)]
 
 #[cfg(feature = "http")]
 pub mod background;

@@ -33,6 +33,7 @@ pub struct Charge {
 }
 
 impl Limiter {
+    /// A limiter with nothing in use.
     pub fn new(limit: usize) -> Self {
         Self(Arc::new(Mutex::new(State {
             limit,
@@ -54,6 +55,7 @@ impl Limiter {
         charge
     }
 
+    /// The sum of its charges.
     pub fn used(&self) -> usize {
         self.state().used
     }
@@ -65,7 +67,7 @@ impl Limiter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -126,10 +128,12 @@ impl Charge {
         Self { limiter: self.limiter.clone(), amount, ticket: None }
     }
 
+    /// How much it holds.
     pub fn amount(&self) -> usize {
         self.amount
     }
 
+    /// Whether it was taken from `limiter`.
     pub fn is_of(&self, limiter: &Limiter) -> bool {
         Arc::ptr_eq(&self.limiter.0, &limiter.0)
     }
@@ -173,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_waiter_goes_first_and_one_that_gives_up_blocks_nobody() {
+    fn the_oldest_waiter_goes_first_and_a_cancelled_one_blocks_no_other() {
         let limiter = Limiter::new(0);
         let holder = FutureExt::now_or_never(pin!(limiter.take(1))).expect("nothing is in use");
         let (mut first, mut second) = (Box::pin(limiter.take(1)), Box::pin(limiter.take(1)));

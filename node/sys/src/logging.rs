@@ -49,7 +49,7 @@ fn with_audit(filter: EnvFilter, first: &str) -> EnvFilter {
 fn keep<S: 'static>(handle: Handle<EnvFilter, S>, first: String) {
     let current = Mutex::new(first.clone());
     let exchange = move |new: Option<&str>| {
-        let mut current = current.lock().expect("nobody panics while holding it");
+        let mut current = current.lock().expect("the lock is not poisoned");
         if let Some(new) = new.map(|new| EnvFilter::new(if new.is_empty() { &first } else { new }))
         {
             *current = new.to_string();
@@ -67,8 +67,7 @@ pub fn level() -> Option<String> {
     FILTER.get().map(|exchange| exchange(None))
 }
 
-/// Logs from now on all of that level, and what is worse, of every part of the process; `None`:
-/// what it was told at the start.
+/// Sets the log level of the whole process. `None` restores the initial filter.
 pub fn change(level: Option<tracing::Level>) {
     if let Some(exchange) = FILTER.get() {
         exchange(Some(&level.map(|level| level.to_string()).unwrap_or_default()));

@@ -24,9 +24,12 @@ pub const SHORT_WORK: u64 = 32 << 20;
 static CORES: LazyLock<usize> =
     LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
 
+/// Tasks wait only for others of their lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
+    /// For tasks that spend at most `SHORT_WORK`.
     Short,
+    /// For all others.
     Long,
 }
 

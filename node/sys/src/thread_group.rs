@@ -96,7 +96,7 @@ struct State {
 
 impl Group {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nothing panics while it holds this lock")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn run(self: &Arc<Self>, index: usize) {
@@ -126,9 +126,8 @@ impl Group {
             } else {
                 state.idle.push(index);
                 let is_idle = |state: &mut State| state.idle.contains(&index);
-                state = self.work[index]
-                    .wait_while(state, is_idle)
-                    .expect("nothing panics while it holds this lock");
+                state =
+                    self.work[index].wait_while(state, is_idle).expect("the lock is not poisoned");
             }
         }
     }

@@ -87,7 +87,7 @@ async fn consume(broker: &Address, topic: &str, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_read_before_and_after_a_restart() {
+async fn acknowledged_records_are_read_before_and_after_a_restart() {
     let folder = Folder::new("roundtrip");
     let (node, at) = start(&folder, &["num.partitions=1"]).await;
     let broker = address(&at);

@@ -68,7 +68,7 @@ fn large_appends_add_only_their_bytes_also_after_a_truncation() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
+fn an_evicted_range_is_cold_until_it_is_warmed() {
     let dir = TempDir::new("cold");
     block_on(async {
         let disk = Disk::new(&dir.0).unwrap();
@@ -102,7 +102,7 @@ fn what_was_dropped_from_memory_is_cold_until_it_is_warmed() {
 }
 
 #[test]
-fn opening_says_what_must_be_there() {
+fn open_modes_require_or_forbid_an_existing_file() {
     let dir = TempDir::new("opening");
     block_on(async {
         let disk = Disk::new(&dir.0).unwrap();

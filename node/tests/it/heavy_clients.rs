@@ -191,7 +191,7 @@ async fn stall(address: &str, len: i32, sent: usize) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_stall_within_huge_frames_keep_nobody_out() {
+async fn clients_that_stall_within_huge_frames_do_not_block_others() {
     let folder = Folder::new("stalled-huge");
     let (node, address) = start(&folder, &[]).await;
     create(&address, &[&[1]], &[]).await;

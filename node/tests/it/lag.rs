@@ -4,7 +4,7 @@
 use super::clients::{address, create, produce};
 use super::node::{Folder, start, stop};
 use klamm::monitoring::http;
-use klamm::monitoring::lag::{Bell, Config, Monitor, Watcher, monitor};
+use klamm::monitoring::lag::{Alerter, Config, Monitor, Watcher, monitor};
 use klamm_client::consumer::{self, Consumer, GroupConfig};
 use klamm_client::io::Common;
 use klamm_client::producer::Token;
@@ -48,7 +48,7 @@ async fn taken(listener: TcpListener) -> (String, Value) {
     }
 }
 
-/// A monitor that looks when it is told to, at its HTTP address.
+/// A monitor that polls on demand, and its HTTP address.
 struct Watch {
     monitor: Arc<Monitor>,
     watcher: Watcher,
@@ -250,7 +250,7 @@ async fn a_group_is_watched_from_joining_to_leaving() {
             .await
     );
 
-    // Somebody is told of it.
+    // A receiver is notified.
     let receiver = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!(
         "http://{}/{{{{ cluster }}}}/{{{{ group }}}}",
@@ -261,7 +261,7 @@ async fn a_group_is_watched_from_joining_to_leaving() {
     ))
     .expect("good")
     .hooks;
-    let mut bell = Bell::new(hooks.into_iter().next().expect("one"), watch.monitor.clone())
+    let mut bell = Alerter::new(hooks.into_iter().next().expect("one"), watch.monitor.clone())
         .expect("no template");
     let ((asked, told), ()) = tokio::join!(taken(receiver), bell.ring());
     assert_eq!(asked, "POST /local/billing HTTP/1.1");
@@ -308,7 +308,7 @@ async fn a_group_is_watched_from_joining_to_leaving() {
     assert_eq!(watch.ask("GET", "/v3/kafka/elsewhere/consumer").await.0, 404);
     stop(node).await;
 
-    // The node is gone: what was seen stays, and it is told that nothing more is seen.
+    // The node is gone: the last data stays, and the failed poll is reported.
     watch.watcher.look().await;
     assert_eq!(watch.json("/v3/kafka/local/consumer").await["consumers"], json!(["billing"]));
     assert!(watch.json("/klamm/v1/lag").await["clusters"][0]["failure"].is_string());
@@ -355,7 +355,7 @@ async fn commits_are_read_with_the_times_at_which_they_were_made() {
     // What was seen outlives the monitor.
     watch.monitor.keep(folder.path()).expect("there is a folder");
     let next = Watch::new(&broker).await;
-    next.monitor.recall(folder.path()).expect("it was just written");
+    next.monitor.load_history(folder.path()).expect("it was just written");
     assert_eq!(next.json("/klamm/v1/groups").await["groups"], json!([]));
     leave(member).await;
     stop(node).await;

@@ -149,8 +149,8 @@ pub(crate) fn question(correlation: i32, version: i16, body: &Request) -> Vec<u8
     encode_request(&header, body).bytes().expect("in memory").to_vec()
 }
 
-/// A request of version 99, which nobody knows.
-fn hello_from_the_future() -> Vec<u8> {
+/// A request of the unknown version 99.
+fn api_versions_of_unknown_version() -> Vec<u8> {
     let mut bytes = BytesMut::new();
     bytes.put_i32(11);
     bytes.put_i16(ApiKey::ApiVersions.number());
@@ -162,11 +162,11 @@ fn hello_from_the_future() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_from_the_future_is_told_what_there_is_and_stays_connected() {
+async fn a_newer_client_gets_the_supported_versions_and_stays_connected() {
     let folder = Folder::new("future");
     let (node, address) = start(&folder, &[]).await;
     let mut stream = TcpStream::connect(&address).await.expect("it listens");
-    stream.write_all(&hello_from_the_future()).await.expect("connected");
+    stream.write_all(&api_versions_of_unknown_version()).await.expect("connected");
     let answer = frame(&mut stream).await.expect("an answer");
     let (correlation, Response::ApiVersions(told)) =
         decode_response(ApiKey::ApiVersions, 0, answer).expect("version 0")
@@ -188,7 +188,7 @@ async fn a_client_from_the_future_is_told_what_there_is_and_stays_connected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_breaks_the_wire_is_hung_up_on_and_nobody_else() {
+async fn a_malformed_request_closes_only_its_connection() {
     let folder = Folder::new("broken");
     let (node, address) = start(&folder, &["socket.request.max.bytes=1000"]).await;
     let mut good = TcpStream::connect(&address).await.expect("it listens");
@@ -201,7 +201,7 @@ async fn who_breaks_the_wire_is_hung_up_on_and_nobody_else() {
         frame_of(3, &[0, 3, 0]),
         // Metadata, version 1, with a list of two thousand million topics.
         frame_of(15, &[0, 3, 0, 1, 0, 0, 0, 9, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff, 0]),
-        // An API that nobody knows.
+        // An unknown API.
         frame_of(10, &[0x7f, 0, 0, 0, 0, 0, 0, 1, 0xff, 0xff]),
     ] {
         let mut bad = TcpStream::connect(&address).await.expect("it listens");
@@ -267,7 +267,7 @@ fn fetch(max_wait_ms: i32) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_queued_behind_a_long_poll_keep_nobody_out() {
+async fn requests_queued_behind_a_long_poll_do_not_block_other_clients() {
     let folder = Folder::new("memory");
     let (node, address) = start(&folder, &["queued.max.request.bytes=65536"]).await;
     let topic = CreatableTopic {
@@ -326,7 +326,7 @@ async fn clients_do_not_fill_the_listener_of_brokers() {
     stop(node).await;
 }
 
-/// The brokers that clients of a listener are told.
+/// The brokers advertised to the clients of a listener.
 async fn brokers(address: &str) -> Vec<DescribeClusterBroker> {
     let question = DescribeClusterRequest { endpoint_type: 1, ..DescribeClusterRequest::default() };
     let Response::DescribeCluster(told) = ask(address, 1, question.into()).await else {
@@ -337,7 +337,7 @@ async fn brokers(address: &str) -> Vec<DescribeClusterBroker> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_that_is_not_advertised_is_open_and_told_to_nobody() {
+async fn an_unadvertised_listener_is_open_and_absent_from_metadata() {
     for of_quorum in ["", ",CONTROLLER://127.0.0.1:0"] {
         let folder = Folder::new("unadvertised");
         let listeners =
@@ -386,7 +386,7 @@ async fn the_quorum_has_a_listener_of_its_own_which_clients_do_not_fill() {
     drop(client.write_all(&hello(1)).await);
     assert!(frame(&mut client).await.is_none(), "turned away");
     let mut quorum = TcpStream::connect(at(&node, "CONTROLLER")).await.expect("it listens");
-    quorum.write_all(&hello_from_the_future()).await.expect("connected");
+    quorum.write_all(&api_versions_of_unknown_version()).await.expect("connected");
     assert!(frame(&mut quorum).await.is_some());
     stop(node).await;
 }
@@ -402,7 +402,7 @@ async fn a_node_that_is_a_controller_only_has_no_listener_for_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_finds_no_controller_in_time_ends_cleanly_and_says_so() {
+async fn a_broker_that_finds_no_controller_in_time_stops_cleanly_with_an_error() {
     let folder = Folder::new("unregistered");
     let quorum = [
         "process.roles=broker",

@@ -174,7 +174,7 @@ async fn a_hook_that_closes_its_connection_gets_one_alert_with_its_login_and_one
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rate_limited_hook_hears_of_every_group() {
+async fn a_rate_limited_hook_is_notified_of_every_group() {
     let groups = ["a", "b", "c", "d", "e"];
     let (setup, server) = (
         Setup::new("hook-limited", &groups.map(|group| (group, "10"))).await,

@@ -114,7 +114,7 @@ fn kafkas_switch_for_storage_plugins_must_be_removed_before_going_back() {
 }
 
 #[test]
-fn what_cannot_be_served_is_refused_untouched() {
+fn unsupported_data_is_refused_and_left_unchanged() {
     let (supported, started) =
         (|| feature("metadata.version", 30), || ("cleaner-offset-checkpoint", Vec::new()));
     // The entry for offset 1, followed by the zeros that Kafka preallocates.

@@ -58,8 +58,7 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
     });
 }
 
-/// A snapshot of the metadata is read whole by whoever starts from it, however large the cluster
-/// is.
+/// A metadata snapshot is read whole at startup, however large the cluster is.
 #[test]
 fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() {
     const FOLDER: &str = "__cluster_metadata-0";
@@ -79,9 +78,9 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
         };
         format(&disk, &properties).await.unwrap();
         std::fs::create_dir(dir.0.join(FOLDER)).unwrap();
-        files.iter().for_each(|(name, bytes)| {
-            std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap()
-        });
+        for (name, bytes) in files.iter() {
+            std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap();
+        }
         for _ in 0..2 {
             let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
             let identity = Identity { cluster: "c".into(), node: BrokerId(1) };

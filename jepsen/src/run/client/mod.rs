@@ -96,7 +96,8 @@ impl Client {
         }
     }
 
-    /// What goes on while nobody asks for anything. Never ends; may be dropped at any time.
+    /// Runs the client's background work between operations. Never ends; may be dropped at any
+    /// time.
     pub(super) async fn idle(&mut self) {
         match self {
             Self::Own(client) => client.idle().await,

@@ -28,7 +28,7 @@ use writer::Writer;
 const POLL_MAX: Duration = Duration::from_millis(25);
 /// How many records a poll takes at most.
 const RECORDS_MAX: usize = 500;
-/// A record that holds no number was written by nobody: no send has this value.
+/// The value of a record that holds no number. No send has it.
 const FOREIGN: Value = Value(-1);
 
 type Records = Vec<(TopicPartition, Vec<record::Record>)>;
@@ -193,7 +193,7 @@ impl Own {
         while self.records.is_empty()
             && let Some(event) = self.consumer.take_event()
         {
-            self.hear(event)?;
+            self.on_event(event)?;
         }
         if self.records.is_empty() {
             self.commit();
@@ -208,12 +208,12 @@ impl Own {
                 event = self.consumer.event() => event,
                 _ = self.producer.drive() => continue,
             };
-            self.hear(event)?;
+            self.on_event(event)?;
         }
         Ok(())
     }
 
-    fn hear(&mut self, event: Event) -> Result<(), String> {
+    fn on_event(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Records { records } => {
                 self.asked = false;
@@ -302,7 +302,7 @@ impl Own {
     fn forget(&mut self, stays: impl Fn(&TopicPartition) -> bool) {
         while let Some(event) = self.consumer.take_event() {
             // What went wrong with the old partitions is over, too.
-            drop(self.hear(event));
+            drop(self.on_event(event));
         }
         self.records.retain(|(part, _)| stays(part));
         self.rebalances.clear();
@@ -314,7 +314,7 @@ impl Own {
         // What it was handed and no poll has told is the next member's: an orderly end would commit
         // behind it.
         while let Some(event) = self.consumer.take_event() {
-            drop(self.hear(event));
+            drop(self.on_event(event));
         }
         for (part, records) in std::mem::take(&mut self.records).into_iter().rev() {
             if let Some(first) = records.first() {
@@ -389,12 +389,12 @@ fn sent(key: Key, value: Value, outcome: Result<Written, Failure>) -> Completion
             Completion::ok(Action::sent(key, Offset(at.0), value))
         }
         Ok(Written { base: None, .. }) => Completion::ok(Action::send(key, value)),
-        Err(failure) if failure.maybe_written => Completion::info(words(failure.why)),
-        Err(failure) => Completion::fail(words(failure.why)),
+        Err(failure) if failure.maybe_written => Completion::info(describe_rejection(failure.why)),
+        Err(failure) => Completion::fail(describe_rejection(failure.why)),
     }
 }
 
-fn words(why: Why) -> String {
+fn describe_rejection(why: Why) -> String {
     match why {
         Why::TimedOut => "timed out".to_owned(),
         Why::BufferFull => "the buffer is full".to_owned(),

@@ -83,7 +83,7 @@ impl Disk {
         run("python3", &["-c", CUT_POWER, &self.folder.to_string_lossy()])
     }
 
-    /// Finds what had reached it. Nobody may use it meanwhile.
+    /// Recovers the data that had reached the disk. It must not be in use meanwhile.
     pub(super) fn restore_power(&self) -> Result<(), String> {
         self.unmount()?;
         self.mount()

@@ -1,4 +1,4 @@
-//! What a cluster is made of, and how one of its nodes is told: by a file and two commands.
+//! The layout of a cluster, and the properties file and commands of each node.
 //!
 //! klamm and Apache Kafka take the same file and the same commands (`format`, `serve`).
 
@@ -13,7 +13,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// What a cluster is made of.
+/// The layout of a cluster.
 pub(in crate::run) struct Shape {
     pub(in crate::run) world: World,
     pub(in crate::run) nodes: u32,
@@ -79,9 +79,9 @@ impl Shape {
         if output.status.success() {
             return Ok(());
         }
-        let (told, error) =
+        let (stdout, error) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        Err(format!("cannot format node {node}: {told}{error}"))
+        Err(format!("cannot format node {node}: {stdout}{error}"))
     }
 
     /// Where libfaketime looks how far a node's clock is off.
@@ -106,7 +106,7 @@ impl Shape {
                 String::from_utf8_lossy(&output.stderr)
             )
         };
-        output.status.success().then_some(()).ok_or_else(failed)
+        if output.status.success() { Ok(()) } else { Err(failed()) }
     }
 
     pub(super) fn spawn(&self, node: u32, upgraded: bool) -> std::io::Result<Child> {
@@ -119,12 +119,11 @@ impl Shape {
             // Only the wall clock goes wrong: time-outs are timed by the other one, which no
             // administrator can turn.
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
-            // A mend for other versions of glibc, under which timed waits of Java end at once,
-            // again and again.
+            // Turns off a workaround for other versions of glibc, which makes Java's timed waits
+            // return at once.
             command.env("FAKETIME_FORCE_MONOTONIC_FIX", "0");
         }
-        // Of a group of its own, so that whoever interrupts the test from a terminal does not
-        // interrupt the node.
+        // In a process group of its own, so that Ctrl-C does not reach the node.
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()
     }
 

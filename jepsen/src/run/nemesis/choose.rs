@@ -56,7 +56,8 @@ pub(super) struct Known {
     pub(super) controller: Option<u32>,
 }
 
-/// The kinds of the next round. Those that were named come together every time; `mixed` draws anew.
+/// The kinds of the next round. Named kinds occur together in every round; `mixed` draws them each
+/// time.
 pub(super) fn kinds(asked: &[Nemesis], rng: &mut Rng) -> Vec<Nemesis> {
     if !asked.contains(&Nemesis::Mixed) {
         return asked.iter().copied().filter(|kind| *kind != Nemesis::None).collect();
@@ -111,7 +112,7 @@ fn target(kind: Nemesis, rng: &mut Rng) -> Target {
     } else if kind == Nemesis::Swap {
         &all[..3]
     } else if kind == Nemesis::PowerLoss {
-        // One house has one line: it is mostly everybody who sits in the dark.
+        // A power loss usually hits all nodes at once.
         &all[4..]
     } else {
         &all[..]

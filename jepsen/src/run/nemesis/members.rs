@@ -37,8 +37,7 @@ pub(super) async fn join(
         }
         tokio::time::sleep(LOOK).await;
     };
-    // It has come with a new disk, and its old one may still have a vote that nobody will ever
-    // cast.
+    // It has a new disk, and its old directory id may still be a voter.
     leave_quorum(admin, node).await?;
     let listener =
         Listener { name: "CONTROLLER".to_owned(), host: controller.host, port: controller.port };
@@ -51,8 +50,10 @@ pub(super) async fn join(
         ..AddRaftVoterRequest::default()
     };
     let answer = admin.send(Request::AddRaftVoter(request), 1).await?;
-    let Response::AddRaftVoter(told) = &answer else { return Err(unexpected_response(&answer)) };
-    done("AddRaftVoter", told.error_code)
+    let Response::AddRaftVoter(response) = &answer else {
+        return Err(unexpected_response(&answer));
+    };
+    done("AddRaftVoter", response.error_code)
 }
 
 /// Moves all partitions of a node to the others, and takes its vote. When that is done, the node
@@ -84,10 +85,10 @@ pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<(), 
     let answer = admin
         .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0)
         .await?;
-    let Response::UnregisterBroker(told) = &answer else {
+    let Response::UnregisterBroker(response) = &answer else {
         return Err(unexpected_response(&answer));
     };
-    done("UnregisterBroker", told.error_code)
+    done("UnregisterBroker", response.error_code)
 }
 
 /// Answers whether the node still has partitions. While one moves it has old replicas and new ones,
@@ -144,10 +145,10 @@ async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
         let answer = admin.send(Request::RemoveRaftVoter(request), 0).await?;
-        let Response::RemoveRaftVoter(told) = &answer else {
+        let Response::RemoveRaftVoter(response) = &answer else {
             return Err(unexpected_response(&answer));
         };
-        done("RemoveRaftVoter", told.error_code)?;
+        done("RemoveRaftVoter", response.error_code)?;
     }
     Ok(())
 }

@@ -140,7 +140,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// `now` is told what is wrong at the moment.
+    /// `now` receives a description of the active faults.
     pub(super) fn new(
         cluster: Cluster,
         asked: Vec<Nemesis>,
@@ -187,12 +187,12 @@ impl Faults {
                 self.sleep(REST_MS, &mut stop).await;
             }
         }
-        self.cluster.mourn();
+        self.cluster.reap_exited();
         let all = self.cluster.ids();
         all.iter().try_for_each(|node| self.cluster.start(*node))?;
         if let Err(why) = self.cluster.listening(&all, START_MAX).await {
             // What clients saw is worth a judgement all the same.
-            self.cluster.lament(why);
+            self.cluster.record_failure(why);
         }
         Ok((self.cluster, self.brought))
     }
@@ -213,14 +213,14 @@ impl Faults {
     }
 
     fn tell(&self, faults: &[Fault]) {
-        let words: Vec<String> =
+        let description: Vec<String> =
             faults.iter().map(|fault| format!("{} {fault}", fault.kind.name())).collect();
-        self.now.send_replace(words.join(", "));
+        self.now.send_replace(description.join(", "));
     }
 
     async fn sleep(&mut self, ms: RangeInclusive<u64>, stop: &mut watch::Receiver<bool>) {
         let time = Duration::from_millis(self.rng.random_range(ms));
-        // Who asks to stop may be gone, which is no reason to hurry.
+        // A dropped sender of `stop` does not end the wait.
         drop(tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await);
     }
 
@@ -305,19 +305,20 @@ impl Faults {
         self.cluster.world().cut(&self.cut.values().flatten().copied().collect())
     }
 
-    /// To as many nodes as usual, or to one fewer. Where nobody answers, nothing moves.
+    /// Reassigns partitions to the usual number of replicas, or to one fewer. Does nothing if no
+    /// broker responds.
     async fn move_partitions(&mut self, back: bool) {
         let mut admin = Admin::new(self.cluster.bootstrap());
         let ids = self.cluster.ids();
         let moved =
             tokio::time::timeout(MOVE_MAX, moves::move_some(&mut admin, &ids, back, &mut self.rng))
                 .await;
-        let words = match moved {
+        let description = match moved {
             Ok(Ok(count)) => format!("{count} partitions"),
             Ok(Err(why)) => why,
             Err(_) => "no response".to_owned(),
         };
-        self.book.nemesis("move", &words);
+        self.book.nemesis("move", &description);
     }
 
     /// Takes in a node more; if it is here already, it leaves when this fault ends.
@@ -331,7 +332,7 @@ impl Faults {
         let (node, controller) = (broker(guest), self.cluster.world().controller(guest));
         let mut admin = Admin::new(self.cluster.bootstrap());
         let joined = tokio::time::timeout(MEMBER_MAX, async {
-            // Until the faults around it let somebody answer.
+            // Retries until the active faults let a controller respond.
             while let Err(why) = members::join(&mut admin, node, controller.clone()).await {
                 self.book.nemesis("join", &why);
                 tokio::time::sleep(REFUSED).await;
@@ -376,12 +377,12 @@ impl Faults {
     }
 
     fn note<E>(&self, what: &str, came: Result<Result<(), String>, E>) {
-        let words = match came {
+        let description = match came {
             Ok(Ok(())) => "done".to_owned(),
             Ok(Err(why)) => why,
             Err(_) => "timed out".to_owned(),
         };
-        self.book.nemesis(what, &words);
+        self.book.nemesis(what, &description);
     }
 
     /// One after the other, each only when the one before it listens again.

@@ -46,14 +46,14 @@ pub(super) fn faults(times: &Times) -> String {
             let (from, wide) =
                 (x(band.from, *until), (x(band.until, *until) - x(band.from, *until)).max(1.0));
             let seconds = (band.until - band.from) as f64 / SECOND as f64;
-            let told = format!("{} {}, {seconds:.1} s", band.kind, band.what);
+            let title = format!("{} {}, {seconds:.1} s", band.kind, band.what);
             let _ = write!(
                 svg,
                 "<rect class=\"band\" x=\"{from:.1}\" y=\"{}\" width=\"{wide:.1}\" \
                  height=\"{}\"><title>{}</title></rect>",
                 y + 2,
                 LANE - 4,
-                escaped(&told)
+                escaped(&title)
             );
         }
     }
@@ -65,8 +65,8 @@ pub(super) fn latency(done: &[Done], times: &Times) -> String {
     let until = times.until;
     let mut svg = open("Latency", HEIGHT + LANE);
     svg += &shades(times);
-    for (words, nanos) in DECADES {
-        svg += &level(high(nanos), words);
+    for (label, nanos) in DECADES {
+        svg += &level(high(nanos), label);
     }
     svg += &seconds(until);
     for name in Name::ALL {
@@ -165,10 +165,10 @@ fn shades(times: &Times) -> String {
     svg
 }
 
-fn level(y: f64, words: &str) -> String {
+fn level(y: f64, label: &str) -> String {
     format!(
         "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{WIDTH}\"/><text x=\"{}\" y=\"{:.1}\" \
-         text-anchor=\"end\">{words}</text>",
+         text-anchor=\"end\">{label}</text>",
         LEFT - 8,
         (y + 4.0).max(10.0)
     )
@@ -199,7 +199,7 @@ fn legend() -> String {
         format!(
             "<span><i style=\"background: var(--{})\"></i>{}</span>",
             name.class(),
-            name.words()
+            name.label()
         )
     };
     let entries: String = Name::ALL.map(entry).concat();

@@ -103,7 +103,7 @@ impl Admin {
     /// Asks any broker, in version `most` at most.
     ///
     /// # Errors
-    /// One line: nobody can be reached, or the one that was does not answer this.
+    /// One line: no broker is reachable, or the broker does not support the request.
     pub async fn send(&mut self, request: Request, most: i16) -> Result<Response, String> {
         let (connected, others): (Vec<_>, Vec<_>) =
             self.bootstrap.iter().cloned().partition(|address| self.lines.contains_key(address));
@@ -143,7 +143,7 @@ impl Admin {
         most: i16,
     ) -> Result<Response, String> {
         let version = self.negotiate(address, request.api(), most).await?;
-        let line = self.lines.remove(address).expect("it has just said what it speaks");
+        let line = self.lines.remove(address).expect("its versions were just negotiated");
         let (line, response) =
             line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
         self.lines.insert(address.clone(), line);
@@ -324,10 +324,10 @@ impl Line {
             client_software_version: env!("CARGO_PKG_VERSION").into(),
         };
         let (mut line, response) = self.ask(3, Request::ApiVersions(hello)).await?;
-        let Response::ApiVersions(spoken) = response else {
+        let Response::ApiVersions(versions) = response else {
             return Err(unexpected_response(&response));
         };
-        line.versions = spoken
+        line.versions = versions
             .api_keys
             .iter()
             .map(|api| (api.api_key, (api.min_version, api.max_version)))

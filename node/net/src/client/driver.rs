@@ -5,8 +5,8 @@
 //! choice of broker.
 
 use super::Connector;
-use super::link::{self, News};
-use crate::in_flight::Ask;
+use super::link::{self, LinkEvent};
+use crate::in_flight::Outgoing;
 use klamm_client::consumer::{self, Consumer};
 use klamm_client::producer::transactional::{self, TransactionalProducer};
 use klamm_client::producer::{self, Producer};
@@ -113,9 +113,9 @@ pub struct Client<M: Machine> {
     client_id: String,
     connector: Connector,
     last_error: Option<String>,
-    links: BTreeMap<ConnId, mpsc::UnboundedSender<Ask>>,
-    news: mpsc::UnboundedReceiver<News>,
-    teller: mpsc::UnboundedSender<News>,
+    links: BTreeMap<ConnId, mpsc::UnboundedSender<Outgoing>>,
+    link_events: mpsc::UnboundedReceiver<LinkEvent>,
+    events_sender: mpsc::UnboundedSender<LinkEvent>,
     events: VecDeque<M::Event>,
 }
 
@@ -129,7 +129,7 @@ impl<M: Machine> Client<M> {
     /// Like [`new`](Self::new), with TLS or SASL.
     #[must_use]
     pub fn with_connector(machine: M, clock: Clock, client_id: &str, connector: Connector) -> Self {
-        let (teller, news) = mpsc::unbounded_channel();
+        let (events_sender, link_events) = mpsc::unbounded_channel();
         let (client_id, links, events) = (client_id.to_owned(), BTreeMap::new(), VecDeque::new());
         let mut client = Self {
             machine,
@@ -138,8 +138,8 @@ impl<M: Machine> Client<M> {
             connector,
             last_error: None,
             links,
-            news,
-            teller,
+            link_events,
+            events_sender,
             events,
         };
         client.drain();
@@ -169,23 +169,23 @@ impl<M: Machine> Client<M> {
 
     /// Works until something has happened, which need not be an event. May be dropped at any time.
     pub async fn turn(&mut self) {
-        let mut news = Vec::new();
+        let mut link_events = Vec::new();
         let deadline = self.machine.deadline();
         tokio::select! {
             biased;
-            _ = self.news.recv_many(&mut news, NEWS_AT_ONCE) => {}
+            _ = self.link_events.recv_many(&mut link_events, NEWS_AT_ONCE) => {}
             () = sleep(&self.clock, deadline) => self.input(Input::Tick),
         }
-        for news in news {
-            if let News::Closed { conn, error } = &news {
+        for link_events in link_events {
+            if let LinkEvent::Closed { conn, error } = &link_events {
                 self.links.remove(conn);
                 self.last_error = Some(error.to_string());
             }
-            self.input(match news {
-                News::Connected { conn } => Input::Connected { conn },
-                News::Closed { conn, error: _ } => Input::Closed { conn },
-                News::Answer { call, response } => Input::Answer { call, response },
-                News::Written { call } => Input::Written { call },
+            self.input(match link_events {
+                LinkEvent::Connected { conn } => Input::Connected { conn },
+                LinkEvent::Closed { conn, error: _ } => Input::Closed { conn },
+                LinkEvent::Answer { call, response } => Input::Answer { call, response },
+                LinkEvent::Written { call } => Input::Written { call },
             });
         }
     }
@@ -218,20 +218,20 @@ impl<M: Machine> Client<M> {
         while let Some(effect) = self.machine.poll() {
             match effect {
                 Effect::Connect { conn, to } => {
-                    let (link, asks) = mpsc::unbounded_channel();
+                    let (link, outgoing) = mpsc::unbounded_channel();
                     self.links.insert(conn, link);
                     tokio::spawn(link::run(
                         conn,
                         (to, self.connector.clone()),
                         self.client_id.clone(),
-                        asks,
-                        self.teller.clone(),
+                        outgoing,
+                        self.events_sender.clone(),
                     ));
                 }
                 Effect::Send { conn, call, version, request, answered } => {
                     // A link that broke meanwhile has said so, or will.
                     if let Some(link) = self.links.get(&conn) {
-                        drop(link.send(Ask { call, version, request, answered }));
+                        drop(link.send(Outgoing { call, version, request, answered }));
                     }
                 }
                 Effect::Close { conn, why: _ } => drop(self.links.remove(&conn)),

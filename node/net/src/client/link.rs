@@ -4,7 +4,7 @@
 use crate::buffer_pool::Pool;
 use crate::connector::Connector;
 use crate::framing::Frames;
-use crate::in_flight::{self, Ask, Opens};
+use crate::in_flight::{self, InFlight, Outgoing};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::id::{CallId, ConnId};
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 /// What a connection tells its driver.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum LinkEvent {
     Connected {
         conn: ConnId,
     },
@@ -33,33 +33,33 @@ pub(super) enum News {
     },
 }
 
-/// Runs a connection until it breaks, or the driver lets go of `asks`.
+/// Runs a connection until it breaks, or the driver closes `outgoing`.
 pub(super) async fn run(
     conn: ConnId,
     (to, connector): (Address, Connector),
     client_id: String,
-    mut asks: mpsc::UnboundedReceiver<Ask>,
-    news: mpsc::UnboundedSender<News>,
+    mut outgoing: mpsc::UnboundedReceiver<Outgoing>,
+    link_events: mpsc::UnboundedSender<LinkEvent>,
 ) {
     // The driver may close it before it stands.
     let connected = tokio::select! {
         biased;
         connected = connect(&to, &connector) => connected,
-        None = asks.recv() => return,
+        None = outgoing.recv() => return,
     };
     let ended = async {
         let (reader, writer) = connected?;
-        drop(news.send(News::Connected { conn }));
-        let (opens, moves) = (Opens::default(), AtomicU64::new(0));
-        let left = |call| drop(news.send(News::Written { call }));
+        drop(link_events.send(LinkEvent::Connected { conn }));
+        let (opens, moves) = (InFlight::default(), AtomicU64::new(0));
+        let left = |call| drop(link_events.send(LinkEvent::Written { call }));
         tokio::select! {
             biased;
-            ended = in_flight::Requests::new(writer, &client_id, &opens).write_all(connector.session(), &mut asks, |_| true, left) => ended,
-            ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &news) => ended,
+            ended = in_flight::Requests::new(writer, &client_id, &opens).write_all(connector.session(), &mut outgoing, |_| true, left) => ended,
+            ended = read(Frames::new(reader, &moves, Pool::default()), &opens, &link_events) => ended,
         }
     };
     if let Err(error) = ended.await {
-        drop(news.send(News::Closed { conn, error }));
+        drop(link_events.send(LinkEvent::Closed { conn, error }));
     }
 }
 
@@ -69,14 +69,14 @@ async fn connect(to: &Address, connector: &Connector) -> io::Result<(Reader, Wri
 
 async fn read(
     mut frames: Frames<'_>,
-    opens: &Opens,
-    news: &mpsc::UnboundedSender<News>,
+    opens: &InFlight,
+    link_events: &mpsc::UnboundedSender<LinkEvent>,
 ) -> io::Result<()> {
     loop {
         let len = in_flight::length(&mut frames).await?;
         let frame = frames.body(len).await?;
         let Some((call, response)) = opens.next()?.decode(frame).await? else { continue };
-        if news.send(News::Answer { call, response: Box::new(response) }).is_err() {
+        if link_events.send(LinkEvent::Answer { call, response: Box::new(response) }).is_err() {
             return Ok(());
         }
     }

@@ -189,6 +189,7 @@ impl Given {
         self.dynamic.insert(key.to_owned(), value.clone());
     }
 
+    /// The dynamic broker configs that were applied.
     pub fn dynamic(&self) -> &BTreeMap<String, Secret> {
         &self.dynamic
     }

@@ -56,10 +56,10 @@ pub struct Listeners {
     pub clients: Vec<Endpoint>,
     /// Where the quorum connects; empty if this node is no controller.
     pub controllers: Vec<Endpoint>,
-    /// What clients and brokers are told to dial: by name one for each of `clients`, but for those
-    /// that nobody is told.
+    /// The addresses advertised to clients and brokers: one for each of `clients` that is
+    /// advertised.
     pub advertised: Vec<Endpoint>,
-    /// What the quorum is told to dial: one for each of `controllers`.
+    /// The addresses advertised to the quorum: one for each of `controllers`.
     pub advertised_controllers: Vec<Endpoint>,
     /// The listener that brokers use among themselves.
     pub inter_broker: String,
@@ -79,7 +79,7 @@ impl Listeners {
     }
 }
 
-/// Where a node listens if nothing says so: on this machine only, since nothing guards it.
+/// The default listener. It is on loopback only, since it has no authentication.
 pub const DEFAULT: &str = "PLAINTEXT://127.0.0.1:9092";
 
 /// The same of a node that is a controller only.
@@ -101,7 +101,7 @@ pub fn read(
     };
     let all = endpoints(given, "listeners", problems).unwrap_or_else(default);
     check_distinct(&all, given, problems);
-    // Of controllers elsewhere the first name is dialled, by whoever is told of a quorum.
+    // A node that is configured with a quorum connects to it by the first name.
     let has_quorum = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"]
         .iter()
         .any(|key| given.get(key).is_some());
@@ -121,20 +121,21 @@ pub fn read(
     if problems.is_empty() {
         problems.extend(misfit(given, &clients, &controllers, controller_role, broker_role));
     }
-    let told = endpoints(given, "advertised.listeners", problems);
-    if let Some(told) = told.as_ref().filter(|_| broker_role && problems.is_empty()) {
-        check_advertised(given, told, &clients, &controller_names, problems);
+    let explicit = endpoints(given, "advertised.listeners", problems);
+    if let Some(explicit) = explicit.as_ref().filter(|_| broker_role && problems.is_empty()) {
+        check_advertised(given, explicit, &clients, &controller_names, problems);
     }
-    // As Kafka: what is not told is not dialled, but a controller's listener is told as it is.
-    let is_told = |endpoint: &&Endpoint| {
-        told.as_ref().is_none_or(|told| told.iter().any(|t| t.name == endpoint.name))
+    // As in Kafka, only listed listeners are advertised, except that a controller listener defaults
+    // to its bound address.
+    let is_advertised = |endpoint: &&Endpoint| {
+        explicit.as_ref().is_none_or(|explicit| explicit.iter().any(|t| t.name == endpoint.name))
     };
-    let open: Vec<Endpoint> = clients.iter().filter(is_told).cloned().collect();
-    let told = told.as_deref().unwrap_or_default();
-    let advertised = advertise(&open, told, given, problems);
+    let open: Vec<Endpoint> = clients.iter().filter(is_advertised).cloned().collect();
+    let explicit = explicit.as_deref().unwrap_or_default();
+    let advertised = advertise(&open, explicit, given, problems);
     let dialable: Vec<Endpoint> =
         controllers.iter().map(|endpoint| dialable_controller(given, endpoint)).collect();
-    let advertised_controllers = advertise(&dialable, told, given, problems);
+    let advertised_controllers = advertise(&dialable, explicit, given, problems);
     let inter_broker = inter_broker(given, &advertised, problems);
     Listeners { clients, controllers, advertised, advertised_controllers, inter_broker }
 }
@@ -242,7 +243,7 @@ fn check_distinct(all: &[Endpoint], given: &Given, problems: &mut Vec<String>) {
 /// in `listeners` (`KafkaConfig.validateValues`).
 fn check_advertised(
     given: &Given,
-    told: &[Endpoint],
+    explicit: &[Endpoint],
     clients: &[Endpoint],
     controllers: &[String],
     problems: &mut Vec<String>,
@@ -250,7 +251,7 @@ fn check_advertised(
     let (advertised, listeners) = (given.cite("advertised.listeners"), given.cite("listeners"));
     let mut seen = SortedSet::new();
     for Endpoint { name, .. } in
-        told.iter().filter(|endpoint| !controllers.contains(&endpoint.name))
+        explicit.iter().filter(|endpoint| !controllers.contains(&endpoint.name))
     {
         if !seen.insert(name) {
             problems.push(format!("{advertised}: `{name}` is listed twice; remove one"));
@@ -290,15 +291,17 @@ fn is_wildcard(host: &str) -> bool {
 
 fn advertise(
     bound: &[Endpoint],
-    told: &[Endpoint],
+    explicit: &[Endpoint],
     given: &Given,
     problems: &mut Vec<String>,
 ) -> Vec<Endpoint> {
-    let told = bound
+    let advertised = bound
         .iter()
-        .map(|endpoint| told.iter().find(|t| t.name == endpoint.name).unwrap_or(endpoint).clone())
+        .map(|endpoint| {
+            explicit.iter().find(|t| t.name == endpoint.name).unwrap_or(endpoint).clone()
+        })
         .collect::<Vec<_>>();
-    for endpoint in &told {
+    for endpoint in &advertised {
         if is_wildcard(&endpoint.host) {
             problems.push(format!(
                 "{}: clients cannot connect to `{}`; set `advertised.listeners={}://HOST:{}` to a \
@@ -314,7 +317,7 @@ fn advertise(
             ));
         }
     }
-    told
+    advertised
 }
 
 fn inter_broker(given: &Given, advertised: &[Endpoint], problems: &mut Vec<String>) -> String {
@@ -333,7 +336,7 @@ fn inter_broker(given: &Given, advertised: &[Endpoint], problems: &mut Vec<Strin
             ));
         }
         if !advertised.is_empty() && !advertised.iter().any(|e| e.name == name) {
-            let among = if given.get("advertised.listeners").is_some_and(|told| !told.is_empty()) {
+            let among = if given.get("advertised.listeners").is_some_and(|list| !list.is_empty()) {
                 "advertised.listeners"
             } else {
                 "listeners"

@@ -34,7 +34,7 @@ use protocol::Protocol;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use take::Taker;
+use take::ValueParser;
 
 /// Everything the node reads of its configuration.
 #[derive(Clone, Debug)]
@@ -88,9 +88,9 @@ const HELD_BYTES_DEFAULT: i64 = 48 << 20;
 const BACKLOG_DEFAULT: i64 = 1024;
 
 impl Config {
-    /// What the core is told: this configuration for a node that was formatted as `cluster` with
-    /// these directory ids, and whose listeners, those of clients before those of the quorum, have
-    /// these ports (those that were asked for, or the ones that port 0 became).
+    /// The core's configuration for a node that was formatted as `cluster` with these directory
+    /// ids. `ports` are the bound ports of the listeners, those for clients before those for the
+    /// quorum.
     ///
     /// # Errors
     /// One line, in Kafka's words: it names key and value.
@@ -103,23 +103,23 @@ impl Config {
         let mut ports = ports.iter();
         let Listeners { clients, controllers, advertised, advertised_controllers, inter_broker } =
             &self.listeners;
-        let mut told = |bound: &[listeners::Endpoint], advertised: &[listeners::Endpoint]| {
+        let mut advertise = |bound: &[listeners::Endpoint], advertised: &[listeners::Endpoint]| {
             let named = |endpoint: &listeners::Endpoint| {
-                advertised.iter().find(|told| told.name == endpoint.name).cloned()
+                advertised.iter().find(|it| it.name == endpoint.name).cloned()
             };
             bound
                 .iter()
                 .zip(ports.by_ref())
-                .map(|(e, port)| told(&self.given, &named(e).unwrap_or(e.clone()), *port))
+                .map(|(e, port)| {
+                    advertised_endpoint(&self.given, &named(e).unwrap_or(e.clone()), *port)
+                })
                 .collect()
         };
         let (endpoints, controllers) =
-            (told(clients, advertised), told(controllers, advertised_controllers));
+            (advertise(clients, advertised), advertise(controllers, advertised_controllers));
         let names = clients.iter().map(|endpoint| &endpoint.name);
-        let unadvertised = names
-            .filter(|name| !advertised.iter().any(|told| told.name == **name))
-            .cloned()
-            .collect();
+        let unadvertised =
+            names.filter(|name| !advertised.iter().any(|it| it.name == **name)).cloned().collect();
         let dirs = self
             .log_dirs
             .iter()
@@ -167,24 +167,25 @@ impl Config {
     /// Whether the last of `log_dirs` holds only the metadata log.
     #[must_use]
     pub fn has_separate_metadata_dir(&self) -> bool {
-        let mut dirs = data_dirs(&mut Taker { given: &self.given, problems: &mut Vec::new() });
+        let mut dirs =
+            data_dirs(&mut ValueParser { given: &self.given, problems: &mut Vec::new() });
         let count = dirs.len();
         usize::from(metadata_dir(&self.given, &mut dirs).0) == count
     }
 
-    /// Where the quorum is told to dial this node.
+    /// The addresses that this node advertises to the quorum.
     #[must_use]
     pub fn controllers(&self) -> Vec<Endpoint> {
         self.listeners
             .advertised_controllers
             .iter()
-            .map(|endpoint| told(&self.given, endpoint, endpoint.port))
+            .map(|endpoint| advertised_endpoint(&self.given, endpoint, endpoint.port))
             .collect()
     }
 }
 
-/// What others are told of a listener that is bound to `port`.
-fn told(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
+/// The advertised address of a listener that is bound to `port`.
+fn advertised_endpoint(given: &Given, endpoint: &listeners::Endpoint, port: u16) -> Endpoint {
     Endpoint {
         name: endpoint.name.clone(),
         host: if endpoint.host.is_empty() { host_name() } else { endpoint.host.clone() },
@@ -284,7 +285,7 @@ fn check_values(given: &Given, problems: &mut Vec<String>) {
 
 fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     check_values(given, problems);
-    let mut t = Taker { given, problems };
+    let mut t = ValueParser { given, problems };
     let roles = t.list("process.roles", "broker,controller");
     let roles = Roles {
         broker: roles.iter().any(|r| r == "broker"),
@@ -331,7 +332,7 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     }
 }
 
-fn http(t: &mut Taker<'_>) -> Option<String> {
+fn http(t: &mut ValueParser<'_>) -> Option<String> {
     let address = t.given.get("http.listen").filter(|address| !address.is_empty())?.to_owned();
     let has_port = address
         .rsplit_once(':')
@@ -372,7 +373,7 @@ pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
 }
 
 /// `-1` leaves a buffer to the system, which fits it to each connection.
-fn sockets(t: &mut Taker<'_>) -> Sockets {
+fn sockets(t: &mut ValueParser<'_>) -> Sockets {
     let mut bytes = |key| u32::try_from(t.number(key, -1, -1, i64::from(i32::MAX))).ok();
     let (send_bytes, receive_bytes) =
         (bytes("socket.send.buffer.bytes"), bytes("socket.receive.buffer.bytes"));
@@ -384,7 +385,7 @@ fn sockets(t: &mut Taker<'_>) -> Sockets {
     }
 }
 
-fn data_dirs(t: &mut Taker<'_>) -> Vec<String> {
+fn data_dirs(t: &mut ValueParser<'_>) -> Vec<String> {
     t.list(
         if t.given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" },
         "/tmp/kafka-logs",
@@ -407,7 +408,7 @@ fn metadata_dir(given: &Given, dirs: &mut Vec<String>) -> DirId {
 }
 
 /// Who else is in the quorum, and whether this node can be.
-fn check_quorum(t: &mut Taker<'_>, roles: Roles, node: i64) {
+fn check_quorum(t: &mut ValueParser<'_>, roles: Roles, node: i64) {
     const VOTERS: &str = "controller.quorum.voters";
     const SERVERS: &str = "controller.quorum.bootstrap.servers";
     let voters = quorum::voters(t.given.get(VOTERS).unwrap_or_default());
@@ -489,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_the_quorum_is_judged_before_the_start() {
+    fn quorum_settings_are_validated_before_the_start() {
         let controller = ["listeners=PLAINTEXT://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093"];
         let with = |more: &[&'static str]| [&controller[..], more].concat();
         assert!(problem(&with(&["controller.quorum.voters=1@a"])).contains("is not ID@HOST:PORT"));
@@ -536,26 +537,26 @@ mod tests {
         let protocols = "listener.security.protocol.map=OWN:PLAINTEXT,PLAINTEXT:PLAINTEXT";
         let loaded =
             load(&[listeners, protocols, "advertised.listeners=CONTROLLER://c:5,PLAINTEXT://h:0"]);
-        let told =
+        let broker =
             loaded.expect("valid").config.broker("c", &[Uuid::ZERO], &[7, 8, 9]).expect("valid");
         assert_eq!(
             (
-                told.endpoints[1].name.as_str(),
-                told.endpoints[1].host.as_str(),
-                told.endpoints[1].port
+                broker.endpoints[1].name.as_str(),
+                broker.endpoints[1].host.as_str(),
+                broker.endpoints[1].port
             ),
             ("PLAINTEXT", "h", 8)
         );
         assert_eq!(
-            told.advertised().map(|endpoint| endpoint.name.as_str()).collect::<Vec<_>>(),
+            broker.advertised().map(|endpoint| endpoint.name.as_str()).collect::<Vec<_>>(),
             ["PLAINTEXT"]
         );
-        assert_eq!((told.controllers[0].host.as_str(), told.controllers[0].port), ("c", 5));
-        assert_eq!(told.inter_broker, "PLAINTEXT");
+        assert_eq!((broker.controllers[0].host.as_str(), broker.controllers[0].port), ("c", 5));
+        assert_eq!(broker.inter_broker, "PLAINTEXT");
     }
 
     #[test]
-    fn what_sockets_hold_is_the_systems_to_say_unless_it_is_set() {
+    fn socket_buffers_have_the_systems_size_unless_configured() {
         let sockets = |options: &[&str]| load(options).expect("valid").config.sockets;
         assert_eq!(sockets(&[]), Sockets { send_bytes: None, receive_bytes: None, backlog: 1024 });
         let set = sockets(&[

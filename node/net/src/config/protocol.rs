@@ -8,9 +8,13 @@ pub(super) const MAP: &str = "listener.security.protocol.map";
 /// A security protocol, with Kafka's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
+    /// No encryption and no login.
     Plaintext = 0,
+    /// TLS without SASL.
     Ssl = 1,
+    /// SASL without encryption.
     SaslPlaintext = 2,
+    /// SASL over TLS.
     SaslSsl = 3,
 }
 
@@ -32,10 +36,12 @@ impl Protocol {
         declared(&map(given, &mut Vec::new()), name).unwrap_or(Self::Plaintext)
     }
 
+    /// Whether connections are encrypted.
     pub fn has_tls(self) -> bool {
         matches!(self, Self::Ssl | Self::SaslSsl)
     }
 
+    /// Whether clients log in with SASL.
     pub fn has_sasl(self) -> bool {
         matches!(self, Self::SaslPlaintext | Self::SaslSsl)
     }
@@ -98,6 +104,7 @@ pub(super) fn check(
 /// How a listener is used, which decides what its certificate must satisfy.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
+    /// The listener's name.
     pub name: String,
     /// Nodes connect to it with its own trust store.
     pub is_between_nodes: bool,

@@ -25,6 +25,7 @@ const BUILT_IN: &[&str] = &[
     "ssl.DefaultSslEngineFactory",
 ];
 
+/// The properties as one client, listener or SASL mechanism sees them.
 #[derive(Clone, Debug)]
 pub struct Scope<'a> {
     given: &'a Given,
@@ -38,6 +39,7 @@ impl<'a> Scope<'a> {
         Self { given, prefixes: vec![String::new()] }
     }
 
+    /// Keys with the listener's prefix, or else without one.
     pub fn listener(given: &'a Given, name: &str) -> Self {
         Self {
             given,
@@ -45,6 +47,7 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Prefers keys that also have the mechanism's prefix.
     pub fn mechanism(&self, mechanism: Mechanism) -> Self {
         let mut scope = self.clone();
         scope
@@ -94,6 +97,7 @@ impl<'a> Scope<'a> {
         self.get(key).or_else(|| broker::key(key)?.default).unwrap_or_default()
     }
 
+    /// The items of a comma-separated value.
     pub fn list(&self, key: &str) -> Vec<&'a str> {
         self.text(key).split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
     }

@@ -2,12 +2,12 @@
 
 use super::given::Given;
 
-pub(super) struct Taker<'a> {
+pub(super) struct ValueParser<'a> {
     pub(super) given: &'a Given,
     pub(super) problems: &'a mut Vec<String>,
 }
 
-impl Taker<'_> {
+impl ValueParser<'_> {
     /// Notes that the value of `key` is wrong, and what would be right, unless something is known
     /// to be wrong with it already.
     pub(super) fn wrong(&mut self, key: &str, want: &str) {
@@ -51,14 +51,14 @@ impl Taker<'_> {
     }
 
     /// One of a few words; the first one is the default.
-    pub(super) fn choice<T: Copy>(&mut self, key: &str, words: &[(&str, T)]) -> T {
-        let default = words[0].1;
+    pub(super) fn choice<T: Copy>(&mut self, key: &str, choices: &[(&str, T)]) -> T {
+        let default = choices[0].1;
         let Some(text) = self.given.get(key) else { return default };
-        if let Some((_, value)) = words.iter().find(|(word, _)| *word == text) {
+        if let Some((_, value)) = choices.iter().find(|(word, _)| *word == text) {
             return *value;
         }
         let want =
-            words.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
+            choices.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
         self.wrong(key, &format!("expected {want}"));
         default
     }

@@ -9,6 +9,7 @@ use klamm_metadata::security::scram::Scram;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+/// What a client logs in with.
 #[derive(Debug)]
 pub struct Credentials {
     source: Source,
@@ -29,6 +30,7 @@ enum Source {
 }
 
 impl Credentials {
+    /// For a login with a user name and a password.
     pub fn password(login: Login) -> Self {
         Self::new(Source::Password(login))
     }
@@ -85,6 +87,7 @@ impl Credentials {
         })
     }
 
+    /// Reads the credentials for `mechanism` from the properties.
     pub fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self, String> {
         scope.refuse_classes(&[
             "sasl.client.callback.handler.class",
@@ -146,7 +149,7 @@ impl Credentials {
         salt: &[u8],
         iterations: i32,
     ) -> Secret {
-        let mut last = self.salted.lock().expect("nobody panics while holding it");
+        let mut last = self.salted.lock().expect("the lock is not poisoned");
         last.take_if(|(last_salt, last_iterations, _)| {
             last_salt != salt || *last_iterations != iterations
         });

@@ -76,6 +76,7 @@ impl Connector {
         Ok(Self(Arc::new(AssertUnwindSafe(Layers { tls, credentials, bootstrap }))))
     }
 
+    /// Uses TLS and logs in, each if it is given.
     pub fn new(tls: Option<Tls>, credentials: Option<Credentials>) -> Self {
         Self(Arc::new(AssertUnwindSafe(Layers {
             tls,
@@ -107,6 +108,7 @@ impl Connector {
         self.0.tls.is_some()
     }
 
+    /// Its TLS settings; `None` without encryption.
     pub fn tls(&self) -> Option<&Tls> {
         self.0.tls.as_ref()
     }

@@ -23,6 +23,7 @@ const RENEW_AFTER: f64 = 0.8;
 
 /// Sends one request on a connection, and waits for its response.
 pub trait Transport: Send {
+    /// Sends a request, and waits for its response.
     fn exchange(
         &mut self,
         version: i16,
@@ -30,6 +31,7 @@ pub trait Transport: Send {
     ) -> impl Future<Output = io::Result<Response>> + Send;
 }
 
+/// The SASL login of one connection, and when to renew it.
 #[derive(Debug, Default)]
 pub struct Session {
     /// `None` once no further login is needed.

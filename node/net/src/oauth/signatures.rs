@@ -21,7 +21,7 @@ pub(super) enum Algorithm {
 }
 
 impl Algorithm {
-    /// There is no HMAC: whoever can read its key can issue tokens.
+    /// There is no HMAC: anyone who can read its key can issue tokens.
     pub(super) fn named(name: &str) -> Option<Self> {
         let (family, bits) = name.split_at_checked(2)?;
         let (digest, curve) = match bits {

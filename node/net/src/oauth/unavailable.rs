@@ -8,14 +8,17 @@ use klamm_protocol::time::Timestamp;
 
 const UNAVAILABLE: &str = "this build of klamm has no OAUTHBEARER";
 
+/// Stands in for the token validator in a build without OAuth.
 #[derive(Clone, Debug)]
 pub struct Validator;
 
 impl Validator {
+    /// Always fails.
     pub fn new(_: &Scope<'_>) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 
+    /// Always fails.
     pub async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified, String> {
         Err(UNAVAILABLE.to_owned())
     }

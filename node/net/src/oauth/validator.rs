@@ -99,7 +99,7 @@ impl Shared {
     fn keys(&self) -> Arc<KeySet> {
         self.keys
             .lock()
-            .expect("nobody panics while holding it")
+            .expect("the lock is not poisoned")
             .as_ref()
             .map(|(_, keys)| Arc::clone(keys))
             .unwrap_or_default()
@@ -107,7 +107,7 @@ impl Shared {
 
     /// An empty set replaces the keys too: the provider has withdrawn them.
     fn update(&self, text: String) -> Result<Arc<KeySet>, String> {
-        let mut current = self.keys.lock().expect("nobody panics while holding it");
+        let mut current = self.keys.lock().expect("the lock is not poisoned");
         if let Some((_, keys)) = current.as_ref().filter(|(known, _)| *known == text) {
             return Ok(Arc::clone(keys));
         }

@@ -68,7 +68,7 @@ impl Clients {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Client>> {
-        self.0.lock().expect("nobody panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 pub struct Expiry {
     /// `keystore` or `truststore`.
     pub store: &'static str,
+    /// The certificate's subject name.
     pub subject: String,
     /// Seconds since 1970.
     pub at: i64,
@@ -77,7 +78,7 @@ impl Anchors {
         Ok(Arc::new(Self { origin: Some((store.cloned(), settings.verify)), bytes, trust }))
     }
 
-    /// Trusts nobody.
+    /// Trusts no certificate.
     pub(super) fn none() -> Arc<Self> {
         let trust = Arc::new(Trust::of(Some(Vec::new()), Vec::new(), Verify::ChainAndHost));
         Arc::new(Self { origin: None, bytes: Default::default(), trust })
@@ -169,7 +170,7 @@ impl Loaded {
         format!("{}: {why}", self.keys.store.as_ref().map(Store::name).unwrap_or_default())
     }
 
-    /// A message if there is a trust store, and it trusts nobody.
+    /// A message if there is a trust store, and it is empty.
     pub(super) fn why_empty(&self) -> Option<String> {
         self.settings
             .trust_store

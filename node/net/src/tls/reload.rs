@@ -64,7 +64,7 @@ impl Reloader {
     }
 
     fn reload(&self, settings: Option<Settings>) -> Result<(), String> {
-        let _reloading = self.reloading.lock().expect("nobody panics while holding it");
+        let _reloading = self.reloading.lock().expect("the lock is not poisoned");
         let (current, mut problems) = (self.current(), Vec::new());
         let trigger = if settings.is_some() { Trigger::DynamicConfig } else { Trigger::File };
         let settings = settings.map_or_else(|| Arc::clone(current.settings()), Arc::new);
@@ -87,7 +87,7 @@ impl Reloader {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding it")
+        self.state.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -33,8 +33,11 @@ pub(super) enum ClientAuth {
 /// What a client checks of a server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verify {
+    /// Any certificate is accepted.
     Nothing,
+    /// It must chain to a trusted authority.
     Chain,
+    /// It must also name the host.
     ChainAndHost,
 }
 
@@ -45,6 +48,7 @@ pub(super) struct Suites {
     pub(super) tls12: Vec<&'static str>,
 }
 
+/// The `ssl.*` properties of a client or listener.
 #[derive(Debug)]
 pub struct Settings {
     pub(super) key_store: Option<Store>,

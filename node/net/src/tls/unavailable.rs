@@ -9,14 +9,17 @@ use std::io;
 
 const UNAVAILABLE: &str = "this build of klamm has no TLS";
 
+/// Stands in for TLS in a build without it. It has no values.
 #[derive(Clone, Debug)]
 pub enum Tls {}
 
 impl Tls {
+    /// Always fails.
     pub fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
 
+    /// Always fails.
     pub fn of_client(_: &Scope<'_>) -> Result<Self, String> {
         Err(UNAVAILABLE.to_owned())
     }
@@ -25,14 +28,17 @@ impl Tls {
         Err(UNAVAILABLE.to_owned())
     }
 
+    /// Unreachable.
     pub fn validate(&self, _: &Scope<'_>) -> Result<(), String> {
         match *self {}
     }
 
+    /// Unreachable.
     pub fn apply(&self, _: &Scope<'_>) -> Result<(), String> {
         match *self {}
     }
 
+    /// Unreachable.
     pub async fn accept(
         &self,
         _: Reader,
@@ -45,6 +51,7 @@ impl Tls {
         false
     }
 
+    /// Always false.
     pub fn is_plaintext_peer(_: &io::Error) -> bool {
         false
     }

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_formatted_reads_back_and_is_not_formatted_again() {
+    async fn a_formatted_directory_reads_back_and_is_not_formatted_again() {
         let temp = Temp::new("twice");
         let disks = temp.disks(&["a", "b"]);
         assert!(matches!(read(&disks, DirId(0)).await, Ok(Found::Empty)));

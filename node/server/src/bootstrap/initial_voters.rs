@@ -13,11 +13,11 @@ use klamm_protocol::wire::records::control::first_checkpoint;
 use klamm_store::Identity;
 use klamm_sys::host::kernel_host_name;
 
-/// What the operator said of the first controllers.
+/// The operator's choice of the initial controllers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Founders {
+pub enum InitialVoters {
     /// Nothing.
-    Unsaid,
+    Unspecified,
     /// `--standalone`: this node alone.
     Standalone,
     /// `--initial-controllers`
@@ -35,16 +35,16 @@ pub enum Founders {
 pub fn plan(
     config: &Config,
     cluster: String,
-    founders: Founders,
+    voters_option: InitialVoters,
     known: Option<Uuid>,
     now: Timestamp,
 ) -> Result<Plan, String> {
-    let (metadata_id, voters) = match voters(config, founders)? {
-        Founders::Standalone => {
+    let (metadata_id, voters) = match voters(config, voters_option)? {
+        InitialVoters::Standalone => {
             let id = known.unwrap_or_else(new_uuid);
             (Some(id), vec![quorum::voter(config.node, id, &config.controllers())])
         }
-        Founders::Listed(listed) => {
+        InitialVoters::Listed(listed) => {
             let own = listed.iter().find(|voter| voter.node == config.node).map(|voter| voter.dir);
             let voters = if config.roles.controller {
                 listed.iter().map(|voter| entry(config, voter)).collect()
@@ -53,7 +53,7 @@ pub fn plan(
             };
             (own, voters)
         }
-        Founders::Unsaid | Founders::Elsewhere => (None, Vec::new()),
+        InitialVoters::Unspecified | InitialVoters::Elsewhere => (None, Vec::new()),
     };
     let checkpoint = (!voters.is_empty()).then(|| first_checkpoint(voters, now));
     let owner = Identity { cluster, node: config.node };
@@ -67,24 +67,26 @@ pub fn plan(
     })
 }
 
-/// What holds where nothing was said; `Unsaid` is then a node that has no part in it.
-fn voters(config: &Config, said: Founders) -> Result<Founders, String> {
+/// What holds where nothing was said; `Unspecified` is then a node that has no part in it.
+fn voters(config: &Config, option: InitialVoters) -> Result<InitialVoters, String> {
     let fixed =
         config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
-    if fixed && said != Founders::Unsaid {
+    if fixed && option != InitialVoters::Unspecified {
         return Err("`controller.quorum.voters` already defines the voters; remove either that \
                     key or the option"
             .to_owned());
     }
     if fixed {
-        return Ok(Founders::Unsaid);
+        return Ok(InitialVoters::Unspecified);
     }
     let is_controller = config.roles.controller;
-    match said {
-        Founders::Standalone if !is_controller => Err("--standalone requires the `controller` \
+    match option {
+        InitialVoters::Standalone if !is_controller => {
+            Err("--standalone requires the `controller` \
                                                        role, which this node does not have"
-            .to_owned()),
-        Founders::Listed(listed)
+                .to_owned())
+        }
+        InitialVoters::Listed(listed)
             if is_controller && listed.iter().all(|voter| voter.node != config.node) =>
         {
             Err(format!(
@@ -93,22 +95,24 @@ fn voters(config: &Config, said: Founders) -> Result<Founders, String> {
                 config.node
             ))
         }
-        Founders::Elsewhere if is_controller && servers(config).is_empty() => {
+        InitialVoters::Elsewhere if is_controller && servers(config).is_empty() => {
             Err("--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that \
                  this node can find the quorum"
                 .to_owned())
         }
-        Founders::Unsaid if is_controller && is_alone(config) => Ok(Founders::Standalone),
-        Founders::Unsaid if is_controller => {
+        InitialVoters::Unspecified if is_controller && is_alone(config) => {
+            Ok(InitialVoters::Standalone)
+        }
+        InitialVoters::Unspecified if is_controller => {
             Err("this controller is one of several, so the initial voters must be specified: use \
                  --initial-controllers LIST (the same on all controllers), --standalone (only \
                  this node), or --no-initial-controllers (join an existing quorum)"
                 .to_owned())
         }
-        said @ (Founders::Unsaid
-        | Founders::Standalone
-        | Founders::Listed(_)
-        | Founders::Elsewhere) => Ok(said),
+        option @ (InitialVoters::Unspecified
+        | InitialVoters::Standalone
+        | InitialVoters::Listed(_)
+        | InitialVoters::Elsewhere) => Ok(option),
     }
 }
 
@@ -166,15 +170,15 @@ mod tests {
     const LIST: &str =
         "1@127.0.0.1:9093:AAAAAAAAAAAAAAAAAAABAA,2@[::1]:9094:AAAAAAAAAAAAAAAAAAACAA";
 
-    fn plan_of(options: &[&str], founders: Founders) -> Result<Plan, String> {
+    fn plan_of(options: &[&str], voters_option: InitialVoters) -> Result<Plan, String> {
         let mut given = Given::default();
         options.iter().for_each(|option| given.option(option).expect("key=value"));
         let config = config::read(given).expect("a valid configuration").config;
-        plan(&config, "c".to_owned(), founders, None, Timestamp(1))
+        plan(&config, "c".to_owned(), voters_option, None, Timestamp(1))
     }
 
-    fn listed() -> Founders {
-        Founders::Listed(identity::voters(LIST).expect("well-formed"))
+    fn listed() -> InitialVoters {
+        InitialVoters::Listed(identity::voters(LIST).expect("well-formed"))
     }
 
     fn voters_of(plan: &Plan) -> Vec<(i32, Uuid, Vec<String>)> {
@@ -197,7 +201,7 @@ mod tests {
             &[CONTROLLER],
             &[CONTROLLER, "controller.quorum.bootstrap.servers=127.0.0.1:9093"],
         ] {
-            let plan = plan_of(options, Founders::Unsaid).expect("alone");
+            let plan = plan_of(options, InitialVoters::Unspecified).expect("alone");
             let [(1, directory, _)] = voters_of(&plan)[..] else { panic!("{options:?}") };
             assert_eq!(Some(directory), plan.metadata_id);
         }
@@ -222,20 +226,25 @@ mod tests {
         let broker =
             plan_of(&["process.roles=broker", "node.id=7", servers], listed()).expect("a broker");
         assert_eq!((broker.metadata_id, broker.checkpoint), (None, None));
-        let joins = plan_of(&[CONTROLLER, servers], Founders::Elsewhere).expect("it joins later");
+        let joins =
+            plan_of(&[CONTROLLER, servers], InitialVoters::Elsewhere).expect("it joins later");
         assert_eq!((joins.metadata_id, joins.checkpoint), (None, None));
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn options_that_contradict_the_configuration_are_refused() {
         let servers = "controller.quorum.bootstrap.servers=127.0.0.1:9093,b:9093";
-        for (options, founders, why) in [
-            (&[CONTROLLER, servers][..], Founders::Unsaid, "the initial voters must be specified"),
+        for (options, voters_option, why) in [
+            (
+                &[CONTROLLER, servers][..],
+                InitialVoters::Unspecified,
+                "the initial voters must be specified",
+            ),
             (&[CONTROLLER, servers, "node.id=3"], listed(), "does not list this node (3)"),
-            (&[CONTROLLER], Founders::Elsewhere, "bootstrap.servers"),
+            (&[CONTROLLER], InitialVoters::Elsewhere, "bootstrap.servers"),
             (
                 &["process.roles=broker", servers],
-                Founders::Standalone,
+                InitialVoters::Standalone,
                 "requires the `controller` role",
             ),
             (
@@ -244,12 +253,14 @@ mod tests {
                 "`controller.quorum.voters` already defines",
             ),
         ] {
-            let got = plan_of(options, founders).expect_err("it does not fit");
+            let got = plan_of(options, voters_option).expect_err("it does not fit");
             assert!(got.contains(why), "{got}");
         }
-        let fixed =
-            plan_of(&[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"], Founders::Unsaid)
-                .expect("Kafka's older way");
+        let fixed = plan_of(
+            &[CONTROLLER, "controller.quorum.voters=1@127.0.0.1:9093"],
+            InitialVoters::Unspecified,
+        )
+        .expect("Kafka's older way");
         assert_eq!(fixed.checkpoint, None);
     }
 }

@@ -152,7 +152,7 @@ impl Flow {
     }
 
     /// Whether a request has held shared memory for `long` that other connections are waiting for.
-    pub(super) fn hoards(&self, now: Instant, long: Duration) -> bool {
+    pub(super) fn holds_contended_memory(&self, now: Instant, long: Duration) -> bool {
         let is_wanted = |charge: &Charge| !charge.is_of(&self.own) && charge.is_contended();
         self.queue().iter().any(|(request, _)| {
             now.since(request.at) >= long && request.charge.as_ref().is_some_and(is_wanted)
@@ -215,7 +215,7 @@ impl Flow {
     }
 
     fn queue(&self) -> std::sync::MutexGuard<'_, VecDeque<(Arrived, usize)>> {
-        self.under_way.lock().expect("nobody panics while holding it")
+        self.under_way.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -254,9 +254,12 @@ mod tests {
                 charge: FutureExt::now_or_never(pin!(flow.charge(&frame, &shared))),
             },
         );
-        assert!(!flow.hoards(Instant(0).after(long), long));
+        assert!(!flow.holds_contended_memory(Instant(0).after(long), long));
         let mut other = pin!(shared.take(1));
         assert!(FutureExt::now_or_never(other.as_mut()).is_none());
-        assert!(flow.hoards(Instant(0).after(long), long) && !flow.hoards(Instant(1), long));
+        assert!(
+            flow.holds_contended_memory(Instant(0).after(long), long)
+                && !flow.holds_contended_memory(Instant(1), long)
+        );
     }
 }

@@ -54,7 +54,7 @@ impl Reading<'_> {
             let place = flow.place(announced.api).await;
             let charge =
                 flow.charge(&announced, self.shared.budget.limiter(&announced, false)).await;
-            self.hand_on(Received { announced, frame, charge, place, is_expensive: true }).await?;
+            self.submit(Received { announced, frame, charge, place, is_expensive: true }).await?;
             flow.quiet().await;
         }
         flow.set_bare(false);

@@ -49,7 +49,7 @@ use tracing::{debug, warn};
 /// How often a connection is checked for idleness and hoarding.
 const LOOK: Duration = Duration::from_secs(15);
 /// How long a request may hold memory that other connections are waiting for.
-const HOARD_MAX: Duration = Duration::from_secs(30);
+const CONTENDED_HOLD_MAX: Duration = Duration::from_secs(30);
 /// How long requests with acks=0 are still served after their sender has closed the connection.
 const LINGER_MAX: Duration = Duration::from_secs(30);
 /// The inline budget of a produce request is at most a base plus a multiple of its size, so that
@@ -123,8 +123,8 @@ pub(crate) async fn serve(
     let login_bytes_max =
         security.sasl.as_ref().map(|sasl| sasl.frame_bytes_max.min(shared.frame_bytes_max));
     let (out, answers) = mpsc::unbounded_channel();
-    // The driver alone keeps the channel open: when it lets go, the last answers leave and the
-    // connection ends.
+    // Only the driver keeps the channel open. When it drops its sender, the last responses are sent
+    // and the connection ends.
     let aside = out.downgrade();
     let Name { conn, listener, peer } = name;
     let (checks, to_check) = mpsc::unbounded_channel();
@@ -174,7 +174,7 @@ async fn ask(
     }
     loop {
         let handed_on = match receive(shared, flow, &mut frames).await {
-            Ok(Some(received)) => reading.hand_on(received).await,
+            Ok(Some(received)) => reading.submit(received).await,
             Ok(None) => Err(End::quiet("disconnected by the peer")),
             Err(end) => Err(end),
         };
@@ -207,7 +207,7 @@ enum Decoded {
 }
 
 impl Reading<'_> {
-    async fn hand_on(&mut self, received: Received<'_>) -> Result<(), End> {
+    async fn submit(&mut self, received: Received<'_>) -> Result<(), End> {
         let Self { shared, flow, conn, .. } = *self;
         let Received { announced, frame, mut charge, mut place, is_expensive } = received;
         let (api, at) = (announced.api, shared.clock.at());
@@ -333,8 +333,8 @@ async fn run_checks(
     std::future::pending().await
 }
 
-/// KIP-511: a client that asks in a version from the future is told, in version 0, which ones there
-/// are.
+/// KIP-511: the response to an unsupported version of ApiVersions lists the supported ones, in
+/// version 0.
 fn unsupported(header: &RequestHeader) -> Bytes {
     let versions = ApiKey::ApiVersions.versions();
     let known = ApiVersion {
@@ -363,8 +363,8 @@ async fn watch(shared: &Shared, flow: &Flow) -> End {
         let moves = flow.moves().load(Ordering::Relaxed);
         idle = if moves == seen { idle + pause } else { Duration::ZERO };
         seen = moves;
-        if flow.hoards(shared.clock.at(), HOARD_MAX) {
-            let seconds = HOARD_MAX.as_secs();
+        if flow.holds_contended_memory(shared.clock.at(), CONTENDED_HOLD_MAX) {
+            let seconds = CONTENDED_HOLD_MAX.as_secs();
             return End::fault(format!(
                 "a request has held memory for over {seconds} s that other connections are \
                  waiting for"

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_in_memory_waits_for_a_place_to_be_read_and_what_is_does_not() {
+    fn only_uncached_reads_wait_for_a_permit() {
         passes!("a region that is sent is not in memory");
         let (places, file, cx) = (
             Semaphore::new(1),

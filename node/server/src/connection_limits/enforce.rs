@@ -126,7 +126,7 @@ impl Limiter {
     }
 
     fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().expect("nobody panics while holding it")
+        self.open.lock().expect("the lock is not poisoned")
     }
 
     /// Counts a new connection against `max.connection.creation.rate`, and returns how long it must

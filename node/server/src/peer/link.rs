@@ -2,14 +2,14 @@
 //! and returns the responses. It ends when it fails, becomes idle, or is dropped.
 
 use super::versions::PeerVersions;
-use super::{LinkId, News};
+use super::{LinkEvent, LinkId};
 use bytes::Bytes;
 use klamm_core::broker::fetched_of;
 use klamm_core::broker::io::{Fetched, Unreachable};
 use klamm_net::buffer_pool::Pool;
 use klamm_net::connector::Connector;
 use klamm_net::framing::Frames;
-use klamm_net::in_flight::{self, Ask, Opens, Requests};
+use klamm_net::in_flight::{self, InFlight, Outgoing, Requests};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::CallId;
 use klamm_protocol::{ApiKey, Response};
@@ -39,7 +39,7 @@ const ROOM_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A connection to be made.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct LinkConfig {
     pub(super) link: LinkId,
     pub(super) to: Address,
     pub(super) client_id: String,
@@ -52,8 +52,8 @@ pub(super) struct Way {
 
 /// What has happened on a connection.
 #[derive(Debug)]
-pub(super) enum What {
-    Made,
+pub(super) enum LinkEventKind {
+    Connected,
     /// More of a long response has arrived.
     Receiving,
     Answer {
@@ -69,41 +69,45 @@ pub(super) enum What {
     },
     Ended {
         why: Unreachable,
-        words: String,
+        reason: String,
     },
 }
 
-/// Makes the connection and runs it to its end; says how that came, unless nobody holds the other
-/// end of `gone` any more.
+/// Connects, runs the connection and reports how it ended, unless the sender of `gone` was dropped.
 pub(super) async fn run(
-    way: Way,
-    asks: mpsc::UnboundedReceiver<Ask>,
+    config: LinkConfig,
+    outgoing: mpsc::UnboundedReceiver<Outgoing>,
     gone: oneshot::Receiver<()>,
-    news: mpsc::UnboundedSender<News>,
+    link_events: mpsc::UnboundedSender<LinkEvent>,
     room: Arc<Semaphore>,
 ) {
-    let (why, words) = tokio::select! {
+    let (why, reason) = tokio::select! {
         biased;
         _ = gone => return,
-        end = serve(&way, asks, &news, room) => end,
+        end = serve(&config, outgoing, &link_events, room) => end,
     };
-    drop(news.send(News { link: way.link, what: What::Ended { why, words } }));
+    drop(
+        link_events
+            .send(LinkEvent { link: config.link, kind: LinkEventKind::Ended { why, reason } }),
+    );
 }
 
-/// How a connection came to its end, for the core and in words.
+/// Why a connection ended, for the core and for the log.
 type End = (Unreachable, String);
 
 async fn serve(
-    way: &Way,
-    mut asks: mpsc::UnboundedReceiver<Ask>,
-    news: &mpsc::UnboundedSender<News>,
+    config: &LinkConfig,
+    mut outgoing: mpsc::UnboundedReceiver<Outgoing>,
+    link_events: &mpsc::UnboundedSender<LinkEvent>,
     room: Arc<Semaphore>,
 ) -> End {
-    if !way.pause.is_zero() {
-        tokio::time::sleep(way.pause).await;
+    if !config.pause.is_zero() {
+        tokio::time::sleep(config.pause).await;
     }
     let (reader, writer) =
-        match tokio::time::timeout(way.setup_timeout, connect(&way.to, &way.connector)).await {
+        match tokio::time::timeout(config.setup_timeout, connect(&config.to, &config.connector))
+            .await
+        {
             Ok(Ok(halves)) => halves,
             Ok(Err(end)) => return end,
             Err(_) => {
@@ -111,49 +115,51 @@ async fn serve(
                     Unreachable::TimedOut,
                     format!(
                         "connection timed out after {} ms (socket.connection.setup.timeout.ms)",
-                        way.setup_timeout.as_millis()
+                        config.setup_timeout.as_millis()
                     ),
                 );
             }
         };
-    debug!(to = %way.to, "connected");
-    let (opens, moves) = (Opens::default(), AtomicU64::new(0));
-    let tell = |what| drop(news.send(News { link: way.link, what }));
-    tell(What::Made);
+    debug!(to = %config.to, "connected");
+    let (opens, moves) = (InFlight::default(), AtomicU64::new(0));
+    let report = |kind| drop(link_events.send(LinkEvent { link: config.link, kind }));
+    report(LinkEventKind::Connected);
     let write = async {
-        let mut requests = Requests::new(writer, &way.client_id, &opens);
+        let mut requests = Requests::new(writer, &config.client_id, &opens);
         let versions = PeerVersions::ask(&mut requests).await?;
-        let prepare = |ask: &mut Ask| {
+        let prepare = |ask: &mut Outgoing| {
             let lowered =
                 versions.lower(&ask.request, ask.version).map(|version| ask.version = version);
-            lowered.map_err(|response| tell(What::Withheld { call: ask.call, response })).is_ok()
+            lowered
+                .map_err(|response| report(LinkEventKind::Withheld { call: ask.call, response }))
+                .is_ok()
         };
-        requests.write_all(way.connector.session(), &mut asks, prepare, |_| {}).await
+        requests.write_all(config.connector.session(), &mut outgoing, prepare, |_| {}).await
     };
     // Both halves in one task: neither outlives the other.
     let broke = tokio::select! {
         biased;
         broke = write => broke,
-        broke = read(Frames::new(reader, &moves, Pool::default()), &opens, room, tell) => broke,
+        broke = read(Frames::new(reader, &moves, Pool::default()), &opens, room, report) => broke,
         () = idle(&opens, &moves, LOOK, IDLE_MAX) => return (Unreachable::Lost, "idle connection".to_owned()),
     };
-    let words = match broke {
+    let reason = match broke {
         Ok(()) => String::new(),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
         Err(error) => {
             if error.kind() == io::ErrorKind::InvalidData {
-                warn!(to = %way.to, "closed: {error}");
+                warn!(to = %config.to, "closed: {error}");
             } else {
-                debug!(to = %way.to, "closed: {error}");
+                debug!(to = %config.to, "closed: {error}");
             }
             format!("the connection was lost before the first response: {error}")
         }
     };
-    (Unreachable::Lost, words)
+    (Unreachable::Lost, reason)
 }
 
-/// Tries every address of the peer's name. It is refused only if every one refuses: one that is not
-/// reached may have somebody behind it.
+/// Tries every address of the peer's name. It counts as refused only if all refuse: the peer may be
+/// running at one that is unreachable.
 async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer), End> {
     let addresses = net::resolve(&to.to_string())
         .await
@@ -173,16 +179,16 @@ async fn connect(to: &Address, connector: &Connector) -> Result<(Reader, Writer)
 
 async fn read(
     mut frames: Frames<'_>,
-    opens: &Opens,
+    opens: &InFlight,
     room: Arc<Semaphore>,
-    tell: impl Fn(What),
+    report: impl Fn(LinkEventKind),
 ) -> io::Result<()> {
     loop {
         let len = in_flight::length(&mut frames).await?;
         let (frame, room) = if len < SMALL_BYTES {
             (frames.body(len).await?, None)
         } else {
-            receive(&mut frames, len, &room, &tell).await?
+            receive(&mut frames, len, &room, &report).await?
         };
         let open = opens.next()?;
         let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
@@ -194,7 +200,7 @@ async fn read(
         let Some((call, response)) = open.decode(frame).await? else { continue };
         // Batches are slices of the frame.
         let batches = fetched_of(&response);
-        tell(What::Answer { call, response: Box::new(response), batches, _room: room });
+        report(LinkEventKind::Answer { call, response: Box::new(response), batches, _room: room });
     }
 }
 
@@ -204,7 +210,7 @@ async fn receive(
     frames: &mut Frames<'_>,
     len: usize,
     room: &Arc<Semaphore>,
-    tell: impl Fn(What),
+    report: impl Fn(LinkEventKind),
 ) -> io::Result<(Bytes, Option<OwnedSemaphorePermit>)> {
     let mut permit = Some(take(room, len).await);
     let start = Instant::now();
@@ -214,7 +220,7 @@ async fn receive(
         if received - reported_bytes >= PROGRESS_BYTES && now - reported_at >= PROGRESS_INTERVAL {
             (reported_at, reported_bytes) = (now, received);
             permit.take_if(|_| now - start >= ROOM_TIME_MAX);
-            tell(What::Receiving);
+            report(LinkEventKind::Receiving);
         }
     };
     let frame = frames.body_with_progress(len, on_progress).await?;
@@ -231,7 +237,7 @@ async fn take(room: &Arc<Semaphore>, len: usize) -> OwnedSemaphorePermit {
 }
 
 /// Ends when there was no call for `most`; looks every `look`.
-pub(super) async fn idle(opens: &Opens, moves: &AtomicU64, look: Duration, most: Duration) {
+pub(super) async fn idle(opens: &InFlight, moves: &AtomicU64, look: Duration, most: Duration) {
     let mut seen = moves.load(Ordering::Relaxed);
     let mut idle = Duration::ZERO;
     while idle < most {

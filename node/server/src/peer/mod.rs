@@ -14,22 +14,21 @@ use klamm_core::broker::io::{Peer, Unreachable};
 use klamm_core::broker::{Input, is_for_controller};
 use klamm_net::config::given::Given;
 use klamm_net::connector::Connector;
-use klamm_net::in_flight::Ask;
+use klamm_net::in_flight::Outgoing;
 use klamm_protocol::Request;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId};
 use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
-use link::{Way, What};
+use link::{LinkConfig, LinkEventKind};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tracing::{debug, info, warn};
 
-/// Calls that may wait on one connection; one more, and it is given up: whoever answers so slowly
-/// does not answer.
+/// A connection with more unanswered calls than this is closed.
 const CALLS_MAX: usize = 1024;
 /// How the client id of a node's requests begins. Its peers reserve memory for them.
 pub(crate) const CLIENT_ID_PREFIX: &str = "klamm-node-";
@@ -37,35 +36,35 @@ pub(crate) const CLIENT_ID_PREFIX: &str = "klamm-node-";
 /// connection may hold one slow response beyond that.
 const ANSWERS_BYTES_MAX: usize = 64 << 20;
 /// The pause after a connection that brought no answer, and the longest after many.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MOST: Duration = Duration::from_secs(1);
-/// A connection that is made within so long is made in time.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// An attempt to connect that is abandoned sooner does not count as timed out.
 const SOON: Duration = Duration::from_millis(300);
-/// A peer that was not asked for so long begins anew.
-const FORGET: Duration = Duration::from_mins(1);
+/// A peer's failures are forgotten after this long without a call.
+const FAILURES_EXPIRY: Duration = Duration::from_mins(1);
 
-/// One connection, or the wish for one; never used twice.
+/// Identifies one connection or attempt; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LinkId(u64);
 
-/// What a connection tells.
+/// What a connection reports to the driver.
 #[derive(Debug)]
-pub(crate) struct News {
+pub(crate) struct LinkEvent {
     link: LinkId,
-    what: What,
+    kind: LinkEventKind,
 }
 
 /// A connection as the driver sees it. Dropping it closes the connection, in whatever state that
 /// is.
 struct Link {
     to: Peer,
-    asks: mpsc::UnboundedSender<Ask>,
+    outgoing: mpsc::UnboundedSender<Outgoing>,
     _hold: oneshot::Sender<()>,
     /// Calls that have no answer yet, in their order.
     waiting: VecDeque<CallId>,
     /// Since when.
     wanted: Instant,
-    is_made: bool,
+    is_connected: bool,
     has_answered: bool,
 }
 
@@ -113,24 +112,24 @@ pub(crate) struct Peers {
     by_peer: SortedMap<Peer, LinkId>,
     calls: SortedMap<CallId, LinkId>,
     failures: SortedMap<Peer, Failures>,
-    /// Where nobody was reached when it was last tried, as the log says once, until somebody
-    /// answers there, on whatever lane.
+    /// The addresses that were logged as unreachable, until a response comes from there on any
+    /// lane.
     unreached: SortedMap<Address, Instant>,
     next_link: u64,
     room: Arc<Semaphore>,
-    news: mpsc::UnboundedSender<News>,
+    link_events: mpsc::UnboundedSender<LinkEvent>,
     answers: VecDeque<Input>,
 }
 
 impl Peers {
-    /// For `node`; its connections report to `news`: at most one response per call, and the
+    /// For `node`; its connections report to `link_events`: at most one response per call, and the
     /// progress of long ones.
     pub(crate) fn new(
         node: BrokerId,
         setup_timeout: SetupTimeout,
         to_brokers: Connector,
         to_controllers: Connector,
-        news: mpsc::UnboundedSender<News>,
+        link_events: mpsc::UnboundedSender<LinkEvent>,
     ) -> Self {
         Self {
             client_id: format!("{CLIENT_ID_PREFIX}{node}"),
@@ -144,12 +143,12 @@ impl Peers {
             unreached: SortedMap::new(),
             next_link: 0,
             room: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
-            news,
+            link_events,
             answers: VecDeque::new(),
         }
     }
 
-    /// Asks a peer, behind everything that it was asked before on the same lane.
+    /// Sends a request to a peer, after all earlier ones on the same lane.
     pub(crate) fn call(
         &mut self,
         now: Instant,
@@ -158,16 +157,16 @@ impl Peers {
         version: i16,
         body: Request,
     ) {
-        let mut ask = Ask { call, version, request: Box::new(body), answered: true };
+        let mut ask = Outgoing { call, version, request: Box::new(body), answered: true };
         if let Some(id) = self.by_peer.get(&to).copied() {
             let link = self.links.get_mut(&id).expect("it is listed by its peer");
             if link.waiting.len() >= CALLS_MAX {
-                debug!(peer = %shown(&link.to), "closed: {CALLS_MAX} requests are in flight without a response");
+                debug!(peer = %describe(&link.to), "closed: {CALLS_MAX} requests are in flight without a response");
                 self.end(id, Unreachable::Lost);
             } else {
-                match link.asks.send(ask) {
+                match link.outgoing.send(ask) {
                     Ok(()) => return self.wait(call, id),
-                    // It ended by itself, and its word is still on its way.
+                    // It has ended, and its event is still queued.
                     Err(back) => {
                         ask = back.0;
                         self.end(id, Unreachable::Lost);
@@ -177,8 +176,8 @@ impl Peers {
         }
         let id = self.open(now, is_for_controller(to.lane, ask.request.api()), to);
         let link = self.links.get(&id).expect("just made");
-        // Should it end at once, its news answers the call.
-        drop(link.asks.send(ask));
+        // Should it end at once, its event answers the call.
+        drop(link.outgoing.send(ask));
         self.wait(call, id);
     }
 
@@ -188,40 +187,40 @@ impl Peers {
         assert!(before.is_none(), "call {call} was made twice");
     }
 
-    /// Gives up a call: closes the connection that it waits on. Nothing more is heard of it; the
-    /// other calls there are lost.
+    /// Abandons a call, and closes its connection. It gets no response, and the other calls there
+    /// fail.
     pub(crate) fn hang_up(&mut self, now: Instant, call: CallId) {
         let Some(id) = self.calls.remove(&call) else { return };
         let link = self.links.get_mut(&id).expect("a call waits on it");
         link.waiting.retain(|waiting| *waiting != call);
-        if !link.is_made && now.since(link.wanted) >= SOON {
+        if !link.is_connected && now.since(link.wanted) >= SOON {
             let to = link.to.clone();
             self.not_reached(now, &to, "connection timed out");
         }
         self.end(id, Unreachable::Lost);
     }
 
-    /// Takes in what a connection tells. One that was closed meanwhile has nothing to tell.
-    pub(crate) fn news(&mut self, now: Instant, News { link: id, what }: News) {
+    /// Handles an event of a connection, unless that was closed meanwhile.
+    pub(crate) fn on_link_event(&mut self, now: Instant, LinkEvent { link: id, kind }: LinkEvent) {
         let Some(link) = self.links.get_mut(&id) else { return };
-        match what {
-            What::Made => link.is_made = true,
-            What::Receiving => self
+        match kind {
+            LinkEventKind::Connected => link.is_connected = true,
+            LinkEventKind::Receiving => self
                 .answers
                 .extend(link.waiting.iter().map(|call| Input::Receiving { call: *call })),
-            What::Answer { call, response, batches, _room: _ } => {
+            LinkEventKind::Answer { call, response, batches, _room: _ } => {
                 let waiting = link.waiting.pop_front();
                 assert_eq!(waiting, Some(call), "answers come in the order of their calls");
                 if !std::mem::replace(&mut link.has_answered, true) {
                     self.failures.remove(&link.to);
                     if self.unreached.remove(&link.to.address).is_some() {
-                        info!("{} is reachable again", shown(&link.to));
+                        info!("{} is reachable again", describe(&link.to));
                     }
                 }
                 self.calls.remove(&call);
                 self.answers.push_back(Input::Answer { call, outcome: Ok(*response), batches });
             }
-            What::Withheld { call, response } => {
+            LinkEventKind::Withheld { call, response } => {
                 link.waiting.retain(|waiting| *waiting != call);
                 self.calls.remove(&call);
                 self.answers.push_back(Input::Answer {
@@ -230,10 +229,10 @@ impl Peers {
                     batches: Vec::new(),
                 });
             }
-            What::Ended { why, words } => {
+            LinkEventKind::Ended { why, reason } => {
                 if !link.has_answered {
                     let to = link.to.clone();
-                    self.failed(now, to, &words);
+                    self.failed(now, to, &reason);
                 }
                 self.end(id, why);
             }
@@ -253,7 +252,7 @@ impl Peers {
         let setup_timeout =
             self.setup_timeout.after(self.failures.get(&to).map_or(0, |failures| failures.count));
         let connector = if is_controller { &self.to_controllers } else { &self.to_brokers }.clone();
-        let way = Way {
+        let config = LinkConfig {
             link: id,
             to: to.address.clone(),
             client_id: self.client_id.clone(),
@@ -261,19 +260,25 @@ impl Peers {
             pause,
             setup_timeout,
         };
-        let (asks, asked) = mpsc::unbounded_channel();
+        let (outgoing, asked) = mpsc::unbounded_channel();
         let (hold, gone) = oneshot::channel();
-        tokio::spawn(link::run(way, asked, gone, self.news.clone(), Arc::clone(&self.room)));
+        tokio::spawn(link::run(
+            config,
+            asked,
+            gone,
+            self.link_events.clone(),
+            Arc::clone(&self.room),
+        ));
         self.by_peer.insert(to.clone(), id);
         self.links.insert(
             id,
             Link {
                 to,
-                asks,
+                outgoing,
                 _hold: hold,
                 waiting: VecDeque::new(),
                 wanted: now,
-                is_made: false,
+                is_connected: false,
                 has_answered: false,
             },
         );
@@ -290,27 +295,27 @@ impl Peers {
         }
     }
 
-    fn failed(&mut self, now: Instant, to: Peer, words: &str) {
-        self.failures.retain(|_, failures| now.since(failures.until) < FORGET);
-        self.not_reached(now, &to, words);
+    fn failed(&mut self, now: Instant, to: Peer, reason: &str) {
+        self.failures.retain(|_, failures| now.since(failures.until) < FAILURES_EXPIRY);
+        self.not_reached(now, &to, reason);
         let failures = self.failures.entry(to).or_insert(Failures { count: 0, until: now });
-        let backoff = PAUSE_FIRST.saturating_mul(1 << failures.count.min(20));
-        let pause = backoff.min(PAUSE_MOST);
+        let backoff = BACKOFF_MIN.saturating_mul(1 << failures.count.min(20));
+        let pause = backoff.min(BACKOFF_MAX);
         mutant!(PeerBackoffUncapped, let pause = backoff);
         failures.until = now.after(pause);
         failures.count += 1;
     }
 
-    fn not_reached(&mut self, now: Instant, to: &Peer, words: &str) {
-        self.unreached.retain(|_, tried| now.since(*tried) < FORGET);
+    fn not_reached(&mut self, now: Instant, to: &Peer, reason: &str) {
+        self.unreached.retain(|_, tried| now.since(*tried) < FAILURES_EXPIRY);
         if self.unreached.insert(to.address.clone(), now).is_none() {
-            warn!("cannot reach {}: {words}; retrying", shown(to));
+            warn!("cannot reach {}: {reason}; retrying", describe(to));
         }
     }
 }
 
-/// A peer in words: its id is not known where only the configuration names it.
-fn shown(peer: &Peer) -> String {
+/// A peer for the log. Its id is unknown if only the configuration names it.
+fn describe(peer: &Peer) -> String {
     if peer.id.0 < 0 {
         peer.address.to_string()
     } else {

@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// The calling side.
 struct Caller {
     peers: Peers,
-    news: mpsc::UnboundedReceiver<News>,
+    link_events: mpsc::UnboundedReceiver<LinkEvent>,
     now: Instant,
 }
 
@@ -32,12 +32,12 @@ type Outcome = (u64, Result<Response, Unreachable>, Fetched);
 
 impl Caller {
     fn new() -> Self {
-        let (teller, news) = mpsc::unbounded_channel();
+        let (events_sender, link_events) = mpsc::unbounded_channel();
         let setup_timeout =
             SetupTimeout { first: Duration::from_secs(2), max: Duration::from_secs(2) };
         let plaintext = Connector::default;
-        let peers = Peers::new(BrokerId(1), setup_timeout, plaintext(), plaintext(), teller);
-        Self { peers, news, now: Instant(0) }
+        let peers = Peers::new(BrokerId(1), setup_timeout, plaintext(), plaintext(), events_sender);
+        Self { peers, link_events, now: Instant(0) }
     }
 
     fn vote(&mut self, call: u64, to: &Peer) {
@@ -63,9 +63,11 @@ impl Caller {
             if let Some(input) = self.peers.answer() {
                 return input;
             }
-            let news =
-                tokio::time::timeout(PATIENCE, self.news.recv()).await.expect("news in time");
-            self.peers.news(self.now, news.expect("the caller itself holds a sender"));
+            let link_events = tokio::time::timeout(PATIENCE, self.link_events.recv())
+                .await
+                .expect("news in time");
+            self.peers
+                .on_link_event(self.now, link_events.expect("the caller itself holds a sender"));
         }
     }
 
@@ -260,7 +262,7 @@ async fn lanes_have_connections_of_their_own() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_refused_and_tried_again_later() {
+async fn a_refused_connection_is_retried_after_a_backoff() {
     let (listener, peer) = listen().await;
     drop(listener);
     let mut caller = Caller::new();
@@ -271,11 +273,11 @@ async fn nobody_there_is_refused_and_tried_again_later() {
         [(1, Err(Unreachable::Refused)), (2, Err(Unreachable::Refused))]
     );
     let failures = &caller.peers.failures[&peer];
-    assert_eq!((failures.count, failures.until), (1, caller.now.after(PAUSE_FIRST)));
+    assert_eq!((failures.count, failures.until), (1, caller.now.after(BACKOFF_MIN)));
     for _ in 0..9 {
         caller.peers.failed(caller.now, peer.clone(), "");
     }
-    assert_eq!(caller.peers.failures[&peer].until, caller.now.after(PAUSE_MOST));
+    assert_eq!(caller.peers.failures[&peer].until, caller.now.after(BACKOFF_MAX));
 
     let listener = TcpListener::bind(peer.address.to_string()).await.expect("its old port");
     caller.vote(3, &peer);
@@ -286,13 +288,13 @@ async fn nobody_there_is_refused_and_tried_again_later() {
     assert!(caller.peers.failures.is_empty(), "who answers begins anew");
 }
 
-/// What the log is told, line by line.
+/// The lines of the log.
 #[derive(Clone, Default)]
 struct Lines(Arc<std::sync::Mutex<Vec<u8>>>);
 
 impl std::io::Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().expect("nobody panics").extend_from_slice(bytes);
+        self.0.lock().expect("the lock is not poisoned").extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -303,13 +305,13 @@ impl std::io::Write for Lines {
 
 impl Lines {
     fn take(&self) -> String {
-        String::from_utf8(std::mem::take(&mut *self.0.lock().expect("nobody panics")))
+        String::from_utf8(std::mem::take(&mut *self.0.lock().expect("the lock is not poisoned")))
             .expect("text")
     }
 }
 
 #[tokio::test]
-async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers() {
+async fn an_unreachable_peer_and_its_recovery_are_each_logged_once() {
     let lines = Lines::default();
     let writer = lines.clone();
     let _log = tracing::subscriber::set_default(
@@ -322,14 +324,14 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
         caller.vote(call, &Peer { lane, ..peer.clone() });
         assert_eq!(caller.answers().await, [(call, Err(Unreachable::Refused))]);
     }
-    let said = lines.take();
-    assert_eq!(said.lines().count(), 1, "{said}");
+    let logged = lines.take();
+    assert_eq!(logged.lines().count(), 1, "{logged}");
     assert!(
-        said.contains(&format!(
+        logged.contains(&format!(
             "WARN klamm_server::peer: cannot reach node 2 at {}: Connection refused",
             peer.address
         )),
-        "{said}"
+        "{logged}"
     );
 
     let listener = TcpListener::bind(peer.address.to_string()).await.expect("its old port");
@@ -338,18 +340,18 @@ async fn the_log_says_once_that_a_peer_is_not_reached_and_once_that_it_answers()
     let header = request(&mut stream).await;
     reply(&mut stream, &header, voted()).await;
     assert_eq!(caller.answers().await, [(4, Ok(()))]);
-    let said = lines.take();
+    let logged = lines.take();
     assert!(
-        said.lines().count() == 1
-            && said.contains("INFO klamm_server::peer: node 2 at 127.0.0.1")
-            && said.contains("is reachable again"),
-        "{said}"
+        logged.lines().count() == 1
+            && logged.contains("INFO klamm_server::peer: node 2 at 127.0.0.1")
+            && logged.contains("is reachable again"),
+        "{logged}"
     );
 }
 
 /// What a call asked for may be void before a healthy peer can accept.
 #[tokio::test]
-async fn who_had_no_time_to_accept_is_not_said_to_be_out_of_reach() {
+async fn a_connection_abandoned_early_is_not_logged_as_unreachable() {
     let lines = Lines::default();
     let writer = lines.clone();
     let _log = tracing::subscriber::set_default(
@@ -366,7 +368,7 @@ async fn who_had_no_time_to_accept_is_not_said_to_be_out_of_reach() {
 }
 
 #[tokio::test]
-async fn a_name_that_means_nothing_is_said() {
+async fn an_unresolvable_name_is_logged() {
     let lines = Lines::default();
     let writer = lines.clone();
     let _log = tracing::subscriber::set_default(
@@ -381,8 +383,8 @@ async fn a_name_that_means_nothing_is_said() {
         caller.answers().await,
         [(1, Err(Unreachable::Lost | Unreachable::TimedOut))]
     ));
-    let said = lines.take();
-    assert!(said.contains("cannot reach no.such.host.invalid:1: "), "{said}");
+    let logged = lines.take();
+    assert!(logged.contains("cannot reach no.such.host.invalid:1: "), "{logged}");
 }
 
 #[tokio::test]
@@ -419,7 +421,7 @@ async fn hanging_up_closes_the_connection_and_loses_the_others() {
     caller.peers.hang_up(caller.now, CallId(2));
     caller.vote(4, &peer);
     let mut again = accept(&listener).await;
-    // What is answered late, on the old connection, is heard by nobody.
+    // A late response on the old connection is ignored.
     let bytes =
         encode_response(late.correlation, late.version, &voted()).bytes().expect("in memory");
     drop(stream.write_all(&bytes).await);
@@ -452,7 +454,7 @@ async fn a_peer_that_reads_nothing_can_be_hung_up_on() {
 }
 
 #[tokio::test]
-async fn fetched_batches_are_checked_and_slices_of_what_was_read() {
+async fn fetched_batches_are_verified_and_not_copied() {
     let (listener, peer) = listen().await;
     let mut caller = Caller::new();
     caller.fetch(1, &peer);
@@ -475,7 +477,7 @@ async fn fetched_batches_are_checked_and_slices_of_what_was_read() {
 }
 
 #[tokio::test]
-async fn what_is_no_answer_breaks_the_connection() {
+async fn a_malformed_response_closes_the_connection() {
     let vote = |correlation: i32| {
         let header = RequestHeader::new(
             ApiKey::Vote,
@@ -531,7 +533,7 @@ fn the_setup_timeout_is_configurable_and_grows_with_failures() {
 /// The system completes so many connections as the listener's queue takes; of more it hears
 /// nothing.
 #[tokio::test]
-async fn whoever_does_not_answer_the_dial_in_time_is_not_refused() {
+async fn a_connect_timeout_is_not_a_refusal() {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let listener = socket.listen(1).expect("bound");
@@ -553,7 +555,7 @@ async fn whoever_does_not_answer_the_dial_in_time_is_not_refused() {
     assert_eq!(caller.answers().await, [(1, Err(Unreachable::TimedOut))]);
     assert_eq!(caller.peers.failures[&peer].count, 1);
     assert!(caller.peers.unreached.contains_key(&peer.address));
-    // Whoever asks may not wait for so long.
+    // The caller may give up sooner.
     caller.peers.unreached.clear();
     caller.vote(2, &peer);
     caller.peers.hang_up(caller.now.after(SOON), CallId(2));
@@ -563,10 +565,10 @@ async fn whoever_does_not_answer_the_dial_in_time_is_not_refused() {
 #[tokio::test]
 async fn a_connection_is_idle_when_nothing_waits_on_it() {
     let (look, most) = (Duration::from_millis(2), Duration::from_millis(10));
-    let opens = klamm_net::in_flight::Opens::default();
+    let opens = klamm_net::in_flight::InFlight::default();
     let moves = std::sync::atomic::AtomicU64::new(0);
     tokio::time::timeout(PATIENCE, link::idle(&opens, &moves, look, most)).await.expect("idle");
-    opens.push(klamm_net::in_flight::Open {
+    opens.push(klamm_net::in_flight::SentRequest {
         call: CallId(1),
         api: ApiKey::Vote,
         version: VOTE,

@@ -47,6 +47,7 @@ struct Counts {
 }
 
 impl Refusals {
+    /// Counts a failed TLS handshake, unless the peer only closed the connection.
     pub fn handshake_failed(&self, listener: &str, ip: IpAddr, error: &io::Error) {
         // Load balancers connect and disconnect to see whether the port is open.
         let is_probe =
@@ -62,6 +63,7 @@ impl Refusals {
         }
     }
 
+    /// Counts a login with a wrong user name or password.
     #[cfg(feature = "http")]
     pub fn login_failed(&self, listener: &str, ip: IpAddr) {
         if self.count() {
@@ -69,6 +71,7 @@ impl Refusals {
         }
     }
 
+    /// Counts a denied operation.
     #[cfg(feature = "http")]
     pub fn denied(&self, event: &SecurityEvent) {
         if self.count() {
@@ -76,15 +79,15 @@ impl Refusals {
         }
     }
 
+    /// How many failures were counted.
     #[cfg(feature = "http")]
     pub fn total(&self) -> u64 {
-        self.0.lock().expect("nobody panics while holding it").total
+        self.0.lock().expect("the lock is not poisoned").total
     }
 
     /// Returns whether this one is to be logged.
     fn count(&self) -> bool {
-        let (mut counts, now) =
-            (self.0.lock().expect("nobody panics while holding it"), Instant::now());
+        let (mut counts, now) = (self.0.lock().expect("the lock is not poisoned"), Instant::now());
         let (ends, count) = counts
             .second
             .filter(|(ends, _)| now < *ends)

@@ -17,17 +17,25 @@ use std::time::Duration;
 
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 
+/// The security settings of one listener.
 #[derive(Debug)]
 pub struct Listener {
+    /// The listener's name.
     pub name: String,
+    /// `None` without encryption.
     pub tls: Option<Tls>,
+    /// `None` without SASL.
     pub sasl: Option<Sasl>,
+    /// Its failed handshakes.
     pub refusals: Refusals,
 }
 
+/// The SASL settings of one listener.
 #[derive(Debug)]
 pub struct Sasl {
+    /// The enabled mechanisms.
     pub mechanisms: Vec<Mechanism>,
+    /// What the core needs to authenticate clients.
     pub core: sasl::Listener,
     /// There is one if OAUTHBEARER is enabled.
     pub validator: Option<Validator>,

@@ -186,8 +186,7 @@ struct Broker {
 /// A `klamm.throttle.*` config.
 struct Undo<'a> {
     key: &'a str,
-    /// The broker's rate without these commands: the one before them, or the one that somebody has
-    /// set since.
+    /// The broker's rate without these commands: the one before them, or one that was set since.
     rate: Option<i64>,
 }
 

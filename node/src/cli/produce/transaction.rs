@@ -1,6 +1,6 @@
 //! `klamm produce --transactional-id`: writes all of the input in one transaction.
 
-use super::{Produce, Sender, Tally, seed, words};
+use super::{Produce, Sender, Tally, describe_rejection, seed};
 use crate::cli::ask::refusal;
 use crate::cli::output::printable;
 use crate::cli::signals::StopSignals;
@@ -33,7 +33,7 @@ impl Sender for TransactionalProducer {
         if let Event::Records(event) = event {
             tally.take(event);
         } else if let Event::Failed(code) = event {
-            tally.fail(0, &words(Why::Refused(code)));
+            tally.fail(0, &describe_rejection(Why::Refused(code)));
         }
     }
 }
@@ -110,8 +110,10 @@ async fn end(client: &mut Client<TransactionalProducer>) -> Ended {
         let Event::Ended(outcome) = client.event().await else { continue };
         return match outcome {
             Ok(()) => Ended::AsRequested,
-            Err(TransactionError::Aborted(why)) => Ended::Aborted(words(why)),
-            Err(TransactionError::Fatal(code)) => Ended::Unconfirmed(words(Why::Refused(code))),
+            Err(TransactionError::Aborted(why)) => Ended::Aborted(describe_rejection(why)),
+            Err(TransactionError::Fatal(code)) => {
+                Ended::Unconfirmed(describe_rejection(Why::Refused(code)))
+            }
         };
     }
 }

@@ -44,9 +44,9 @@ impl Trim {
             .map_err(|why| format!("{why}; nothing was deleted"))?;
         let (starts, ends) = &bounds;
         if self.confirm.dry_run {
-            wanted.iter().for_each(|(part, offset)| {
-                outln!("{part}: the log start offset would move from {} to {offset}", starts[part])
-            });
+            for (part, offset) in wanted.iter() {
+                outln!("{part}: the log start offset would move from {} to {offset}", starts[part]);
+            }
         }
         let (count, all) = (offsets::distance(starts, &wanted), offsets::distance(starts, ends));
         let loss = format!("{}: this deletes {} of {all}", self.place, records(Some(count)));

@@ -234,7 +234,7 @@ mod tests {
     const LAG: Family = Family::gauge("lag", "How far");
 
     #[test]
-    fn what_a_group_calls_itself_cannot_break_the_form() {
+    fn a_group_name_cannot_break_the_format() {
         let mut page = Page::default();
         page.add(&LAG, &[("cluster", "a\"b\\c\nd"), ("x", "")], 7);
         page.add(&LAG, &[], 8);

@@ -15,12 +15,12 @@ pub(super) struct Body<'a, T> {
     pub(super) message: &'a str,
     #[serde(flatten)]
     pub(super) content: T,
-    pub(super) request: Asked<'a>,
+    pub(super) request: RequestInfo<'a>,
 }
 
-/// What was asked, and who answers.
+/// The requested URL, and the host that responds.
 #[derive(Debug, Serialize)]
-pub(super) struct Asked<'a> {
+pub(super) struct RequestInfo<'a> {
     pub(super) url: &'a str,
     pub(super) host: &'a str,
 }
@@ -65,7 +65,7 @@ pub(super) struct PartitionDetail {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Judged<'a> {
+pub(super) struct StatusBody<'a> {
     pub(super) status: GroupStatus<'a>,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Module<T> {
     pub(super) module: T,
 }
 
-/// Of Burrow's main configuration what there is here; the rest is as where nobody has set it.
+/// The parts of Burrow's main configuration that apply here. The rest have their defaults.
 #[derive(Debug, Serialize)]
 pub(super) struct Main<'a> {
     pub(super) general: General<'a>,
@@ -279,7 +279,7 @@ struct ShownTimeLag {
 }
 
 impl<'a> GroupStatus<'a> {
-    /// A group's report; only of partitions that are not well, or of all.
+    /// A group's report, with all partitions or only those that are not OK.
     pub(super) fn new(
         cluster: &'a str,
         group: &'a str,
@@ -301,7 +301,7 @@ impl<'a> GroupStatus<'a> {
         }
     }
 
-    /// What is answered of a group that nobody knows.
+    /// The response for an unknown group.
     pub(super) fn not_found(cluster: &'a str, group: &'a str) -> Self {
         Self {
             cluster,

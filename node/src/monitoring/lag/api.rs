@@ -1,10 +1,10 @@
 //! The handlers of the monitor's HTTP routes.
 
 use super::answers::{
-    Asked, Body, ClusterModule, ClusterSeen, Clusters, Consumers, Curves, Detail, EvaluatorModule,
-    Everything, General, GroupCurve, GroupSeen, GroupStatus, GroupSummary, HttpServer, Judged,
-    LogLevel, Logging, Main, Module, Modules, Nothing, Offsets, PartitionDetail, ShownCommit,
-    StorageModule, Topics, Zookeeper,
+    Body, ClusterModule, ClusterSeen, Clusters, Consumers, Curves, Detail, EvaluatorModule,
+    Everything, General, GroupCurve, GroupSeen, GroupStatus, GroupSummary, HttpServer, LogLevel,
+    Logging, Main, Module, Modules, Nothing, Offsets, PartitionDetail, RequestInfo, ShownCommit,
+    StatusBody, StorageModule, Topics, Zookeeper,
 };
 use super::metrics;
 use super::routes::Call;
@@ -233,7 +233,7 @@ impl Monitor {
             }
             None => (StatusCode::NOT_FOUND, GroupStatus::not_found(cluster, group)),
         };
-        self.json(request, status, false, "consumer status returned", Judged { status: judged })
+        self.json(request, status, false, "consumer status returned", StatusBody { status: judged })
     }
 
     pub(super) fn modules(&self, request: &Call, coordinator: &str) -> Answer {
@@ -301,7 +301,7 @@ impl Monitor {
             let seen = self.seen(name).expect("it is one of its names");
             clusters.push(ClusterSeen {
                 cluster: name.to_owned(),
-                seen_ms_ago: seen.looked.map(|looked| now.0.saturating_sub(looked.0).max(0)),
+                seen_ms_ago: seen.result.map(|result| now.0.saturating_sub(result.0).max(0)),
                 failure: seen
                     .failed
                     .clone()
@@ -365,7 +365,7 @@ impl Monitor {
         message: &str,
         content: impl Serialize,
     ) -> Answer {
-        let request = Asked { url: &request.path, host: &self.host };
+        let request = RequestInfo { url: &request.path, host: &self.host };
         let body = serde_json::to_string(&Body { error, message, content, request })
             .expect("names and numbers can be written");
         Answer { status, content_type: JSON, body }

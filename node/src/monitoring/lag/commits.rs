@@ -119,8 +119,8 @@ impl Commits {
     }
 }
 
-/// What a record says of an offset. One that was deleted is told by its coordinator, and of other
-/// records nothing is needed.
+/// The offset commit in a record. Deletions are learned from the coordinator, and other records are
+/// not needed.
 fn committed(record: Record) -> Option<Committed> {
     let record = CoordinatorRecord::decode(record.payload.key?, record.payload.value).ok()??;
     let CoordinatorRecord::OffsetCommit(key, Some(value)) = record else { return None };

@@ -20,13 +20,13 @@ pub struct Config {
     pub clusters: BTreeMap<String, Watched>,
     /// How consumers are judged.
     pub settings: Settings,
-    /// Where to listen, host:port, by the names of the sections that say so.
+    /// The addresses to listen on, by section name.
     pub listen: BTreeMap<String, String>,
     /// Whose pages may ask.
     pub allowed_origin: Option<String>,
     /// Where what was seen is kept across restarts.
     pub folder: Option<PathBuf>,
-    /// Whom to tell of groups that are not well.
+    /// The receivers of notifications.
     pub hooks: Vec<Hook>,
     /// Keys that were given and do nothing here.
     pub ignored: Vec<String>,

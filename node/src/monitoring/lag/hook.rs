@@ -33,9 +33,9 @@ The consumer group {{ group }} in {{ cluster }} is {{ result.status }}, {{ resul
                              they were consumed{% endif %}{% endfor %}
 ";
 
-/// One receiver, and what it was told.
+/// Sends notifications to one receiver, and tracks what was sent.
 #[derive(Debug)]
-pub struct Bell {
+pub struct Alerter {
     hook: Hook,
     /// The template of an alert. Without one, the notification is sent as JSON.
     open: Option<Template>,
@@ -43,7 +43,7 @@ pub struct Bell {
     sender: AssertUnwindSafe<Sender>,
     monitor: Arc<Monitor>,
     /// By cluster.
-    told: SortedMap<String, Notifier>,
+    notifiers: SortedMap<String, Notifier>,
     turns: Turns,
 }
 
@@ -82,7 +82,7 @@ impl From<String> for Failure {
     }
 }
 
-impl Bell {
+impl Alerter {
     /// # Errors
     /// One line: a template or a certificate file cannot be used.
     pub fn new(hook: Hook, monitor: Arc<Monitor>) -> Result<Self, String> {
@@ -95,8 +95,8 @@ impl Bell {
         getrandom::fill(&mut first).expect("the system gives random bytes");
         let notifier =
             |name: &str| (name.to_owned(), Notifier::new(hook.rules, u64::from_le_bytes(first)));
-        let told = monitor.names().map(notifier).collect();
-        Ok(Self { hook, open, close, sender, monitor, told, turns: Turns::default() })
+        let notifiers = monitor.names().map(notifier).collect();
+        Ok(Self { hook, open, close, sender, monitor, notifiers, turns: Turns::default() })
     }
 
     /// Looks for ever, at the interval that is configured.
@@ -146,12 +146,12 @@ impl Bell {
     }
 
     fn postpone(&mut self, Due { group: (cluster, group), notice, .. }: &Due) {
-        self.told.get_mut(cluster).expect("it was due").untold(group, notice);
+        self.notifiers.get_mut(cluster).expect("it was due").untold(group, notice);
     }
 
     fn due(&mut self) -> Vec<Due> {
         let (now, mut all, mut existing) = (self.monitor.now(), Vec::new(), SortedSet::new());
-        for (cluster, notifier) in &mut self.told {
+        for (cluster, notifier) in &mut self.notifiers {
             let seen = self.monitor.seen(cluster).expect("it is one of its names");
             notifier.keep(|group| seen.cluster.established_report(group, now).is_some());
             for group in seen.cluster.all_groups().filter(|group| self.hook.groups.has(group)) {

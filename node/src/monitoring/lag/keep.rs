@@ -15,36 +15,36 @@ const FILE: &str = "history.json";
 
 /// The file: what was seen, by cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Kept(BTreeMap<String, KeptCluster>);
+struct SavedHistory(BTreeMap<String, SavedCluster>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct KeptCluster {
+struct SavedCluster {
     /// By group: time in ms, and lag.
     lags: BTreeMap<String, Vec<(i64, u64)>>,
     /// By topic and partition: time in ms, and end.
     ends: BTreeMap<String, BTreeMap<i32, Vec<(i64, i64)>>>,
 }
 
-impl From<Past> for KeptCluster {
+impl From<Past> for SavedCluster {
     fn from(past: Past) -> Self {
         let lags = past.lags.into_iter().map(|(group, points)| {
             (group, points.into_iter().map(|(at, lag)| (at.0, lag)).collect())
         });
-        let mut kept = Self { lags: lags.collect(), ends: BTreeMap::new() };
+        let mut saved = Self { lags: lags.collect(), ends: BTreeMap::new() };
         for (part, points) in past.ends {
             let points = points.into_iter().map(|(at, end)| (at.0, end.0)).collect();
-            kept.ends.entry(part.topic.to_string()).or_default().insert(part.partition.0, points);
+            saved.ends.entry(part.topic.to_string()).or_default().insert(part.partition.0, points);
         }
-        kept
+        saved
     }
 }
 
-impl From<KeptCluster> for Past {
-    fn from(kept: KeptCluster) -> Self {
-        let lags = kept.lags.into_iter().map(|(group, points)| {
+impl From<SavedCluster> for Past {
+    fn from(saved: SavedCluster) -> Self {
+        let lags = saved.lags.into_iter().map(|(group, points)| {
             (group, points.into_iter().map(|(at, lag)| (Timestamp(at), lag)).collect())
         });
-        let ends = kept.ends.into_iter().flat_map(|(topic, partitions)| {
+        let ends = saved.ends.into_iter().flat_map(|(topic, partitions)| {
             let part = move |partition| TopicPartition::new(topic.as_str(), partition);
             partitions.into_iter().map(move |(partition, points)| {
                 (
@@ -62,7 +62,7 @@ impl Monitor {
     ///
     /// # Errors
     /// One line: the folder cannot be used, or the file is none of ours.
-    pub fn recall(&self, folder: &Path) -> Result<(), String> {
+    pub fn load_history(&self, folder: &Path) -> Result<(), String> {
         fs::create_dir_all(folder)
             .map_err(|e| format!("cannot create {}: {e}", folder.display()))?;
         let path = folder.join(FILE);
@@ -77,10 +77,10 @@ impl Monitor {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(cannot(&e)),
         };
-        let Kept(clusters) = serde_json::from_slice(&text).map_err(|e| cannot(&e))?;
-        for (name, kept) in clusters {
+        let SavedHistory(clusters) = serde_json::from_slice(&text).map_err(|e| cannot(&e))?;
+        for (name, saved) in clusters {
             if let Some(mut seen) = self.seen(&name) {
-                seen.cluster.recall(kept.into());
+                seen.cluster.load_history(saved.into());
             }
         }
         Ok(())
@@ -89,13 +89,14 @@ impl Monitor {
     /// Keeps everything in `folder`.
     ///
     /// # Errors
-    /// As the file system says.
+    /// As the file system reports.
     pub fn keep(&self, folder: &Path) -> io::Result<()> {
         let past = |name: &str| self.seen(name).expect("it is one of its names").cluster.past();
-        let kept = Kept(self.names().map(|name| (name.to_owned(), past(name).into())).collect());
+        let saved =
+            SavedHistory(self.names().map(|name| (name.to_owned(), past(name).into())).collect());
         let new = folder.join(format!("{FILE}.new"));
         let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(&kept)?)?;
+        file.write_all(&serde_json::to_vec(&saved)?)?;
         file.sync_all()?;
         fs::rename(new, folder.join(FILE))
     }

@@ -39,9 +39,9 @@ const LATEST: Timestamp = Timestamp(-1);
 /// Asks for the start of a log.
 const EARLIEST: Timestamp = Timestamp(-2);
 
-/// What was seen, and what could not be.
+/// The results and failures of one poll.
 #[derive(Debug, Default)]
-pub(super) struct Looked {
+pub(super) struct PollResult {
     /// Its ends exclude trailing transaction markers and aborted records.
     pub(super) look: Look,
     /// Log end offsets.
@@ -51,18 +51,18 @@ pub(super) struct Looked {
     pub(super) failures: Vec<String>,
 }
 
-/// Looks at one cluster.
+/// Polls one cluster.
 #[derive(Debug)]
-pub(super) struct Looker {
+pub(super) struct Poller {
     admin: Admin,
     groups: Groups,
     brokers: Vec<Address>,
     tails: Tails,
-    /// Groups that nobody coordinates, since their offsets have no leader, are in nobody's list.
+    /// Some groups cannot be listed, because their offsets partition has no leader.
     hides_groups: bool,
 }
 
-impl Looker {
+impl Poller {
     pub(super) fn new(watched: &Watched, connector: Connector) -> Self {
         Self {
             admin: Admin::new(watched.servers.clone()).with_connector(connector).within(ANSWER_MAX),
@@ -75,18 +75,18 @@ impl Looker {
 
     /// Looks at the topics and where their logs end. Whom it cannot ask hides what is there, not
     /// what is elsewhere.
-    pub(super) async fn look_at_topics(&mut self) -> Looked {
-        let mut looked = Looked::default();
+    pub(super) async fn look_at_topics(&mut self) -> PollResult {
+        let mut result = PollResult::default();
         let metadata = match self.admin.metadata(None).await {
             Ok(metadata) => metadata,
             Err(why) => {
                 self.brokers.clear();
-                looked.failures.push(why);
-                return looked;
+                result.failures.push(why);
+                return result;
             }
         };
         self.brokers = metadata.brokers.iter().map(address).collect();
-        let topics = looked.look.topics.insert(topics(&metadata));
+        let topics = result.look.topics.insert(topics(&metadata));
         self.tails.retain(|part| topics.contains_key(&part.topic));
         let offsets = metadata
             .topics
@@ -96,38 +96,38 @@ impl Looker {
             offsets.flat_map(|topic| &topic.partitions).any(|partition| partition.leader_id.0 < 0);
         for (leader, parts) in parts_by_leader(&metadata) {
             for parts in parts.chunks(PARTITIONS_AT_ONCE) {
-                if let Err(why) = self.bounds(&leader, parts, &mut looked).await {
-                    looked.failures.push(why);
+                if let Err(why) = self.bounds(&leader, parts, &mut result).await {
+                    result.failures.push(why);
                 }
             }
         }
-        looked
+        result
     }
 
     /// Looks at the groups that the brokers coordinate which were there when it looked at the
     /// topics.
-    pub(super) async fn look_at_groups(&mut self) -> Looked {
-        let mut looked = Looked::default();
+    pub(super) async fn look_at_groups(&mut self) -> PollResult {
+        let mut result = PollResult::default();
         for broker in self.brokers.clone() {
-            if let Err(why) = self.groups(&broker, &mut looked.look).await {
-                looked.failures.push(why);
+            if let Err(why) = self.groups(&broker, &mut result.look).await {
+                result.failures.push(why);
             }
         }
-        looked.look.has_all_groups =
-            looked.failures.is_empty() && !self.brokers.is_empty() && !self.hides_groups;
-        looked
+        result.look.has_all_groups =
+            result.failures.is_empty() && !self.brokers.is_empty() && !self.hides_groups;
+        result
     }
 
     async fn bounds(
         &mut self,
         leader: &Address,
         parts: &[TopicPartition],
-        looked: &mut Looked,
+        result: &mut PollResult,
     ) -> Result<(), String> {
         let log_ends = self.list_offsets(leader, parts, LATEST).await?;
-        looked.look.ends.extend(self.tails.record_ends(&mut self.admin, leader, &log_ends).await);
-        looked.log_ends.extend(log_ends);
-        looked.starts.extend(self.list_offsets(leader, parts, EARLIEST).await?);
+        result.look.ends.extend(self.tails.record_ends(&mut self.admin, leader, &log_ends).await);
+        result.log_ends.extend(log_ends);
+        result.starts.extend(self.list_offsets(leader, parts, EARLIEST).await?);
         Ok(())
     }
 
@@ -162,9 +162,9 @@ impl Looker {
         let mut ends = Vec::new();
         for topic in &response.topics {
             // What has an error has just moved, or is not for our eyes.
-            let told = topic.partitions.iter().filter(|answer| answer.error_code.is_none());
+            let reported = topic.partitions.iter().filter(|answer| answer.error_code.is_none());
             ends.extend(
-                told.map(|answer| (part(&topic.name, answer.partition_index), answer.offset)),
+                reported.map(|answer| (part(&topic.name, answer.partition_index), answer.offset)),
             );
         }
         Ok(ends)
@@ -177,9 +177,9 @@ impl Looker {
             look.groups.entry(group.group_id.clone()).or_default();
         }
         let mut by_type = BTreeMap::<String, Vec<String>>::new();
-        listed.into_iter().for_each(|group| {
-            by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id)
-        });
+        for group in listed {
+            by_type.entry(group.group_type.to_lowercase()).or_default().push(group.group_id);
+        }
         let chunks = by_type
             .iter()
             .flat_map(|(kind, names)| names.chunks(GROUPS_AT_ONCE).map(move |names| (kind, names)));
@@ -243,11 +243,11 @@ impl Looker {
                 return Err(unexpected_response(&response));
             };
             for group in &response.groups {
-                let told = group
+                let reported = group
                     .topics
                     .iter()
                     .flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
-                let offsets = told
+                let offsets = reported
                     .map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
                 found.extend(
                     committed(group.error_code, offsets)
@@ -255,11 +255,11 @@ impl Looker {
                 );
             }
             if !many {
-                let told = response
+                let reported = response
                     .topics
                     .iter()
                     .flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.as_str(), p)));
-                let offsets = told
+                let offsets = reported
                     .map(|(topic, p)| (topic, p.partition_index, p.committed_offset, p.error_code));
                 found.extend(
                     committed(response.error_code, offsets)
@@ -274,7 +274,7 @@ impl Looker {
 /// What a group has committed.
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
 
-/// All offsets of a group; `None` unless all are told.
+/// All offsets of a group; `None` unless the response is complete.
 pub(super) fn committed<'a>(
     error: ErrorCode,
     offsets: impl Iterator<Item = (&'a str, PartitionIndex, Offset, ErrorCode)>,
@@ -296,7 +296,7 @@ fn address(broker: &MetadataResponseBroker) -> Address {
     Address { host: broker.host.clone(), port: u16::try_from(broker.port).unwrap_or(0) }
 }
 
-/// The topics, and how many partitions each has; `None` for one of which nothing is told now.
+/// The topics and their partition counts; `None` for one whose metadata is unavailable.
 fn topics(metadata: &MetadataResponse) -> BTreeMap<Topic, Option<usize>> {
     let topic = |topic: &klamm_protocol::wire::api::metadata::MetadataResponseTopic| {
         Some((
@@ -333,8 +333,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_are_told_whole_or_not_at_all() {
-        let told = |error, second| {
+    fn offsets_are_reported_completely_or_not_at_all() {
+        let reported = |error, second| {
             committed(
                 error,
                 [("a", PartitionIndex(0), Offset(5), ErrorCode::NONE), second].into_iter(),
@@ -342,13 +342,13 @@ mod tests {
         };
         let good = ("a", PartitionIndex(1), Offset(-1), ErrorCode::NONE);
         assert_eq!(
-            told(ErrorCode::NONE, good),
+            reported(ErrorCode::NONE, good),
             Some([(TopicPartition::new("a", 0), Offset(5))].into()),
             "-1 is none"
         );
-        assert_eq!(told(ErrorCode::NOT_COORDINATOR, good), None);
+        assert_eq!(reported(ErrorCode::NOT_COORDINATOR, good), None);
         assert_eq!(
-            told(
+            reported(
                 ErrorCode::NONE,
                 ("a", PartitionIndex(1), Offset(-1), ErrorCode::UNSTABLE_OFFSET_COMMIT)
             ),

@@ -70,9 +70,9 @@ pub(super) fn page(monitor: &Monitor) -> Page {
 
 fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
     let cluster = ("cluster", name);
-    page.add(&CLUSTER_UP, &[cluster], u8::from(seen.looked.is_some() && seen.failed.is_none()));
-    if let Some(looked) = seen.looked {
-        let ago = u64::try_from(now.0.saturating_sub(looked.0)).unwrap_or(0);
+    page.add(&CLUSTER_UP, &[cluster], u8::from(seen.result.is_some() && seen.failed.is_none()));
+    if let Some(result) = seen.result {
+        let ago = u64::try_from(now.0.saturating_sub(result.0)).unwrap_or(0);
         page.add(&SEEN_AGO, &[cluster], seconds(Duration::from_millis(ago)));
     }
     for group in seen.cluster.groups() {

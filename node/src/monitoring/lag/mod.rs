@@ -24,5 +24,5 @@ mod watch;
 
 pub use config::Config;
 pub use file::ConfigFile;
-pub use hook::Bell;
+pub use hook::Alerter;
 pub use watch::{Monitor, Watcher, monitor, secured_monitor};

@@ -27,14 +27,13 @@ pub struct Hook {
     pub name: String,
     /// `interval`: how often the groups are judged for it.
     pub interval: Duration,
-    /// When it is told.
+    /// When it is notified.
     pub rules: Rules,
     /// Of which groups.
     pub groups: Groups,
     /// How it is reached.
     pub way: Way,
-    /// `template-open`: the file of what it is told of a group that is not well; without one,
-    /// something usual.
+    /// `template-open`: the template file for an alert; without one, a default is used.
     pub template_open: Option<PathBuf>,
     /// `template-close`: the same when it is well again.
     pub template_close: Option<PathBuf>,
@@ -49,7 +48,7 @@ pub struct Hook {
 pub enum Way {
     /// `class-name = "http"`
     Http {
-        /// Of a group that is not well.
+        /// For an alert.
         open: Call,
         /// When it is again; as before where it is none.
         close: Option<Call>,
@@ -69,7 +68,7 @@ pub struct Call {
     pub url: String,
 }
 
-/// Who sends letters, and to whom.
+/// The sender and recipients of email.
 #[derive(Clone)]
 pub struct Mail {
     /// `server`: a relay that speaks SMTP.

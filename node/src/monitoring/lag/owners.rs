@@ -110,7 +110,7 @@ mod tests {
     use klamm_protocol::wire::api::consumer_group_describe::{Assignment, Member, TopicPartitions};
 
     #[test]
-    fn a_member_of_the_new_protocol_owns_what_its_coordinator_says() {
+    fn a_member_of_the_new_protocol_owns_its_described_assignment() {
         let topic = TopicPartitions {
             topic_name: "t".to_owned(),
             partitions: vec![PartitionIndex(3)],

@@ -59,7 +59,7 @@ mod tests {
     use klamm_protocol::time::Timestamp;
 
     #[test]
-    fn a_receiver_that_takes_two_messages_a_round_hears_of_every_group_in_turn() {
+    fn a_receiver_limited_to_two_messages_a_round_gets_every_group_in_turn() {
         let (mut turns, notice) =
             (Turns::default(), Notice { id: 1, start: Timestamp(0), is_close: false });
         let mut heard = String::new();

@@ -3,7 +3,7 @@
 use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
 use super::file::Details;
-use super::look::{Looked, Looker};
+use super::look::{PollResult, Poller};
 use klamm_client::lag::{Cluster, Look};
 use klamm_net::client::Connector;
 use klamm_protocol::collections::SortedMap;
@@ -36,17 +36,17 @@ pub struct Monitor {
 pub(super) struct Seen {
     pub(super) cluster: Cluster,
     /// When it was last seen whole.
-    pub(super) looked: Option<Timestamp>,
+    pub(super) result: Option<Timestamp>,
     /// What went wrong when it was last looked at.
     pub(super) failed: Option<String>,
 }
 
-/// Looks at one cluster.
+/// Polls one cluster, and records the results in the monitor.
 #[derive(Debug)]
 pub struct Watcher {
     name: String,
     monitor: Arc<Monitor>,
-    looker: Looker,
+    poller: Poller,
     /// None while the cluster has no log of commits.
     commits: Option<Commits>,
     /// Until when offsets that are asked for wait for those that are read: of the latter it is
@@ -79,7 +79,7 @@ pub(super) fn monitor_with(
     let unseen = || {
         Mutex::new(Seen {
             cluster: Cluster::new(config.settings.clone()),
-            looked: None,
+            result: None,
             failed: None,
         })
     };
@@ -96,7 +96,7 @@ pub(super) fn monitor_with(
     let watcher = |(name, watched): (&String, &Watched)| Watcher {
         name: name.clone(),
         monitor: monitor.clone(),
-        looker: Looker::new(
+        poller: Poller::new(
             watched,
             monitor.details.connectors.get(name).cloned().unwrap_or_default(),
         ),
@@ -111,7 +111,7 @@ impl Monitor {
     /// Whether each cluster has been seen whole at least once.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.names().all(|name| self.seen(name).is_some_and(|seen| seen.looked.is_some()))
+        self.names().all(|name| self.seen(name).is_some_and(|seen| seen.result.is_some()))
     }
 
     pub(super) fn shared(&self) -> Arc<Self> {
@@ -123,7 +123,7 @@ impl Monitor {
     }
 
     pub(super) fn seen(&self, cluster: &str) -> Option<MutexGuard<'_, Seen>> {
-        self.clusters.get(cluster).map(|seen| seen.lock().expect("nobody panics while holding it"))
+        self.clusters.get(cluster).map(|seen| seen.lock().expect("the lock is not poisoned"))
     }
 
     pub(super) fn now(&self) -> Timestamp {
@@ -156,7 +156,7 @@ async fn reading<T>(
         let Some(commits) = commits else { return look.await };
         tokio::select! {
             biased;
-            looked = &mut look => return looked,
+            result = &mut look => return result,
             read = commits.read() => monitor.read(cluster, &read),
         }
     }
@@ -179,14 +179,14 @@ impl Watcher {
     /// lag.
     pub async fn look(&mut self) {
         let topics =
-            reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_topics())
+            reading(&mut self.commits, &self.monitor, &self.name, self.poller.look_at_topics())
                 .await;
-        self.saw(&topics);
+        self.record_poll(&topics);
         if self.commits.is_none() {
             self.find_commits(&topics.look).await;
         }
         let mut groups =
-            reading(&mut self.commits, &self.monitor, &self.name, self.looker.look_at_groups())
+            reading(&mut self.commits, &self.monitor, &self.name, self.poller.look_at_groups())
                 .await;
         if self.reads_until.is_some_and(|until| self.monitor.clock.at() < until)
             && !self.has_read_all()
@@ -195,8 +195,8 @@ impl Watcher {
         } else {
             self.reads_until = None;
         }
-        self.saw(&groups);
-        self.looked(
+        self.record_poll(&groups);
+        self.result(
             topics.failures.into_iter().chain(groups.failures).collect::<Vec<_>>().join("; "),
         );
     }
@@ -221,8 +221,8 @@ impl Watcher {
         self.commits.as_ref().is_none_or(Commits::is_at_end)
     }
 
-    /// Begins to read the log of commits, if there is one. Nobody is judged by his last commit
-    /// alone, so what is there is read first.
+    /// Starts to read the offsets topic, if there is one. Existing commits are read first, since
+    /// one commit is not enough to evaluate a group.
     async fn find_commits(&mut self, look: &Look) {
         let Some(partitions) =
             look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?)
@@ -242,21 +242,21 @@ impl Watcher {
         self.read_for(COMMITS_WAIT, Self::has_read_all).await;
     }
 
-    fn saw(&self, looked: &Looked) {
+    fn record_poll(&self, result: &PollResult) {
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
-        seen.cluster.saw(self.monitor.now(), &looked.look);
-        looked.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
-        looked.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
+        seen.cluster.record_poll(self.monitor.now(), &result.look);
+        result.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
+        result.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
     }
 
     /// A look is over; `failed` is empty if nothing did.
-    fn looked(&self, failed: String) {
+    fn result(&self, failed: String) {
         let now = self.monitor.now();
         let failed = Some(failed).filter(|failed| !failed.is_empty());
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
         seen.cluster.remember(now);
         if failed.is_none() {
-            seen.looked = Some(now);
+            seen.result = Some(now);
         }
         let before = std::mem::replace(&mut seen.failed, failed.clone());
         drop(seen);

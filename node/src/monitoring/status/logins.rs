@@ -45,7 +45,7 @@ impl Logins {
             return Policy::Open;
         }
         let (security, mut cached) =
-            (view.image().security(), self.acls.lock().expect("nobody panics while holding it"));
+            (view.image().security(), self.acls.lock().expect("the lock is not poisoned"));
         cached.take_if(|(offset, _)| *offset != view.applied());
         let (_, acls) =
             cached.get_or_insert_with(|| (view.applied(), Arc::new(security.acls().clone())));

@@ -203,9 +203,9 @@ const LACKING_REPLICAS: Family = Family::gauge(
 );
 
 pub(super) fn add_internal_topics(page: &mut Page, lacking: &[(&str, usize)]) {
-    lacking.iter().for_each(|(topic, partitions)| {
-        page.add(&LACKING_REPLICAS, &[("topic", topic)], partitions)
-    });
+    for (topic, partitions) in lacking.iter() {
+        page.add(&LACKING_REPLICAS, &[("topic", topic)], partitions);
+    }
 }
 
 /// Adds a node as its core shows it.
@@ -339,9 +339,9 @@ pub(super) fn add_requests(page: &mut Page, meter: &Meter) {
     for (api, took, errors) in meter.counted_by_name() {
         page.add(&REQUESTS, &[("request", api)], took.count);
         page.times(&TOOK, &[("request", api)], &took);
-        errors.iter().for_each(|(code, count)| {
-            page.add(&ERRORS, &[("request", api), ("error", code.name())], count)
-        });
+        for (code, count) in errors.iter() {
+            page.add(&ERRORS, &[("request", api), ("error", code.name())], count);
+        }
     }
 }
 

@@ -44,7 +44,7 @@ use tokio::time::{Instant, timeout};
 const OWN_CLUSTER: &str = "local";
 /// A node that decides nothing for so long hangs.
 const TURN_MAX: Duration = Duration::from_secs(10);
-/// Metrics are gathered no oftener, whoever asks: each time the node stands still for a moment.
+/// Metrics are cached for this long, because gathering them pauses the node briefly.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
 
 type Probe = (&'static str, fn(View<'_>) -> Option<String>);
@@ -82,7 +82,7 @@ struct Running {
 #[derive(Debug)]
 struct Lag {
     routes: AssertUnwindSafe<Router>,
-    /// Until somebody asks: it looks at the whole cluster, which not each of its nodes need do.
+    /// Started by the first request: it polls the whole cluster, which not every node needs to do.
     idle: Mutex<Option<Watcher>>,
 }
 
@@ -212,7 +212,7 @@ impl Status {
                 "this node is not a broker; send the request to a broker\n",
             )
         })?;
-        if let Some(watcher) = lag.idle.lock().expect("nobody panics while holding it").take() {
+        if let Some(watcher) = lag.idle.lock().expect("the lock is not poisoned").take() {
             tokio::spawn(watcher.run());
         }
         Ok(lag.routes.0.clone())

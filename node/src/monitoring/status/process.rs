@@ -14,7 +14,7 @@ const FDS: Family = Family::gauge(
 const FDS_MAX: Family =
     Family::gauge("process_max_fds", "Maximum number of open file descriptors (`ulimit -n`)");
 
-/// Adds what the system tells of this process; what it does not tell is left out.
+/// Adds the process metrics that the system provides.
 pub(super) fn add(page: &mut Page) {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     page.add(&CPU, &[], format_args!("{}.{:09}", cpu.tv_sec, cpu.tv_nsec));

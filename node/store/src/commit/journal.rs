@@ -193,9 +193,9 @@ impl Committer {
             self.journal.counters.commits.add(1);
             self.journal.counters.entries.add(syncs.len() as u64);
         }
-        syncs.into_iter().for_each(|(log, requests, round)| {
-            self.on_committed(log, requests, round, outcome.clone())
-        });
+        for (log, requests, round) in syncs {
+            self.on_committed(log, requests, round, outcome.clone());
+        }
     }
 
     fn on_committed(

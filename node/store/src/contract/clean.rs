@@ -98,7 +98,7 @@ async fn bytes_of(s: &Subject, located: &Located) -> Bytes {
 }
 
 /// No file is kept open here.
-pub(super) async fn what_was_located_before_a_cleaning_is_read_there(fs: &AnyFs) {
+pub(super) async fn a_region_located_before_compaction_stays_readable(fs: &AnyFs) {
     let mut s = Subject::compactable_with(fs, Options { open_files: 0, ..OPTIONS }).await;
     let mut before = Vec::new();
     for at in [2, 12, 22] {
@@ -111,8 +111,8 @@ pub(super) async fn what_was_located_before_a_cleaning_is_read_there(fs: &AnyFs)
     }
 }
 
-/// Seed 207075 of four nodes: a log was filled anew, and whoever fetched was sent bytes of a
-/// segment that a cleaning had joined to another before.
+/// Seed 207075 of four nodes: after a log was re-replicated, a fetch got bytes of a segment that
+/// compaction had merged into another.
 pub(super) async fn a_segment_is_not_taken_for_a_former_one_of_its_name(
     fs: &AnyFs,
     empty: StoreOp,
@@ -171,7 +171,7 @@ pub(super) async fn the_newest_of_each_key_stays(fs: &AnyFs) {
     assert_eq!(s.offsets(log).await, LEFT);
 }
 
-pub(super) async fn a_cut_goes_into_what_was_cleaned(fs: &AnyFs) {
+pub(super) async fn truncation_reaches_into_compacted_segments(fs: &AnyFs) {
     let mut s = Subject::compactable(fs).await;
     s.cleaned(clean(0, 30, 1)).await;
     assert_eq!(s.offsets(LOG).await, LEFT);
@@ -204,7 +204,7 @@ pub(super) async fn a_cut_goes_into_what_was_cleaned(fs: &AnyFs) {
     assert_eq!(s.reopened(StoreOp::Restart { log, at: Offset(7) }).await.cleaned, Offset::ZERO);
 }
 
-pub(super) async fn whoever_cuts_or_deletes_waits_for_no_cleaning(fs: &AnyFs) {
+pub(super) async fn truncation_and_deletion_do_not_wait_for_compaction(fs: &AnyFs) {
     for delete in [false, true] {
         let mut s =
             if delete { Subject::again(fs).await.0 } else { Subject::compactable(fs).await };
@@ -306,7 +306,7 @@ pub(super) async fn no_epoch_is_taken_to_reach_across_a_gap(fs: &AnyFs) {
     for (file, found) in [
         ("not what it should be", &[(0, 0), (3, 2)][..]),
         ("0\n3\n0 0\n2 7\n3 11\n", &[(0, 0), (2, 7), (3, 11)]),
-        // Of a log that was cut since: nobody knows whether epoch 2 came before this epoch 3.
+        // The log was truncated since, so it is unknown whether epoch 2 preceded this epoch 3.
         ("0\n2\n0 0\n2 7\n", &[(0, 0), (3, 2)]),
     ] {
         s.done(StoreOp::Save {

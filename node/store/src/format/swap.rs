@@ -79,10 +79,10 @@ pub(crate) async fn carry_out(
     sync_dir(fs, folder).await
 }
 
-/// What a log's folder says of its gaps; `None` where it has none.
+/// The record of a log's gaps; `None` if it has none.
 ///
 /// # Errors
-/// As the disk says; `InvalidData` where the file is no good.
+/// As the disk reports; `InvalidData` if the file is corrupt.
 pub(crate) async fn read_compacted(fs: &AnyFs, folder: &str) -> io::Result<Option<Compacted>> {
     let path = format!("{folder}/{COMPACTED_FILE}");
     let Some(bytes) = read_small(fs, &path).await? else { return Ok(None) };

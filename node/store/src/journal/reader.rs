@@ -86,9 +86,9 @@ impl Reader {
             && let Some(entries) = frame::decode(bytes.split_to(len))
         {
             (self.position, self.generation) = (self.position + len as u64, expected);
-            entries.into_iter().for_each(|entry| {
-                part.entry((entry.folder.clone(), entry.segment)).or_default().push(entry)
-            });
+            for entry in entries {
+                part.entry((entry.folder.clone(), entry.segment)).or_default().push(entry);
+            }
         }
         Ok(part)
     }

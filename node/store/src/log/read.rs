@@ -401,7 +401,7 @@ async fn load_region(
         if header.base_offset != at {
             return Err(Failed::Unreadable {
                 at,
-                why: Unreadable::Astray { base: header.base_offset, after: at },
+                why: Unreadable::Misplaced { base: header.base_offset, after: at },
             });
         } else if header.leader_epoch != epoch {
             return Err(Failed::Unreadable { at, why: Unreadable::Epoch(header.leader_epoch) });

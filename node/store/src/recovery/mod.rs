@@ -347,7 +347,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Begins the log anew at `start`: everything in it lies below.
+    /// Restarts the log at `start`, which is above all its records.
     async fn restart(
         &mut self,
         inventory: &mut Inventory,
@@ -441,7 +441,7 @@ impl<'a> Loader<'a> {
                 Ok(file) => self.unsynced.push(file),
                 Err(error) if klamm_sys::fs::is_full(&error) => {
                     probe!("an index could not be rebuilt on a full disk");
-                    // The old ones may be torn, or tell of batches that were cut.
+                    // The old ones may be torn, or refer to truncated batches.
                     if kind == Kind::Times {
                         self.remove(&Kind::Offsets.path(self.folder, walk.segment.base)).await?;
                     }

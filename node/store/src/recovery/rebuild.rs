@@ -103,8 +103,8 @@ impl Loader<'_> {
         ))
     }
 
-    /// The snapshots of the metadata log tell of which epoch it is when it is empty: whatever else
-    /// its file says is of records that are no more.
+    /// An empty metadata log takes its epoch from its snapshots. Other entries of its file refer to
+    /// deleted records.
     pub(super) fn cut_epochs(&self, epochs: &mut Epochs, start: Offset, end: Offset) {
         if self.folder == METADATA_FOLDER { epochs.cut_end(end) } else { epochs.cut_to(start, end) }
     }

@@ -84,11 +84,11 @@ impl Replay {
             && self.noted.entries().iter().any(|(noted, _)| *noted == epoch)
     }
 
-    /// Takes in the epoch of the first batch that is left of it. Behind a gap it may have begun
-    /// anywhere in that, and others before it. A checkpoint that knows it knows those too, since an
-    /// epoch has one past. Else it is taken to begin with the gap: a follower that is told too
-    /// early an end fetches something again, one that is told too late an end keeps what was never
-    /// committed.
+    /// Records an epoch at its first remaining batch. After a gap, it and earlier epochs may have
+    /// begun anywhere in the gap. A checkpoint that has the epoch has those too, since an epoch has
+    /// one history. Otherwise it is taken to begin with the gap: a follower that gets too early an
+    /// end offset fetches records again, but one that gets too late an end offset keeps uncommitted
+    /// records.
     fn begin_epoch(&mut self, header: &BatchHeader) {
         let (gap, noted) = (self.next.min(header.base_offset), self.noted.entries());
         let Some(known) = noted.iter().position(|(epoch, _)| *epoch == header.leader_epoch) else {

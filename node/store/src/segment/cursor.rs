@@ -161,7 +161,7 @@ impl Cursor {
             && self.position + u64::from(header.bytes) <= u64::from(u32::MAX)
             && self.follows_previous(&header).await?;
         if !is_in_place {
-            return Err(Unreadable::Astray { base: header.base_offset, after: self.offset });
+            return Err(Unreadable::Misplaced { base: header.base_offset, after: self.offset });
         }
         if !self.span.epochs.explain(&header) {
             return Err(Unreadable::Epoch(header.leader_epoch));
@@ -202,7 +202,7 @@ impl Cursor {
         let Some(header) = self.peek().await? else { return Ok(None) };
         let batch = self.window.batch(self.position).await?;
         if *batch.header() != header {
-            return Err(Unreadable::Astray {
+            return Err(Unreadable::Misplaced {
                 base: batch.header().base_offset,
                 after: self.offset,
             });

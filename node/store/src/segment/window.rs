@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Why no batch can be read at some position.
 #[derive(Debug)]
 pub(crate) enum Unreadable {
-    /// The disk says so.
+    /// The read failed.
     Io(io::Error),
     /// The bytes are no batch.
     Bad(BadBatch),
@@ -27,7 +27,7 @@ pub(crate) enum Unreadable {
     /// missing.
     Missing { until: Offset },
     /// The offsets of a batch do not fit its position. The previous batch ends at `after`.
-    Astray { base: Offset, after: Offset },
+    Misplaced { base: Offset, after: Offset },
     /// The log's leader epochs contradict that of a batch.
     Epoch(LeaderEpoch),
 }
@@ -39,7 +39,7 @@ impl fmt::Display for Unreadable {
             Self::Bad(bad) => write!(f, "invalid batch: {bad}"),
             Self::Cut => write!(f, "the file ends in the middle of a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),
-            Self::Astray { base, after } => {
+            Self::Misplaced { base, after } => {
                 write!(
                     f,
                     "a batch has base offset {base}, which does not fit its position after offset \
@@ -126,7 +126,10 @@ impl Window {
         let head = self.bytes(position, HEADER_BYTES).await?;
         let again = BatchHeader::read(&head).map_err(Unreadable::Bad)?;
         if again != *header {
-            return Err(Unreadable::Astray { base: again.base_offset, after: header.base_offset });
+            return Err(Unreadable::Misplaced {
+                base: again.base_offset,
+                after: header.base_offset,
+            });
         }
         region.update(&head[..CRC_FROM]);
         drop(head);

@@ -77,9 +77,9 @@ pub trait Fs: Clone + Send + Sync + 'static {
     /// An open file.
     type File: File;
 
-    /// Does `work` at one go: where each of its steps would cost a hand-over to another thread, all
-    /// of it costs one. It is given these files to work on, must wait for nothing but them, and
-    /// must not give any of them away.
+    /// Runs `work` with one hand-over to another thread, instead of one for each step. It must use
+    /// only the file system that it is given, wait for nothing else, and let none of its files
+    /// escape.
     fn together<T, W>(
         &self,
         work: impl FnOnce(Self) -> W + Send + 'static,
@@ -95,7 +95,7 @@ pub trait Fs: Clone + Send + Sync + 'static {
     fn open(&self, path: &str, how: Open) -> impl Future<Output = io::Result<Self::File>> + Send;
     /// Gives a file or folder another name, atomically; a file of that name is replaced.
     fn rename(&self, from: &str, to: &str) -> impl Future<Output = io::Result<()>> + Send;
-    /// Removes a file. Who has it open goes on reading it.
+    /// Removes a file. Open handles can still read it.
     fn remove_file(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes a folder (`AlreadyExists` if it is there).
     fn create_dir(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;

@@ -83,7 +83,7 @@ impl Disk {
     /// The folder `root`, which is made (with its parents) if it is not there.
     ///
     /// # Errors
-    /// As the file system says.
+    /// As the file system reports.
     pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
         private::folder().recursive(true).create(&root)?;
@@ -171,7 +171,7 @@ impl Thread {
     ) -> io::Result<T> {
         loop {
             let attempt = move || match work() {
-                Err(error) if shortage::relieve(&error) => Ok(ControlFlow::Continue(work)),
+                Err(error) if shortage::free_descriptors(&error) => Ok(ControlFlow::Continue(work)),
                 outcome => outcome.map(ControlFlow::Break),
             };
             match self.wait(attempt).await? {

@@ -17,7 +17,7 @@ static LAST_LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// If `error` is EMFILE or ENFILE, closes cached files or waits briefly, and returns `true`: the
 /// operation should be retried. Blocks.
-pub(super) fn relieve(error: &io::Error) -> bool {
+pub(super) fn free_descriptors(error: &io::Error) -> bool {
     let limit = match Errno::from_io_error(error) {
         Some(Errno::MFILE) => "ulimit -n",
         Some(Errno::NFILE) => "fs.file-max",

@@ -59,7 +59,7 @@ pub struct Sockets {
 /// Binds `addr` and listens. Port 0 takes a free one.
 ///
 /// # Errors
-/// As the system says: address in use, not ours, not permitted.
+/// As the system reports: address in use, not ours, not permitted.
 pub async fn bind(addr: SocketAddr, sockets: Sockets) -> io::Result<Listener> {
     let listener = system::listen(addr, sockets).await?;
     let door = Door::open(listener.local_addr()?);
@@ -108,7 +108,7 @@ impl Listener {
     /// Where it listens.
     ///
     /// # Errors
-    /// As the system says.
+    /// As the system reports.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }

@@ -52,9 +52,8 @@ impl Door {
     }
 }
 
-/// So many names are looked up at a time, and each of them by so many. A nameserver that is away
-/// holds a thread for long after whoever asked has given up, and the disk's work needs the same
-/// threads.
+/// The limits on concurrent lookups, in total and per name. An unreachable name server blocks a
+/// thread long after the caller has given up, and disk operations need the same threads.
 const LOOKUPS_MAX: usize = 8;
 const LOOKUPS_OF_ONE: usize = 2;
 /// How long to wait for a place.

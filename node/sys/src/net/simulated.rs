@@ -47,8 +47,8 @@ pub struct Writer {
 const PIECE_BYTES: usize = 16 << 10;
 /// One write in so many takes only a part, as a full socket does, and that part travels alone.
 const PARTIAL_ONE_IN: u32 = 8;
-/// A dial that nobody answers is sent again after this, then after twice as long, and so on:
-/// Linux's `tcp_syn_retries`.
+/// An unanswered connection attempt is repeated after this, with doubling intervals: Linux's
+/// `tcp_syn_retries`.
 const DIAL_AGAIN: Duration = Duration::from_secs(1);
 const DIALS_MAX: u32 = 7;
 /// How often one looks whether word can get through again.
@@ -118,8 +118,8 @@ impl Wire {
         weather::losses(self.peer.ip()) > self.losses
     }
 
-    /// The peer is gone. Returns when one would hear of it: never, if its machine lost power and
-    /// nobody sends it anything.
+    /// The peer is gone. Returns when that would be noticed: never, if its machine lost power and
+    /// nothing is sent to it.
     async fn end(&self) -> io::Result<()> {
         loop {
             if !self.is_silent() {
@@ -134,8 +134,8 @@ impl Wire {
         }
     }
 
-    /// What was sent found nobody. The sender hears of it by itself only if there is somebody to
-    /// tell it.
+    /// Sent bytes were not delivered. The sender gets an error only if the peer's machine can send
+    /// a reset.
     fn undelivered(&self, error: io::Error) -> io::Result<()> {
         self.owed.store(true, Ordering::Relaxed);
         if self.is_silent() { Ok(()) } else { Err(error) }
@@ -201,7 +201,7 @@ impl Reader {
     /// # Errors
     /// The connection broke.
     pub async fn read(&mut self, buf: &mut impl BufMut) -> io::Result<usize> {
-        // Before anything is taken: whoever reads may give that up at any time.
+        // Before any bytes are consumed, because the read may be cancelled at any time.
         if let Some(until) = self.held_until {
             tokio::time::sleep_until(until).await;
             self.held_until = None;

@@ -176,7 +176,7 @@ fn a_takeover_applies_the_dynamic_stores_and_refuses_what_it_cannot_apply() {
 }
 
 #[test]
-fn a_broker_admits_nobody_until_it_has_the_configs_and_uses_them_to_reach_the_controller() {
+fn a_broker_admits_no_client_until_it_has_the_configs_and_uses_them_to_reach_the_controller() {
     let site = site_with_clients("missed-tls", "");
     let common = format!(
         "{MUTUAL}listener.security.protocol.map=L:SSL,C:SSL\ncontroller.listener.names=C\n"

@@ -65,9 +65,9 @@ impl Secured {
         secured.admin("user set ann", "pass:word");
         for topic in ["open-t", "secret-t"] {
             secured.admin(&format!("produce {topic}"), "a\nb\n");
-            ["open-g", "secret-g"].iter().for_each(|group| {
-                secured.admin(&format!("group reset {group} {topic} --to 1"), "")
-            });
+            for group in ["open-g", "secret-g"].iter() {
+                secured.admin(&format!("group reset {group} {topic} --to 1"), "");
+            }
         }
         let has_polled = |_| {
             std::thread::sleep(Duration::from_millis(100));

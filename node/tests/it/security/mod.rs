@@ -42,9 +42,9 @@ pub(crate) fn klamm(site: &Site, line: &str, input: &str) -> Result<String, Stri
 
 /// Runs `openssl` once for each line.
 fn openssl(site: &Site, lines: &str) {
-    lines.lines().for_each(|line| {
-        drop(execute(site, "openssl", line.trim(), "").expect("openssl succeeds"))
-    });
+    for line in lines.lines() {
+        drop(execute(site, "openssl", line.trim(), "").expect("openssl succeeds"));
+    }
 }
 
 /// Writes `NAME.key` and a self-signed `NAME.crt`.

@@ -5,7 +5,7 @@
 //! where the transaction began.
 
 use super::writer::Writer;
-use super::{Own, POLL_MAX, drive, polled, words};
+use super::{Own, POLL_MAX, describe_rejection, drive, polled};
 use crate::run::client::{Transactions, key};
 use klamm_checker::history::{Action, Completion, Key, Mop, Offset, Polled};
 use klamm_client::consumer::{self, Target};
@@ -106,8 +106,10 @@ impl Own {
         for step in 0..progress.mops.len() {
             progress.mops[step] = match progress.mops[step] {
                 Mop::Send { key, value, .. } => {
-                    let written =
-                        self.write(key, value).await.map_err(|failure| words(failure.why))?;
+                    let written = self
+                        .write(key, value)
+                        .await
+                        .map_err(|failure| describe_rejection(failure.why))?;
                     Mop::Send { key, offset: written.base.map(|base| Offset(base.0)), value }
                 }
                 Mop::Poll(_) => Mop::Poll(Some(self.poll_in(progress).await?)),
@@ -133,7 +135,7 @@ impl Own {
     fn hear_all(&mut self, progress: &mut Progress) -> Result<(), String> {
         let mut heard = Ok(());
         while let Some(event) = self.consumer.take_event() {
-            heard = heard.and(self.hear(event));
+            heard = heard.and(self.on_event(event));
         }
         for keys in self.rebalances.drain(..) {
             let before = progress.polled.len();

@@ -85,6 +85,7 @@ impl Options {
         Ok(Self { entries: vec![entry?], source })
     }
 
+    /// Whether no entry is configured.
     pub fn is_missing(&self) -> bool {
         self.entries.is_empty()
     }

@@ -30,11 +30,14 @@ const SEQUENCE: u8 = 0x30;
 static PROVIDERS: LazyLock<[Option<Provider>; 2]> =
     LazyLock::new(|| ["default", "legacy"].map(|name| Provider::try_load(None, name, true).ok()));
 
+/// Where keys or certificates come from.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Source {
+    /// A file.
     File(PathBuf),
     /// A file whose name came from a config provider, and so must not be shown.
     HiddenFile(PathBuf),
+    /// PEM text in a property.
     Text(Secret),
 }
 
@@ -69,6 +72,7 @@ struct Passwords<'a> {
 }
 
 impl Store {
+    /// A store without passwords. Each source has the name of its property.
     pub fn new(sources: Vec<(String, Source)>) -> Self {
         Self { sources, password: None, key_password: None }
     }

@@ -305,8 +305,8 @@ impl Cluster<'_> {
         Ok(found?)
     }
 
-    /// Sets the start offsets of partitions that are not restored yet. Nobody has read those, so
-    /// this can be repeated.
+    /// Sets the start offsets of partitions that are not restored yet. No consumer has read those,
+    /// so this can be repeated.
     pub(super) async fn start_share_group(
         &mut self,
         group: &str,

@@ -152,7 +152,7 @@ impl Sink {
     }
 
     fn state(&self) -> MutexGuard<'_, SinkState> {
-        self.0.lock().expect("nothing panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

@@ -23,6 +23,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub struct Socket(TcpStream);
 
 impl Socket {
+    /// Wraps a connected socket.
     pub fn new(stream: TcpStream) -> Self {
         Self(stream)
     }

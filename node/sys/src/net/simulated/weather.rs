@@ -13,14 +13,13 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What becomes of a dial over a link that is cut. Of what stands already, one hears nothing,
-/// whoever dies at the other end.
+/// What happens to a connection attempt over a cut link. Established connections are silent, even
+/// if their peer dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barrier {
-    /// Nobody answers, as where packets are dropped.
+    /// No response, as when packets are dropped.
     Swallows,
-    /// It is refused, as by a firewall that says so: to whoever dials, like a machine on which
-    /// nobody listens.
+    /// It is refused, as by a firewall that rejects packets.
     Refuses,
 }
 
@@ -32,7 +31,7 @@ struct Weather {
     barriers: SortedMap<(NodeId, IpAddr), Barrier>,
     dark: SortedSet<IpAddr>,
     losses: SortedMap<IpAddr, u64>,
-    /// Where somebody listened once.
+    /// The addresses of closed listeners.
     shut: SortedSet<SocketAddr>,
     /// Until when the next connection stands still by which a machine gets something.
     stalls: SortedMap<NodeId, Instant>,
@@ -50,9 +49,8 @@ fn with<T>(look: impl FnOnce(&mut Weather) -> T) -> T {
     WEATHER.with_borrow_mut(look)
 }
 
-/// Lets a connection break on the way, whoever it belongs to: `bytes` more are written on all
-/// connections together (counted from the break before, if one is due), then the one whose turn it
-/// is breaks within what it was writing.
+/// Schedules a connection to break in the middle of a write, after `bytes` more bytes on all
+/// connections together (counted from the previous break, if one is pending).
 pub fn tear_after(bytes: u64) {
     with(|weather| weather.tears.push_back(bytes));
 }

@@ -131,7 +131,7 @@ impl Window {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 

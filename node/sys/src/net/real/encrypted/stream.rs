@@ -20,6 +20,7 @@ const OVERHEAD_BYTES: usize = 256;
 /// Only a peer that provokes alerts without reading them gets this far.
 const UNSENT_BYTES_MAX: usize = 2 * PIECE_BYTES;
 
+/// The error text for a peer that sends plaintext.
 pub const NOT_TLS: &str = "the peer does not use TLS";
 
 /// A TLS connection. It has no buffers while it is idle. What was written is certain to be sent
@@ -33,6 +34,7 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// A stream before its handshake.
     pub fn new(connection: Ssl, socket: Socket) -> io::Result<Self> {
         Ok(Self {
             tls: SslStream::new(connection, Buffers::default())?,
@@ -41,14 +43,17 @@ impl Stream {
         })
     }
 
+    /// OpenSSL's state of the connection.
     pub fn connection(&self) -> &SslRef {
         self.tls.ssl()
     }
 
+    /// Drops the TLS state, and returns the socket.
     pub fn into_socket(self) -> TcpStream {
         self.socket
     }
 
+    /// Completes the TLS handshake.
     pub async fn handshake(&mut self) -> io::Result<()> {
         loop {
             let step = self.call(SslStream::do_handshake);
