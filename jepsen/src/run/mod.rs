@@ -160,7 +160,7 @@ impl Run {
         mut stopped: watch::Receiver<bool>,
     ) -> Result<(Cluster, BTreeMap<String, usize>, Vec<Worker>), String> {
         let (stop, stops) = watch::channel(false);
-        let (wrong, mut faults) = watch::channel(String::new());
+        let (wrong, mut active_faults) = watch::channel(String::new());
         let period = Duration::from_secs(1) * self.concurrency / self.rate;
         let mut working = JoinSet::new();
         for (nth, worker) in workers.into_iter().enumerate() {
@@ -186,7 +186,7 @@ impl Run {
                 let book::Ended { ok, fail, info } = book.ended();
                 bar.set_message(format!(
                     "{ok} ok, {fail} failed, {info} unknown; {}",
-                    *faults.borrow_and_update()
+                    *active_faults.borrow_and_update()
                 ));
             }
             stop.send_replace(true);

@@ -1,7 +1,6 @@
 //! Binds a node's HTTP port before the node starts.
 
 use super::serve::LogDir;
-use super::serve::LogDir;
 use crate::monitoring::http;
 use crate::monitoring::http::Protection;
 use crate::monitoring::status::Status;
