@@ -80,7 +80,7 @@ impl Monitor {
         let SavedHistory(clusters) = serde_json::from_slice(&text).map_err(|e| cannot(&e))?;
         for (name, saved) in clusters {
             if let Some(mut seen) = self.seen(&name) {
-                seen.cluster.load_history(saved.into());
+                seen.cluster.recall(saved.into());
             }
         }
         Ok(())

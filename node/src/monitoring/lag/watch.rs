@@ -244,7 +244,7 @@ impl Watcher {
 
     fn record_poll(&self, result: &PollResult) {
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
-        seen.cluster.record_poll(self.monitor.now(), &result.look);
+        seen.cluster.saw(self.monitor.now(), &result.look);
         result.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
         result.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
     }
