@@ -5,7 +5,7 @@
 //! Kafka's tools can look at it.
 
 use bytes::Bytes;
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::wire::batch::Batch;
 use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};

@@ -64,9 +64,6 @@ macro_rules! mutant {
             $wrong;
         }
     };
-    ($which:ident) => {
-        $crate::probe::is_active($crate::probe::Mutation::$which)
-    };
 }
 
 macro_rules! mutants {
@@ -290,8 +287,7 @@ mutants! {
     OffsetsExpireLive = "offsets-expire-live",
     /// A coordinator that is still loading reports that a group has no committed offsets.
     LoadNotFinished = "load-not-finished",
-    /// A controller that loses leadership keeps its uncommitted state if the last committed batch
-    /// was a control batch (KAFKA-17608).
+    /// A controller that loses leadership keeps its uncommitted state (KAFKA-17608).
     RenounceNoSnapshot = "renounce-no-snapshot",
     /// The active controller's snapshot includes uncommitted records (KIP-630).
     SnapshotAboveHigh = "snapshot-above-high",
@@ -621,8 +617,7 @@ mutants! {
     /// Below `min.insync.replicas`, a follower that lags rejoins the ISR when it has reached the
     /// high watermark, as in Kafka.
     LaggardRejoins = "laggard-rejoins",
-    /// The results of transaction markers are matched by their position, although Kafka returns
-    /// them in any order.
+    /// Every transaction marker gets the result of the response's lowest partition.
     MarkersByPosition = "markers-by-position",
     /// A follower forgets and adds a partition in one fetch, after which a Kafka leader no longer
     /// serves it.
@@ -691,7 +686,7 @@ mutants! {
     RemoteDivergenceIgnored = "remote-divergence-ignored",
     /// Remote segments are deleted before the new log start offset is committed (KAFKA-15352).
     ObjectsDeletedEarly = "objects-deleted-early",
-    /// A new leader uploads from the start of a local segment, so remote segments overlap
+    /// A leader uploads from the start of a local segment, so remote segments overlap
     /// (KAFKA-16890, KAFKA-16511).
     RemoteSegmentsOverlap = "remote-segments-overlap",
     /// The last records of an idle partition are never uploaded (KAFKA-15047).

@@ -10,7 +10,7 @@
 use super::io::{Halt, Lane, Level, Peer};
 use super::record_check::RecordCheck;
 use klamm_log::remote::RemoteOp;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::security::acl::{Operation, ResourceType};
 use klamm_metadata::security::{Identity, Secret};
 use klamm_protocol::id::ListenerId;

@@ -14,7 +14,7 @@ use super::replica::{Leadership, ReplicaEvent};
 use crate::broker::Effect;
 use klamm_config::limits::Limits;
 use klamm_coordinator::transaction;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_metadata::controller::Change;
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_protocol::Response;

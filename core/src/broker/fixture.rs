@@ -15,7 +15,7 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_config::{BrokerConfig, Endpoint, LogDir};
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::{Image, Record};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;

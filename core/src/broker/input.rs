@@ -4,7 +4,7 @@ use super::io::{Fetched, Unreachable};
 use super::{ProduceBatches, RecordCheck};
 use klamm_log::remote::RemoteOutcome;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_metadata::security::sasl::Verified;
 use klamm_protocol::id::{CallId, ConnId, ListenerId, Ticket};
 use klamm_protocol::wire::api::fetch::FetchResponse;

@@ -8,7 +8,7 @@ use super::{Broker, RecoveredNode};
 use crate::broker::{Effect, Input};
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::log::Recovered;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::passes;
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Now;

@@ -8,7 +8,7 @@ use klamm_core::broker::{
 };
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Cleaned, FoundTime, StoreFault};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{

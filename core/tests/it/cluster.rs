@@ -3,7 +3,7 @@
 use crate::answer;
 use crate::bench::{Bench, NODE};
 use klamm_config::LogDir;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::features::SUPPORTED;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{

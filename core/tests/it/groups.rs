@@ -4,7 +4,7 @@ use crate::answer;
 use crate::bench::Bench;
 use crate::cluster::reassigned;
 use crate::trio::Trio;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::passes;

@@ -5,7 +5,7 @@ use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use bytes::Bytes;
 use klamm_core::broker::{Input, ProduceBatches, RecordCheck, Report};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{ConnId, CorrelationId, Offset};
 use klamm_protocol::wire::api::create_topics::{

@@ -4,7 +4,7 @@
 use crate::answer;
 use crate::bench::{Bench, CLIENT};
 use crate::trio::Trio;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, ConnId, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;

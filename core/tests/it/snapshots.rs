@@ -5,7 +5,7 @@ use crate::answer;
 use crate::bench::{Bench, NODE};
 use crate::trio::{Trio, flip};
 use klamm_log::log::snapshot::SnapshotId;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use klamm_core::broker::io::{Halt, Level};
 use klamm_core::broker::{Broker, Effect, Input, RecordCheck, Report, SecurityEvent, View};
 use klamm_log::remote::RemoteOp;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::guard;
 use klamm_protocol::id::{ConnId, CorrelationId, ListenerId, Ticket};

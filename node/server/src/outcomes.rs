@@ -1,7 +1,7 @@
 //! Carries the outcomes of store operations to the driver, in order. Waking its thread is a
 //! noticeable part of a commit, so not all of them do.
 
-use klamm_log::store::op::Outcome;
+use klamm_log::store::Outcome;
 use klamm_protocol::id::Ticket;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -59,7 +59,7 @@ impl OutcomeReceiver {
 mod tests {
     use super::*;
     use futures_util::FutureExt as _;
-    use klamm_log::store::op::Stored;
+    use klamm_log::store::Stored;
 
     #[test]
     fn only_urgent_outcomes_wake_the_driver_and_none_overtakes_another() {

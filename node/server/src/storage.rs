@@ -3,7 +3,7 @@
 use super::outcomes::OutcomeSender;
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_net::config::Durability;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, Ticket};

@@ -7,7 +7,7 @@ use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::NAME_BYTES_MAX;
 use klamm_metadata::security::scram::{Credential, ITERATIONS, Scram};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
+use klamm_protocol::wire::records::metadata::MetadataRecord;
 
 /// Kafka's default.
 pub(super) const ITERATIONS_DEFAULT: i32 = 4096;
@@ -28,7 +28,7 @@ pub(super) fn mechanism(name: &str) -> Result<Scram, &'static str> {
 
 /// Parses `MECHANISM=[name=NAME,password=PASSWORD]`, with Kafka's optional `iterations`, `salt` and
 /// `saltedpassword`.
-pub(super) fn parse(text: &str) -> Result<SecurityRecord, &'static str> {
+pub(super) fn parse(text: &str) -> Result<MetadataRecord, &'static str> {
     const FORM: &str = "expected MECHANISM=[name=NAME,password=PASSWORD], with double quotes \
                         around a value that has a comma";
     let (name, list) = text.split_once('=').ok_or(FORM)?;
@@ -74,7 +74,7 @@ pub(super) fn parse(text: &str) -> Result<SecurityRecord, &'static str> {
             _ => return Err("expected either a password, or a salt and a saltedpassword"),
         };
     let record = Credential::new(scram, &salted, &salt, iterations).record(user);
-    if fields.is_empty() { Ok(SecurityRecord::UserScramCredential(record)) } else { Err(FORM) }
+    if fields.is_empty() { Ok(MetadataRecord::UserScramCredential(record)) } else { Err(FORM) }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! them.
 
 use super::tasks::lock;
-use klamm_log::store::op::Outcome;
+use klamm_log::store::Outcome;
 use klamm_protocol::id::Ticket;
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -65,7 +65,7 @@ impl Completions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_log::store::op::Stored;
+    use klamm_log::store::Stored;
 
     #[test]
     fn an_operation_is_outstanding_until_it_finishes_and_outcomes_keep_that_order() {

@@ -11,7 +11,7 @@ use klamm_log::log::checkpoint::{self, STARTS_FILE};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, Recovered};
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_log::store::{FoundTime, Located, StoreFault};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;

@@ -67,7 +67,7 @@ pub use worker::Worker;
 use bytes::Bytes;
 use klamm_log::log::FoundDir;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{self, StoreOp};
+use klamm_log::store::{self, StoreOp};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, Ticket};
 use klamm_sys::fs::AnyFs;
@@ -98,7 +98,7 @@ pub struct Store {
     router: Router,
     workers: SortedMap<DirId, Worker>,
     /// The outcomes of operations that belong to no directory.
-    refused: VecDeque<(Ticket, op::Outcome)>,
+    refused: VecDeque<(Ticket, Outcome)>,
     files: Files,
 }
 
@@ -118,12 +118,12 @@ impl Store {
 
     /// The next operation that has ended. Works on all of them while it is polled; pending for ever
     /// when nothing is outstanding.
-    pub fn completion(&mut self) -> impl Future<Output = (Ticket, op::Outcome)> + Send {
+    pub fn completion(&mut self) -> impl Future<Output = (Ticket, Outcome)> + Send {
         poll_fn(|cx| self.poll_completion(cx))
     }
 
     /// As `completion`.
-    pub fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<(Ticket, op::Outcome)> {
+    pub fn poll_completion(&mut self, cx: &mut Context<'_>) -> Poll<(Ticket, Outcome)> {
         if let Some(done) = self.take_done() {
             return Poll::Ready(done);
         }
@@ -131,7 +131,7 @@ impl Store {
         self.take_done().map_or(Poll::Pending, Poll::Ready)
     }
 
-    fn take_done(&mut self) -> Option<(Ticket, op::Outcome)> {
+    fn take_done(&mut self) -> Option<(Ticket, Outcome)> {
         self.refused.pop_front().or_else(|| self.workers.values().find_map(Worker::take_done))
     }
 

@@ -2,7 +2,7 @@
 
 use super::tasks::lock;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, LogId};
 use std::sync::{Arc, Mutex};

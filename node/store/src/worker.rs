@@ -15,7 +15,7 @@ use super::tasks::{Tasks, lock};
 use super::{close, operations};
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{LogId, Ticket, Uuid};
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};

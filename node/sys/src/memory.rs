@@ -1,20 +1,15 @@
 //! The memory that is available to this process: the least of the machine's memory, the limits of
 //! its cgroups, and its resource limits.
 
-use klamm_config::limits::DETECTED_MEMORY;
 use std::path::{Path, PathBuf};
 
-/// The property that tells the core. `None` without Linux's `/proc`, and in a simulation, which
+/// The bytes that the process may use. `None` without Linux's `/proc`, and in a simulation, which
 /// must not depend on its host.
-pub fn property() -> Option<(String, String)> {
-    let bytes = if cfg!(madsim) {
-        None
-    } else {
-        available(&|path| {
-            std::fs::read(path).map(|text| String::from_utf8_lossy(&text).into()).ok()
-        })
-    };
-    bytes.map(|bytes| (DETECTED_MEMORY.to_owned(), bytes.to_string()))
+pub fn detected() -> Option<u64> {
+    if cfg!(madsim) {
+        return None;
+    }
+    available(&|path| std::fs::read(path).map(|text| String::from_utf8_lossy(&text).into()).ok())
 }
 
 fn available(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {

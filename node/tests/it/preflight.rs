@@ -11,7 +11,7 @@ use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::records::control::{FIRST_CHECKPOINT, QuorumOf, checkpoint};
 use klamm_protocol::wire::records::metadata::{
     BeginTransactionRecord, ConfigRecord, DelegationTokenRecord, FeatureLevelRecord,
-    PreservedRecord, RegisterBrokerRecord, TopicRecord, ZkMigrationStateRecord,
+    MetadataRecord, RegisterBrokerRecord, TopicRecord, ZkMigrationStateRecord,
 };
 use klamm_server::bootstrap::preflight;
 use rustix::process::Signal;
@@ -127,7 +127,7 @@ fn unsupported_data_is_refused_and_left_unchanged() {
     let topic =
         Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: Uuid([5; 16]) }).encode(0);
     let migrating =
-        PreservedRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 })
+        MetadataRecord::ZkMigrationState(ZkMigrationStateRecord { zk_migration_state: 1 })
             .encode(0);
     let registration = RegisterBrokerRecord {
         broker_id: BrokerId(3),
@@ -198,7 +198,7 @@ fn unsupported_data_is_refused_and_left_unchanged() {
 
 #[test]
 fn kafkas_unserved_metadata_is_kept_and_its_open_transaction_is_aborted() {
-    let token = PreservedRecord::DelegationToken(DelegationTokenRecord {
+    let token = MetadataRecord::DelegationToken(DelegationTokenRecord {
         token_id: "id".to_owned(),
         ..Default::default()
     })

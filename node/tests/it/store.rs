@@ -2,7 +2,7 @@
 
 use super::disk::{TempDir, block_on};
 use bytes::Bytes;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_store::{Identity, MetaProperties, Opened, Options, contract, format, open};
 use klamm_sys::fs::{AnyFs, Disk, DiskFile, Entry, Fs, Open, Space};

@@ -12,15 +12,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use klamm_core::broker::View;
-use klamm_metadata::controller::Entry;
-use klamm_metadata::controller::record::read_entries;
+use klamm_metadata::controller::record::{Record, read};
 use klamm_metadata::security::acl::{Operation, PatternType, Permission};
 use klamm_metadata::security::quota::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ConnId, Offset, Uuid};
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
 use klamm_protocol::wire::records::security::AccessControlEntryRecord;
 use klamm_protocol::{RequestHeader, Response};
 use std::collections::BTreeMap;
@@ -208,22 +206,25 @@ impl Access {
     }
 
     pub(super) fn on_committed(&mut self, batch: &Batch) {
-        for (offset, entry) in read_entries(batch).unwrap_or_default() {
-            let Entry::Security(record) = entry else { continue };
-            let mut state = self.history.values().next_back().cloned().unwrap_or_default();
-            if let SecurityRecord::AccessControlEntry(acl) = record {
-                state.acls.insert(acl.id, acl);
-            } else if let SecurityRecord::RemoveAccessControlEntry(acl) = record {
-                state.acls.remove(&acl.id);
-            } else if let SecurityRecord::UserScramCredential(credential) = record {
-                state.salts.insert(credential.name, credential.salt);
-            } else if let SecurityRecord::RemoveUserScramCredential(credential) = record {
-                state.salts.remove(&credential.name);
-            } else if let SecurityRecord::ClientQuota(quota) = record {
-                state.quotas.apply(quota);
+        for (offset, record) in read(batch).unwrap_or_default() {
+            if let Record::AccessControlEntry(acl) = record {
+                self.state_after(offset).acls.insert(acl.id, acl);
+            } else if let Record::RemoveAccessControlEntry(acl) = record {
+                self.state_after(offset).acls.remove(&acl.id);
+            } else if let Record::UserScramCredential(credential) = record {
+                self.state_after(offset).salts.insert(credential.name, credential.salt);
+            } else if let Record::RemoveUserScramCredential(credential) = record {
+                self.state_after(offset).salts.remove(&credential.name);
+            } else if let Record::ClientQuota(quota) = record {
+                self.state_after(offset).quotas.apply(quota);
             }
-            self.history.insert(offset.plus(1), state);
         }
+    }
+
+    /// Adds a copy of the latest state to the history, for the record at `offset` to change.
+    fn state_after(&mut self, offset: Offset) -> &mut State {
+        let latest = self.history.values().next_back().cloned().unwrap_or_default();
+        self.history.entry(offset.plus(1)).or_insert(latest)
     }
 
     /// The wrong decisions among those that were made with metadata up to `committed`.

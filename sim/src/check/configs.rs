@@ -99,7 +99,7 @@ fn deletes_as_intended(
     let none = Properties::new();
     let intended = TopicConfig::new(
         own,
-        Layers { broker: &none, cluster: layers.cluster, fixed: correct_file },
+        Layers { broker: &none, fixed: correct_file, ..layers },
     );
     (config.retention_ms, config.retention_bytes, config.unclean_election)
         == (intended.retention_ms, intended.retention_bytes, intended.unclean_election)

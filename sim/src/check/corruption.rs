@@ -6,7 +6,7 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
 use klamm_log::log::checkpoint::RECOVERY_FLOOR_FILE;
 use klamm_log::log::replaced;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::directory;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Uuid};

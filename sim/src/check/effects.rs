@@ -11,7 +11,7 @@ use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_explore::show;
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::quorum::Election;
 use klamm_protocol::id::{LogId, Offset, Ticket};
 use klamm_protocol::wire::batch::Batch;

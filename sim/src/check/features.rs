@@ -5,7 +5,7 @@
 
 use klamm_core::broker::{Effect, View};
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;

@@ -4,7 +4,7 @@
 use super::Oracle;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::Offset;
 

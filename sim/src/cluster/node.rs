@@ -11,7 +11,7 @@ use crate::world::actor::ClientId;
 use crate::world::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_log::store::{Checksum, Region};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;

@@ -20,7 +20,7 @@ mod takeover;
 
 use full::Full;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LogId, Offset};
 use klamm_protocol::passes;
 use klamm_sim::world::chance::Chance;

@@ -48,10 +48,7 @@ fn top_level_modules_have_no_import_cycles() {
         let found = cycles(&workspace_crate(root).imports(&[]));
         found.into_iter().map(|cycle| format!("{root}: {cycle}")).collect::<Vec<_>>()
     };
-    // The files of `klamm-config` are one unit: its tables and its layers refer to each other.
-    let mut roots = roots();
-    roots.retain(|root| root != "core/config/src/lib.rs");
-    let found: Vec<String> = roots.iter().flat_map(in_crate).collect();
+    let found: Vec<String> = roots().iter().flat_map(in_crate).collect();
     assert!(
         found.is_empty(),
         "import cycles; move the shared items into a lower module and re-export them:\n{}",

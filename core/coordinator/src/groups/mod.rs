@@ -40,6 +40,7 @@ pub use lifecycle::Rebuilt;
 pub use share::ShareTask;
 pub use topics::Topics;
 
+use klamm_config::Layers;
 use consumer::Assignor;
 use entry::{AnyGroup, GroupEntry};
 use group::{Context, Outcome};
@@ -229,7 +230,7 @@ impl Coordinator {
     pub fn new(config: GroupConfig, seed: u64) -> Self {
         Self {
             config,
-            limits: Limits::of(&Properties::new()),
+            limits: Limits::new(Layers::of_static(&Properties::new())),
             share: ShareConfig::new(&Properties::new()),
             share_operations: share::Operations::default(),
             streams: StreamsConfig::new(&Properties::new()),
@@ -248,11 +249,11 @@ impl Coordinator {
 
     /// Replaces the default limits on groups, and the settings of share and streams groups, with
     /// those of a broker's properties.
-    pub fn with_limits(self, fixed: &Properties) -> Self {
+    pub fn with_limits(self, layers: Layers<'_>) -> Self {
         Self {
-            limits: Limits::of(fixed),
-            share: ShareConfig::new(fixed),
-            streams: StreamsConfig::new(fixed),
+            limits: Limits::new(layers),
+            share: ShareConfig::new(layers.fixed),
+            streams: StreamsConfig::new(layers.fixed),
             ..self
         }
     }

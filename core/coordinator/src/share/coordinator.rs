@@ -5,6 +5,7 @@
 //! committed up to there. The topic is never compacted. Instead, a shard periodically appends a
 //! snapshot of each share partition, and then has the records before them deleted.
 
+use klamm_config::Layers;
 use super::protocol;
 use super::shard::{Capacity, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
@@ -78,12 +79,12 @@ pub struct ShareCoordinator {
 
 impl ShareCoordinator {
     /// Creates a coordinator without shards from a broker's properties.
-    pub fn new(fixed: &Properties) -> Self {
+    pub fn new(layers: Layers<'_>) -> Self {
         Self {
             prune_interval: Duration::from_millis(
-                number(fixed, "share.coordinator.state.topic.prune.interval.ms").unsigned_abs(),
+                number(layers.fixed, "share.coordinator.state.topic.prune.interval.ms").unsigned_abs(),
             ),
-            bytes_max: Limits::of(fixed).get(Limit::GroupCoordinatorBytes),
+            bytes_max: Limits::new(layers).get(Limit::GroupCoordinatorBytes),
             partitions: 1,
             slots: SortedMap::new(),
             next_load: 0,

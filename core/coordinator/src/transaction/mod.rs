@@ -21,6 +21,7 @@ pub use rules::{Operation, Reply};
 pub(crate) use state::Transaction;
 pub use state::{Partitions, Producer, Status};
 
+use klamm_config::Layers;
 use crate::groups::Mark;
 use crate::groups::decision::Decision;
 use klamm_config::Properties;
@@ -59,14 +60,14 @@ pub struct Config {
 
 impl Config {
     /// Reads the settings from a broker's properties.
-    pub fn of(fixed: &Properties) -> Self {
-        let check_ms = number(fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
+    pub fn of(layers: Layers<'_>) -> Self {
+        let check_ms = number(layers.fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
         Self {
-            timeout_max_ms: number(fixed, "transaction.max.timeout.ms"),
-            expiration_ms: number(fixed, "transactional.id.expiration.ms"),
+            timeout_max_ms: number(layers.fixed, "transaction.max.timeout.ms"),
+            expiration_ms: number(layers.fixed, "transactional.id.expiration.ms"),
             expiration_check: Duration::from_millis(check_ms.unsigned_abs())
                 .max(EXPIRATION_CHECK_MIN),
-            bytes_max: Limits::of(fixed).get(Limit::TransactionCoordinatorBytes),
+            bytes_max: Limits::new(layers).get(Limit::TransactionCoordinatorBytes),
         }
     }
 }

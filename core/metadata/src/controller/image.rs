@@ -306,7 +306,7 @@ impl Image {
                 .as_ref()
                 .unwrap_or_else(|| self.properties(&Resource::broker(config.id))),
             cluster: self.properties(&Resource::all_brokers()),
-            fixed: &config.fixed,
+            ..config.static_layers()
         }
     }
 

@@ -5,7 +5,6 @@
 use super::log_level::LogLevel;
 use klamm_config::known::{self, Class};
 use klamm_config::layers::Layers;
-use klamm_config::limits::DETECTED_MEMORY;
 use klamm_config::topic::{self, TopicKey};
 use klamm_config::{
     BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote,
@@ -260,7 +259,7 @@ impl Configs<'_> {
         for (source, properties) in self.layers().each() {
             for (name, value) in properties
                 .iter()
-                .filter(|(name, _)| broker::key(name).is_none() && *name != DETECTED_MEMORY)
+                .filter(|(name, _)| broker::key(name).is_none())
             {
                 unused.entry(name).or_insert((value, source));
             }

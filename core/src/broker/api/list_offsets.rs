@@ -10,7 +10,7 @@ use crate::broker::replica::{
 };
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;

@@ -3,7 +3,7 @@
 use super::{Context, Phase, Write};
 use crate::broker::Effect;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, LogId, Ticket};
 

@@ -3,7 +3,7 @@ use crate::broker::Effect;
 use crate::broker::SecurityEvent;
 use crate::broker::fixture::{CONTROLLER, Fixture, ME, PEER, address, at_ms, config};
 use crate::broker::io::{Lane, Peer};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, DirId, LogId};
 use klamm_protocol::passes;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;

@@ -15,7 +15,7 @@ use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use klamm_metadata::controller::image::ResourceKind;
-use klamm_metadata::controller::{Change, CommitId, Demotions, Entry, LogEnds, Plan, Planner};
+use klamm_metadata::controller::{Change, CommitId, Demotions, Record, LogEnds, Plan, Planner};
 use klamm_metadata::quorum::{Quorum, State};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::ConnId;
@@ -106,16 +106,15 @@ impl QuorumController {
         metadata.activate(cx, replicas);
         (self.sessions, self.demotions) =
             (Some(sessions::Sessions::new(cx, metadata)), Demotions::new(cx.now()));
-        let mut records: Vec<Entry> =
-            cx.planner(metadata.planned()).activate().into_iter().map(Entry::from).collect();
+        let mut records = cx.planner(metadata.planned()).activate();
         // Only a new cluster has any.
         if !records.is_empty() {
             match metadata.bootstrap_records() {
-                Ok(credentials) => records.extend(credentials.into_iter().map(Entry::from)),
+                Ok(credentials) => records.extend(credentials),
                 Err(why) => return cx.halt_on_metadata(why),
             }
         }
-        records.extend(metadata.planned().close_remote_series().map(Entry::from));
+        records.extend(metadata.planned().close_remote_series());
         metadata.propose(cx, replicas, records);
         self.expire_sessions(cx, metadata, replicas);
         self.start_elections(cx);
@@ -185,7 +184,7 @@ impl QuorumController {
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
         token: Token,
-        records: Vec<impl Into<Entry>>,
+        records: Vec<Record>,
         response: Response,
     ) {
         let id = metadata.propose(cx, replicas, records);

@@ -34,7 +34,7 @@ pub(crate) type GroupRuntime = CoordinatorRuntime<Coordinator>;
 impl GroupRuntime {
     pub(crate) fn for_groups(cx: &Context, seed: u64) -> Self {
         Self::new(
-            Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(&cx.config().fixed),
+            Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(cx.config().static_layers()),
         )
     }
 

@@ -26,7 +26,7 @@ use klamm_coordinator::groups::Mark;
 use klamm_coordinator::groups::decision::Decision;
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, Ticket};

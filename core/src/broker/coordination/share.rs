@@ -29,7 +29,7 @@ pub(crate) fn share_state_partition(image: &Image, key: &str) -> Option<Partitio
 
 impl ShareRuntime {
     pub(crate) fn for_share_state(cx: &Context) -> Self {
-        Self::new(ShareCoordinator::new(&cx.config().fixed))
+        Self::new(ShareCoordinator::new(cx.config().static_layers()))
     }
 
     pub(crate) fn handle(

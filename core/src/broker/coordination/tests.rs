@@ -8,7 +8,7 @@ use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, corrupt_at, partition
 use crate::broker::replica::{Leadership, ReplicaEvent};
 use klamm_coordinator::groups::Mark;
 use klamm_coordinator::groups::decision::Decision;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;

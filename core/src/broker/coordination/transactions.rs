@@ -43,7 +43,7 @@ pub(crate) fn transaction_partition(image: &Image, id: &str) -> Option<Partition
 
 impl TransactionRuntime {
     pub(crate) fn for_transactions(cx: &Context) -> Self {
-        Self::new(TransactionCoordinator::new(Config::of(&cx.config().fixed)))
+        Self::new(TransactionCoordinator::new(Config::of(cx.config().static_layers())))
     }
 
     pub(crate) fn set_id_expiration(&mut self, ms: i64) {

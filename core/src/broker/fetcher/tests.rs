@@ -13,7 +13,7 @@ use klamm_log::log::Recovered;
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::segments::Segment;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;

@@ -11,7 +11,7 @@ use klamm_log::files::encode_epoch;
 use klamm_log::files::ran_with_fsync;
 use klamm_log::log::repair::NO_EPOCH;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::image::Registration;
 use klamm_protocol::id::Ticket;
 use klamm_protocol::{guard, probe};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use klamm_config::Durability;
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::log::FoundDir;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CallId, DirId, LogId};
 use klamm_protocol::probe::Mutation;

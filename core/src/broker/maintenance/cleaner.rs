@@ -12,7 +12,7 @@ use crate::broker::storage::LogManager;
 use klamm_log::log::Log;
 use klamm_log::log::clean::Dirt;
 use klamm_log::partition::Partition;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;

@@ -11,7 +11,7 @@ use crate::broker::replica::ReplicaManager;
 use klamm_log::log::Log;
 use klamm_log::partition::{Partition, Role};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, Ticket, Uuid};

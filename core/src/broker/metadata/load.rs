@@ -10,14 +10,14 @@ use klamm_config::TopicConfig;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_config::topic::{Cleanup, TimestampType};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
 use klamm_metadata::quorum::{Election, Quorum, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
 use klamm_protocol::probe;
 use klamm_protocol::wire::records::control::FIRST_CHECKPOINT;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
+use klamm_protocol::wire::records::metadata::MetadataRecord;
 use klamm_protocol::wire::records::raft::VotersRecordVoter;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ impl Startup {
 
 impl MetadataManager {
     /// The SCRAM credentials that a new cluster starts with.
-    pub(crate) fn bootstrap_records(&self) -> Result<Vec<SecurityRecord>, String> {
+    pub(crate) fn bootstrap_records(&self) -> Result<Vec<MetadataRecord>, String> {
         let read = |(name, file): &(String, Bytes)| {
             bootstrap_records(file).map_err(|why| format!("cannot read {name}: {why}"))
         };

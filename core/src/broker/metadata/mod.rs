@@ -31,7 +31,7 @@ use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_metadata::controller::snapshot::Contents;
-use klamm_metadata::controller::{Change, CommitId, Committed, Controller, Entry, Image, Record};
+use klamm_metadata::controller::{Change, CommitId, Committed, Controller, Image, Record};
 use klamm_metadata::quorum::Quorum;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
@@ -225,11 +225,11 @@ impl MetadataManager {
         &mut self,
         cx: &mut Context,
         replicas: &mut ReplicaManager,
-        records: Vec<impl Into<Entry>>,
+        records: Vec<Record>,
     ) -> CommitId {
         let (id, batch) = self
             .images
-            .propose_entries(records.into_iter().map(Into::into).collect(), cx.time().trusted());
+            .propose(records, cx.time().trusted());
         if let Some(batch) = batch {
             let Some(appended) = self.append(cx, replicas, &batch) else { return id };
             assert_eq!(

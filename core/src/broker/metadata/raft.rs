@@ -5,7 +5,7 @@ use super::{Call, MetadataEvent, MetadataManager, Operation};
 use crate::broker::context::{Context, Deadline, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::log::Log;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::quorum::io::Action;
 use klamm_metadata::quorum::{Quorum, Tail, Voter, Voters};
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};

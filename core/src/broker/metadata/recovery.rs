@@ -11,7 +11,7 @@ use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::log::Log;
 use klamm_log::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::probe;

@@ -11,7 +11,7 @@ use crate::broker::replica::{METADATA, ReplicaManager};
 use bytes::{Bytes, BytesMut};
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_log::partition::METADATA_TOPIC;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::snapshot::{self, Contents};
 use klamm_metadata::quorum::State;
 use klamm_protocol::Response;

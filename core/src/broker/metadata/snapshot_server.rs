@@ -7,7 +7,7 @@ use klamm_log::log::Log;
 use klamm_log::log::snapshot::{SnapshotId, Standing, standing};
 use klamm_log::partition::METADATA_TOPIC;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::quorum::Quorum;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};

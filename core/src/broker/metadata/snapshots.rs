@@ -11,7 +11,7 @@ use crate::broker::replica::{METADATA, ReplicaManager};
 use bytes::Bytes;
 use klamm_log::log::Log;
 use klamm_log::log::snapshot::SnapshotId;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::snapshot::{self, Contents};
 use klamm_metadata::quorum::Voters;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use klamm_config::Durability;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_log::log::{Log, Recovered};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset};
 use klamm_protocol::testing::panics;

@@ -286,7 +286,7 @@ mod tests {
     fn config(own: &[(&'static str, &str)]) -> TopicConfig {
         let own: Properties = own.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let none = Properties::new();
-        TopicConfig::new(&own, Layers { broker: &none, cluster: &none, fixed: &none })
+        TopicConfig::new(&own, Layers::of_static(&none))
     }
 
     fn batch(codec: Compression, records: &[(i64, Option<&'static str>)]) -> Batch {

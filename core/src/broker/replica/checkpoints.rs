@@ -12,7 +12,7 @@ use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;

@@ -20,7 +20,7 @@ use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, StoreOutcome
 use crate::broker::io::Lane;
 use klamm_log::partition::{Damage, Loss, Partition, Role};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};

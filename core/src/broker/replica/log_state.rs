@@ -26,7 +26,7 @@ use klamm_log::log::{Log, Recovered};
 use klamm_log::partition::follower::Follower;
 use klamm_log::partition::{Loss, Owner, Partition, Role, Shape};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;

@@ -63,7 +63,7 @@ use klamm_log::log::tail::Tails;
 use klamm_log::partition::follower::Follower;
 use klamm_log::partition::leader::Leader;
 use klamm_log::partition::{Partition, Role, Shape};
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
@@ -246,7 +246,7 @@ impl ReplicaManager {
             .unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
-            producer_limits: producer_limits::ProducerLimits::new(&cx.config().fixed),
+            producer_limits: producer_limits::ProducerLimits::new(cx.config().static_layers()),
             counters: traffic::Counters::default(),
             operations: Operations::default(),
             calls: Calls::default(),

@@ -7,7 +7,7 @@
 use super::{ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase};
 use klamm_log::files::PENDING_MOVES_FILE;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;

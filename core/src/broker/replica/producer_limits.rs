@@ -4,6 +4,7 @@
 //! so beyond the limits they evict the producers that have only a marker. A producer with batches
 //! is never evicted, because its retries would be appended twice. The reasons are in ADR 0017.
 
+use klamm_config::Layers;
 use super::ReplicaManager;
 use crate::broker::context::Context;
 use klamm_config::Properties;
@@ -56,9 +57,9 @@ pub(super) struct ProducerLimits {
 }
 
 impl ProducerLimits {
-    pub(super) fn new(fixed: &Properties) -> Self {
+    pub(super) fn new(layers: Layers<'_>) -> Self {
         Self {
-            limits: Limits::of(fixed),
+            limits: Limits::new(layers),
             producers: 0,
             aborts: 0,
             recount_at: Instant::default(),

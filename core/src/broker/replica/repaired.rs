@@ -8,7 +8,7 @@
 use super::{ReplicaManager, Timer, is_metadata_current};
 use crate::broker::context::Context;
 use klamm_log::log::repair::marker_path;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
 use std::time::Duration;

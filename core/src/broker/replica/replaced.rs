@@ -6,7 +6,7 @@ use super::at_risk::is_in_sync;
 use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::context::Context;
 use klamm_log::log::replaced;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;

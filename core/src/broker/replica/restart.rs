@@ -13,7 +13,7 @@ use klamm_log::log::producers::Producers;
 use klamm_log::log::snapshot_path;
 use klamm_log::partition::Shape;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;

@@ -9,7 +9,7 @@ use super::{Operation, ReplicaManager};
 use crate::broker::context::Context;
 use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;

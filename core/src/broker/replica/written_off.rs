@@ -8,7 +8,7 @@
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
 use klamm_log::log::Log;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;

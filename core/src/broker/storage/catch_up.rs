@@ -9,7 +9,7 @@ use crate::broker::config::SmallFiles;
 use crate::broker::context::Context;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::CATCH_UP_FILE;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::guard;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use std::collections::{BTreeMap, BTreeSet};

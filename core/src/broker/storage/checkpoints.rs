@@ -9,7 +9,7 @@ use crate::broker::context::Context;
 use bytes::Bytes;
 use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
 use klamm_log::log::{FoundDir, Log};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{DirId, Offset};
 use klamm_protocol::probe;
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use klamm_config::LogDir;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::EPOCH_FILE;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::Uuid;
 
 /// The last line of the file, from the loss of a directory until the logs that were lost with it

@@ -7,7 +7,7 @@
 
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::{Context, TimerKind};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::DirId;
 use klamm_protocol::probe;
 use std::time::Duration;

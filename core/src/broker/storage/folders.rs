@@ -5,7 +5,7 @@ use super::{LogManager, Operation};
 use crate::broker::context::Context;
 use klamm_log::log::aborted::index_path;
 use klamm_log::log::{FoundDir, FoundLog, Log, repair, replaced};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
 use klamm_protocol::time::Timestamp;

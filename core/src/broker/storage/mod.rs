@@ -22,7 +22,7 @@ use bytes::Bytes;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, LogId, Ticket, Uuid};

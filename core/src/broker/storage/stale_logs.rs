@@ -12,7 +12,7 @@ use crate::broker::context::{Context, StoreOutcome};
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::log::FoundDir;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{DirId, LogId, Uuid};

@@ -6,7 +6,7 @@ use crate::broker::{Effect, RecoveredNode};
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::HIGHS_FILE;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{DirId, LogId, Offset, Ticket};
 use klamm_protocol::testing::panics;
 

@@ -12,7 +12,7 @@ use klamm_log::log::segments::APPEND_RETENTION_MS;
 use klamm_log::remote::layout::SegmentName;
 use klamm_log::remote::segment::SegmentBuilder;
 use klamm_log::remote::{RemoteOp, RemoteOutcome};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;

@@ -12,7 +12,7 @@ mod restart;
 use crate::answer;
 use crate::cluster::reassigned;
 use crate::trio::{Trio, flip};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{
     BrokerId, CorrelationId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId,

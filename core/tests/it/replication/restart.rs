@@ -5,7 +5,7 @@ use super::{deletion, with_records};
 use crate::answer;
 use crate::cluster::reassigned;
 use crate::trio::{Trio, flip};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::passes;

@@ -18,7 +18,7 @@ use klamm_coordinator::groups::records::{self, Event};
 use klamm_log::log::checkpoint;
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::producers::Producers;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::{Record, record, snapshot};
 use klamm_metadata::quorum::Election;
 use klamm_net::config::properties;

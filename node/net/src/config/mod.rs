@@ -132,6 +132,7 @@ impl Config {
             inter_broker: inter_broker.clone(),
             has_separate_metadata_dir: self.has_separate_metadata_dir(),
             hidden,
+            detected_memory: klamm_sys::memory::detected(),
             ..BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), fixed)?
         })
     }
@@ -159,8 +160,7 @@ impl Config {
         let fixed = known()
             .map(|(key, value)| {
                 (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned())
-            })
-            .chain(klamm_sys::memory::property());
+            });
         (fixed.collect(), hidden.map(|(key, _)| key.to_owned()).collect())
     }
 

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use klamm_metadata::security::STANDARD_AUTHORIZER;
 use klamm_metadata::security::scram::Scram;
 use klamm_net::config::properties::line;
-use klamm_protocol::wire::records::metadata::SecurityRecord;
+use klamm_protocol::wire::records::metadata::MetadataRecord;
 use klamm_sys::clock::Clock;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -88,7 +88,7 @@ impl Files {
         properties.map(|(key, value)| (key, value.to_owned())).into()
     }
 
-    pub(super) fn users(&self) -> Result<Vec<SecurityRecord>, String> {
+    pub(super) fn users(&self) -> Result<Vec<MetadataRecord>, String> {
         let admin = |scram: Scram| {
             scram::parse(&format!("{}=[name=admin,password={}]", scram.name(), self.admin_password))
         };

@@ -472,7 +472,7 @@ fn file_of(generation: u64) -> (usize, &'static str) {
 mod tests {
     use super::*;
     use crate::{Identity, MetaProperties, Options, SpacePolicy, Store, contract, format, open};
-    use klamm_log::store::op::StoreOp;
+    use klamm_log::store::StoreOp;
     use klamm_protocol::id::{BrokerId, DirId, Ticket, Uuid};
     use klamm_sys::fs::{AnyFs, Disk};
 

@@ -17,7 +17,7 @@ use super::segment::segments::Round;
 use super::tasks::at_most;
 use journal::Journal;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::probe;
 use recovery_point::{advance_point, is_point_behind, sync_sealed, sync_sealed_when_free};
 use std::sync::Arc;

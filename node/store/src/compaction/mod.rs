@@ -25,7 +25,7 @@ use super::segment::window::Unreadable;
 use group::{Group, groups};
 use klamm_log::log::clean::{Left, Newest, Outcomes, Terms};
 use klamm_log::log::segments::Segment;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_log::store::{Cleaned, StoreFault};
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::batch::Batch;

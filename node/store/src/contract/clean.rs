@@ -3,7 +3,7 @@
 use super::{ALL, DIR, LOG, OPTIONS, Options, Subject};
 use bytes::Bytes;
 use klamm_log::log::clean::Terms;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Cleaned, Located, StoreFault};
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;

@@ -2,7 +2,7 @@
 
 use super::Dir;
 use crate::segment::cache::Files;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_sys::fs::Space;
 
 /// Executes `StoreOp::Space`. A file system that discards freed blocks stalls the disk for each

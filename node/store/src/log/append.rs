@@ -9,7 +9,7 @@ use crate::segment::layout::Entries;
 use crate::segment::segments::Segments;
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_protocol::id::Offset;
 use klamm_protocol::probe;
 use klamm_protocol::wire::batch::Batch;

@@ -10,7 +10,7 @@ use crate::permits::Permits;
 use crate::segment::cache::Files;
 use crate::segment::decode::Decoding;
 use crate::tasks::Spawner;
-use klamm_log::store::op::Outcome;
+use klamm_log::store::Outcome;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -15,7 +15,7 @@ use crate::recovery::first_snapshot;
 use bytes::Bytes;
 use klamm_log::log::checkpoint::{self, STARTS_FILE};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::Offset;
 use klamm_protocol::probe;

@@ -31,7 +31,7 @@ use super::segment::segments::Segments;
 use super::tasks::{Signal, lock};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Outcome;
+use klamm_log::store::Outcome;
 use klamm_protocol::id::LogId;
 use std::sync::{Arc, Mutex, MutexGuard};
 use syncs::Syncs;

@@ -15,7 +15,7 @@ use crate::segment::layout::{Layout, if_found};
 use crate::segment::segments::Segments;
 use crate::segment::window::Unreadable;
 use klamm_log::log::segments::Segment;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_log::store::{Checksum, FoundTime, Located, Region, StoreFault};
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;

@@ -11,7 +11,7 @@ use crate::log::Log;
 use crate::permits::Activity;
 use crate::segment::segments::Segments;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::probe;
 use klamm_sys::fs::{AnyFs, Open};

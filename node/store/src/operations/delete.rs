@@ -8,7 +8,7 @@ use crate::format::names::deleted_name;
 use crate::log::{FileOp, Log, LogTable};
 use crate::permits::Activity;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::id::Offset;
 use klamm_sys::fs::Open;
 use std::io;

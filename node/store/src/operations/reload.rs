@@ -6,7 +6,7 @@ use crate::permits::Activity;
 use crate::recovery::restart::restart_at;
 use crate::recovery::{self, first_snapshot, reconcile};
 use crate::recovery::{How, InvalidTail, Loaded};
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::id::Offset;
 use std::sync::Arc;
 

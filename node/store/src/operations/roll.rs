@@ -6,7 +6,7 @@ use crate::format::names::Kind;
 use crate::format::swap::Compacted;
 use crate::log::Log;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, Stored};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::id::Offset;
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ use crate::recovery::first_snapshot;
 use crate::segment::index::{OFFSET_ENTRY, OffsetEntry, TIME_ENTRY, TimeEntry, search};
 use klamm_log::log::segments::Segment;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Outcome;
+use klamm_log::store::Outcome;
 use klamm_protocol::id::Offset;
 use klamm_protocol::{guard, mutant, probe};
 use klamm_sys::fs::Open;

@@ -8,7 +8,7 @@ use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Located, Region, StoreFault};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{

@@ -19,7 +19,7 @@ use abandoned::Abandoned;
 use fencing::{Fencing, Received};
 use klamm_core::broker::{Effect, Input, View};
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;

@@ -10,7 +10,7 @@ use crate::world::disk::watch::{Change, Image, Watcher};
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::log::FoundDir;
 use klamm_log::log::checkpoint::{self, STARTS_FILE};
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_store::BOUNDS_FILE;

@@ -10,7 +10,7 @@ use crate::world::disk::watch::{Change, Image};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Recovered;
 use klamm_log::store::Located;
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;

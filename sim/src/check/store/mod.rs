@@ -20,7 +20,7 @@ use crate::world::disk::watch::{Image, Watched};
 use directory::{Directory, Findings, Issued};
 use klamm_core::broker::RecoveredNode;
 use klamm_log::log::checkpoint::{self, STARTS_FILE};
-use klamm_log::store::op::{Outcome, StoreOp};
+use klamm_log::store::{Outcome, StoreOp};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, LogId, Offset, Ticket};

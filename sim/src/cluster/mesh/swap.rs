@@ -5,7 +5,7 @@ use crate::plan::current::Plan;
 use crate::world::chance::{Chance, Matter};
 use klamm_config::Durability;
 use klamm_log::log::snapshot::CHECKPOINT;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::collections::SortedMap;
 use rand::RngExt as _;
 

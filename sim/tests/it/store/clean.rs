@@ -8,7 +8,7 @@ use klamm_log::log::Recovered;
 use klamm_log::log::clean::Terms;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::Cleaned;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };

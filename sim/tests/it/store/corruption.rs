@@ -10,7 +10,7 @@ use klamm_log::files::{EPOCH_FILE, encode_epoch};
 use klamm_log::log::FoundLog;
 use klamm_log::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE, SYNCED_METADATA};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
 use klamm_sim::world::chance::Chance;

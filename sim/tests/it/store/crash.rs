@@ -8,7 +8,7 @@ use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };

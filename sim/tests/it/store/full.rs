@@ -5,7 +5,7 @@ use super::pace::Slow;
 use klamm_log::log::FoundLog;
 use klamm_log::log::checkpoint::STARTS_FILE;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

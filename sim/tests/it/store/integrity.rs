@@ -7,7 +7,7 @@ use klamm_log::log::clean::Terms;
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, Recovered};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};

@@ -4,7 +4,7 @@
 use super::pace::Slow;
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
 use klamm_sim::world::chance::Chance;

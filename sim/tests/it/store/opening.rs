@@ -2,7 +2,7 @@
 //! reassigned.
 
 use super::pace::Slow;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

@@ -2,7 +2,7 @@
 
 use super::pace::Slow;
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

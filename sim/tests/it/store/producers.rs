@@ -3,7 +3,7 @@
 use super::full::{Full, create};
 use bytes::Bytes;
 use klamm_log::log::producers::{Producers, Verdict};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;

@@ -8,7 +8,7 @@ use klamm_log::log::checkpoint::{self, STARTS_FILE};
 use klamm_log::log::clean::Terms;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{Outcome, StoreOp, Stored};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;

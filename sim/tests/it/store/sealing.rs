@@ -5,7 +5,7 @@ use super::pace::Slow;
 use klamm_log::log::checkpoint;
 use klamm_log::log::clean::Terms;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_sim::world::chance::Chance;

@@ -5,7 +5,7 @@ use super::pace::Slow;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_log::log::aborted::{AbortedTxn, index_path};
 use klamm_log::log::clean::Terms;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };

@@ -22,16 +22,16 @@ const fn encoding(version: i16) -> Encoding {
 const FRAME_VERSION: u32 = 1;
 
 macro_rules! metadata_records {
-    ($(#[$attribute:meta])* $Record:ident; $($kind:literal $name:ident($body:ident) ..= $latest:literal;)*) => {
-        $(#[$attribute])*
+    ($($kind:literal $name:ident($body:ident) ..= $latest:literal;)*) => {
+        /// One record of the metadata log.
         // Each is explained at its table.
         #[allow(missing_docs)]
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        pub enum $Record {
+        pub enum MetadataRecord {
             $($name($body),)*
         }
 
-        impl $Record {
+        impl MetadataRecord {
             /// The newest version of this kind of record. The metadata version determines which one
             /// is written.
             #[must_use]
@@ -85,9 +85,8 @@ macro_rules! metadata_records {
     };
 }
 
+// Each record with its type number and newest version.
 metadata_records! {
-    /// One record of the metadata log, with its type number and newest version.
-    MetadataRecord;
     0 RegisterBroker(RegisterBrokerRecord) ..=4;
     1 UnregisterBroker(UnregisterBrokerRecord) ..=0;
     2 Topic(TopicRecord) ..=0;

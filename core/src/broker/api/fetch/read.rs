@@ -11,7 +11,7 @@ use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager};
 use klamm_log::log::Log;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Region, StoreFault};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::error::ErrorCode;

@@ -19,7 +19,7 @@ use klamm_coordinator::share::{Demand, Holder, ShareKey, State, StateOp, StateRe
 use klamm_log::partition::Role;
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::Stored;
+use klamm_log::store::Stored;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;

@@ -9,7 +9,7 @@ use klamm_config::share::ShareSettings;
 use klamm_coordinator::share::{Demand, Span, Window};
 use klamm_log::log::aborted::AbortedTxn;
 use klamm_log::partition::leader::Leader;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::guard;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Instant;

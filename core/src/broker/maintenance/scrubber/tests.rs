@@ -6,7 +6,7 @@ use bytes::Bytes;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundLog, Recovered};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset, PartitionIndex};
 

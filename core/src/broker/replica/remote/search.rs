@@ -7,7 +7,7 @@ use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::{ReplicaEvent, ReplicaManager};
 use klamm_log::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{FoundTime, StoreFault};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;

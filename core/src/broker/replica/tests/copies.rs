@@ -11,7 +11,7 @@ use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{Log, Recovered};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{DirId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::probe::Mutation;
 use klamm_protocol::testing::numbered;

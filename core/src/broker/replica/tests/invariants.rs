@@ -2,7 +2,7 @@
 
 use crate::broker::fixture::{Fixture, ME, T0, batch, registration};
 use crate::broker::replica::Timer;
-use klamm_log::log::store_op::Ops;
+use klamm_log::store::Ops;
 use klamm_log::partition::Role;
 use klamm_log::partition::leader::{Commit, Leader};
 use klamm_log::store::Cleaned;

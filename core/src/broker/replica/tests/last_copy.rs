@@ -9,7 +9,7 @@ use klamm_log::log::Recovered;
 use klamm_log::log::producers::SNAPSHOTS_LOST;
 use klamm_log::log::repair::marker_path;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::{Record, directory};
 use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;

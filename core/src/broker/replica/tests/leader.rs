@@ -6,7 +6,7 @@ use crate::broker::replica::ReplicaEvent;
 use klamm_log::log::Recovered;
 use klamm_log::partition::leader::{Leader, ProduceWait};
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Record;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};

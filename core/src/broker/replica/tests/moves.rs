@@ -5,7 +5,7 @@ use crate::broker::fixture::{Fixture, ME, T0, TOPIC, batch, config_with_dirs, pa
 use crate::broker::replica::log_state::LogState;
 use crate::broker::storage::StaleLog;
 use klamm_log::store::StoreFault;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::Request;
 use klamm_protocol::id::{DirId, Offset};
 use klamm_protocol::testing::panics;

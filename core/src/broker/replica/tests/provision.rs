@@ -4,7 +4,7 @@ use crate::broker::fixture::{
     Fixture, ME, PEER, T0, T1, TOPIC, config, found_log, partition, recovered, topic,
 };
 use klamm_log::log::Recovered;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Record;
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::records::metadata::RemoveTopicRecord;

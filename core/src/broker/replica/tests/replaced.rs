@@ -4,7 +4,7 @@ use crate::broker::fixture::{
     Fixture, ME, PEER, T0, config, found_log, partition, recovered, reopened, topic,
 };
 use klamm_log::log::{Recovered, replaced};
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{DirId, Offset};
 
 /// The offset below which the next check deletes replaced segments.

@@ -7,7 +7,7 @@ use klamm_log::log::snapshot::SnapshotId;
 use klamm_metadata::controller::bootstrap::METADATA_VERSION;
 use klamm_metadata::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, SUPPORTED};
 use klamm_metadata::controller::image::ResourceKind;
-use klamm_metadata::controller::{Entry, Image, Record};
+use klamm_metadata::controller::{Image, Record};
 use klamm_protocol::id::{BrokerId, Offset};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Records;
@@ -66,11 +66,11 @@ impl Metadata {
         let records =
             Records::of(batch, BATCH_BYTES_MAX).into_iter().flatten().map_while(Result::ok);
         for value in records.filter_map(|record| record.payload.value) {
-            let Ok(entry) = Entry::decode(&value) else {
+            let Ok(record) = Record::decode(value.clone()) else {
                 self.unknown.entry(describe(&value)).or_insert_with(|| file.to_owned());
                 continue;
             };
-            if let Entry::Cluster(Record::Config(config)) = &entry
+            if let Record::Config(config) = &record
                 && config.name.ends_with("cleanup.policy")
                 && config.value.as_ref().is_some_and(|policy| policy.contains("compact"))
             {

@@ -16,8 +16,8 @@ use crate::plan::bounds::Bounds;
 use klamm_core::broker::io::Unreachable;
 use klamm_core::broker::{Effect, Input, View};
 use klamm_log::partition::Partition;
-use klamm_log::store::op::StoreOp;
-use klamm_metadata::controller::record::{Entry, Record, read_entries};
+use klamm_log::store::StoreOp;
+use klamm_metadata::controller::record::{Record, read};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -151,11 +151,8 @@ impl Decisions {
                         .partition(View::METADATA)
                         .is_some_and(|metadata| metadata.log == *log) =>
             {
-                let entries =
-                    batches.iter().flat_map(|batch| read_entries(batch).unwrap_or_default());
-                self.events.records.extend(entries.filter_map(|(_, entry)| {
-                    if let Entry::Cluster(it) = entry { Some(it) } else { None }
-                }));
+                let records = batches.iter().flat_map(|batch| read(batch).unwrap_or_default());
+ self.events.records.extend(records.map(|(_, record)| record));
             }
             _ => {}
         }
