@@ -11,6 +11,7 @@ use klamm_protocol::id::Uuid;
 use klamm_server::bootstrap::identity::{self, Plan};
 use klamm_server::bootstrap::initial_voters::{self, InitialVoters};
 use klamm_server::bootstrap::preflight;
+use klamm_store::Identity;
 use klamm_sys::clock::Clock;
 use std::path::PathBuf;
 
@@ -134,18 +135,7 @@ impl Format {
                 voters_option = InitialVoters::Elsewhere;
             }
         }
-        let new = || {
-            before
-                .as_ref()
-                .map_or_else(|| identity::new_uuid().to_string(), |owner| owner.cluster.clone())
-        };
-        let cluster = self.cluster_id.clone().unwrap_or_else(new);
-        if cluster.is_empty() || cluster.contains(char::is_whitespace) {
-            return Err(vec![format!(
-                "`--cluster-id {cluster}`: expected an id without whitespace, such as {}",
-                identity::new_uuid()
-            )]);
-        }
+        let cluster = self.cluster_id(before.as_ref())?;
         let plan =
             initial_voters::plan(config, cluster, voters_option, known, Clock::new().now().wall)
                 .map_err(|e| vec![e])?;
@@ -181,6 +171,19 @@ impl Format {
             );
         }
         Ok((!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall)))
+    }
+
+    /// The id of `--cluster-id`, or else that of the formatted directories, or else a new one.
+    fn cluster_id(&self, formatted: Option<&Identity>) -> Result<String, Failure> {
+        let given = self.cluster_id.as_ref().or(formatted.map(|owner| &owner.cluster));
+        let cluster = given.cloned().unwrap_or_else(|| identity::new_uuid().to_string());
+        if cluster.is_empty() || cluster.contains(char::is_whitespace) {
+            return Err(vec![format!(
+                "`--cluster-id {cluster}`: expected an id without whitespace, such as {}",
+                identity::new_uuid()
+            )]);
+        }
+        Ok(cluster)
     }
 
     fn print_result(&self, plan: &Plan, done: &[(PathBuf, Uuid)]) {

@@ -76,7 +76,7 @@ fn an_evicted_range_is_cold_until_it_is_warmed() {
         let len = 3 << 20;
         file.write_at(0, &[vec![7; len].into()]).await.unwrap();
         let probe = rustix::io::preadv2(
-            &file,
+            file.descriptor().unwrap(),
             &mut [std::io::IoSliceMut::new(&mut [0])],
             0,
             rustix::io::ReadWriteFlags::NOWAIT,
@@ -87,7 +87,8 @@ fn an_evicted_range_is_cold_until_it_is_warmed() {
         assert!(file.is_warm(0, len), "just written");
         assert!(file.is_warm(len as u64 - 1, 5), "the file ends in it");
         file.sync().await.unwrap();
-        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+        rustix::fs::fadvise(file.descriptor().unwrap(), 0, None, rustix::fs::Advice::DontNeed)
+            .unwrap();
         // A file system in memory has nothing to drop.
         if !file.is_warm(0, len) {
             file.warm(1 << 20, 1 << 20).await.unwrap();
