@@ -42,7 +42,7 @@
 //! }
 //! ```
 
-pub use crate::plan::current::Fault;
+pub use crate::plan::Fault;
 pub use crate::run::Ended;
 pub use crate::world::process::{
     Consumer, Process, Producer, Received, ShareConsumer, TransactionalProducer,
@@ -50,8 +50,8 @@ pub use crate::world::process::{
 
 use crate::cluster::mesh::Mesh;
 use crate::plan::LOAD;
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 use crate::run::{Apps, run_apps};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::script::{Script, ScriptActor};

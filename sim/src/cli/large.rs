@@ -2,7 +2,7 @@
 
 use super::{Job, Ran, Tier, caught, tell, timed};
 use crate::plan::NODES_MAX;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::run::{Size, run_large};
 use std::process::ExitCode;
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! Tests of the simulator itself: a seed always gives the same run, and both tiers agree.
 
 use super::{Job, Tier, failed};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use klamm_checker::history::{History, Mop, Polled, Record};
 use std::ops::Range;

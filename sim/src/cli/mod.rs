@@ -18,13 +18,13 @@ mod sweep;
 mod tapes;
 
 use crate::check::features::Features;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::profile::Profile;
 use crate::plan::{NODES_MAX, Traffic};
 use crate::report::Recorder;
 use crate::report::outcome::{Outcome, rule_of};
 use crate::run;
-use crate::run::tape::current::Tape;
+use crate::run::tape::Tape;
 use crate::world::chance::Chance;
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_protocol::probe::Mutation;

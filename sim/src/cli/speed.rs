@@ -2,7 +2,7 @@
 //! and the trace hash.
 
 use super::{Job, Tier};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use klamm_protocol::collections::SharedSort as _;
 use std::process::ExitCode;
 

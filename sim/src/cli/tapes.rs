@@ -2,7 +2,7 @@
 
 use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
 use crate::run::shrink::{Tried, shrink_tape};
-use crate::run::tape::current::Tape;
+use crate::run::tape::Tape;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

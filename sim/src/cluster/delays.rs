@@ -1,8 +1,8 @@
 //! The `delay-message` fault for both tiers: waits for a message of the given kind and delays it.
 
 use crate::check::Oracle;
+use crate::plan::Fault;
 use crate::plan::STALL_BEYOND_LOAD;
-use crate::plan::current::Fault;
 use klamm_protocol::ApiKey;
 
 /// A message that is being sent.

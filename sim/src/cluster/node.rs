@@ -6,7 +6,7 @@
 use super::identities;
 use super::link::LinkId;
 use super::pace::DiskPace;
-use crate::plan::current::Mistake;
+use crate::plan::Mistake;
 use crate::world::actor::ClientId;
 use crate::world::disk::{Bites, Disk};
 use bytes::{Bytes, BytesMut};

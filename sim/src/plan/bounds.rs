@@ -1,6 +1,6 @@
 //! How long operations may take, derived from a plan's configuration and network.
 
-use super::current::Plan;
+use super::Plan;
 use std::time::Duration;
 
 /// Two slow syncs of a healthy disk.

@@ -1,6 +1,6 @@
 //! Clocks that are wrong by days or years, and how far the cluster's time may be wrong in a run.
 
-use super::current::Plan;
+use super::Plan;
 use super::fault::{DRIFT_MAX, Fault};
 use super::{LOAD, SECOND, pick};
 use crate::random::Random as _;

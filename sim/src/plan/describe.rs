@@ -1,7 +1,7 @@
 //! Describes faults for reports and logs.
 
 use super::SECOND;
-use super::current::{Fault, Spoilt};
+use super::{Fault, Spoilt};
 use klamm_protocol::ApiKey;
 
 impl Fault {

@@ -1,7 +1,7 @@
 //! The runs in which the limits on what clients can create are small enough for the `limits`
 //! scenario to reach. The workloads stay below them.
 
-use super::current::Plan;
+use super::Plan;
 use crate::random::Random as _;
 use klamm_protocol::rng;
 

@@ -1,7 +1,7 @@
 //! Mistakes in one node's configuration file.
 
-use super::current::{Fault, Plan};
 use super::security::USERS;
+use super::{Fault, Plan};
 use super::{LOAD, SECOND, pick};
 use crate::random::Random as _;
 use klamm_metadata::controller::Image;

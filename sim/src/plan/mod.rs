@@ -4,11 +4,11 @@
 pub(crate) mod bounds;
 mod clocks;
 mod compaction;
-pub mod current;
 mod delays;
 mod describe;
-pub(crate) mod fault;
+mod fault;
 mod fetchers;
+mod generate;
 mod group;
 pub(crate) mod limits;
 pub(crate) mod mistakes;
@@ -17,7 +17,9 @@ pub(crate) mod nodes;
 mod old_disks;
 mod plain;
 pub(crate) mod profile;
+mod queries;
 mod quorum;
+mod schedule;
 pub(crate) mod security;
 pub(crate) mod tiering;
 mod topics;
@@ -28,22 +30,31 @@ mod validate;
 mod words;
 
 use crate::random::Random as _;
+use klamm_config::Durability;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::wire::batch::Compression;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
 pub(crate) use fault::DRIFT_MAX;
-pub(crate) use fault::STALL_BEYOND_LOAD;
+pub use fault::{Fault, FileKind, Spoilt};
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
+pub use mistakes::Mistake;
 pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
 pub use quorum::{PatienceKnobs, QuorumKnobs};
+pub(crate) use schedule::STALL_BEYOND_LOAD;
 pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
+
+/// The path under which the manual names [`Fault`].
+pub mod current {
+    pub use super::{Fault, Plan};
+}
 
 pub(crate) const MS: u64 = 1_000_000;
 /// In nanoseconds.
@@ -63,6 +74,114 @@ pub const NODES_MAX: u32 = 1_000;
 
 /// `group.max.bytes`
 pub(crate) const GROUP_BYTES_MAX: usize = 50_000;
+
+/// The configuration, workload and faults that a seed generates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Plan {
+    /// The seed.
+    pub seed: u64,
+    /// The number of nodes.
+    pub nodes: u32,
+    /// The number of dedicated controllers. They are the first nodes, and the rest are brokers
+    /// only. If 0, every node has both roles.
+    pub controllers: u32,
+    /// The default replication factor.
+    pub replication: i16,
+    /// The default `min.insync.replicas`.
+    pub min_isr: u32,
+    /// The topics under test, followed by the topic for non-idempotent producers.
+    pub topics: Vec<TopicKnobs>,
+    /// Set if the voters of the metadata quorum change during the run.
+    pub quorum: Option<QuorumKnobs>,
+    /// The quorum's timeouts, if they are not the defaults.
+    #[serde(default)]
+    pub patience: Option<PatienceKnobs>,
+    /// The approximate interval between partition reassignments, in ns.
+    pub reassign: Option<u64>,
+    /// The approximate interval between changes of a topic's `min.insync.replicas`, in ns.
+    pub minimum: Option<u64>,
+    /// The number of racks. Some clients fetch from the replica in their rack (KIP-392). If 0, no
+    /// racks are configured.
+    pub racks: u32,
+    /// The number of log directories per broker, each on its own disk.
+    pub disks: u32,
+    /// The approximate interval between replica moves across log directories, in ns.
+    pub move_dirs: Option<u64>,
+    /// The throttle for those moves and for replicas that catch up, in bytes per second.
+    pub throttle: Option<u64>,
+    /// `broker.session.timeout.ms`
+    pub session_ms: u64,
+    /// `replica.lag.time.max.ms`
+    pub lag_ms: u64,
+    /// The replica fetchers' settings, if they are not the defaults.
+    #[serde(default)]
+    pub fetchers: Option<FetcherKnobs>,
+    /// `leader.imbalance.check.interval.seconds`
+    pub imbalance_s: u64,
+    /// The percentage of restarts that are soon followed by the crash of another node.
+    pub relay: u32,
+    /// The percentage of restarts after which the node is soon shut down again, possibly before it
+    /// has loaded its logs.
+    #[serde(default)]
+    pub recall: u32,
+    /// The number of keys. Two keys share a topic.
+    pub keys: u32,
+    /// `log.durability`
+    #[serde(with = "words::durability")]
+    pub durability: Durability,
+    /// `internal.segment.bytes` of the topics.
+    pub segment_bytes: u32,
+    /// The size of the broker's cache of recent batches.
+    pub tail_bytes: u64,
+    /// Bytes between index entries.
+    pub index_interval: u64,
+    /// The number of index entries written at once.
+    pub index_run: usize,
+    /// The maximum number of open files.
+    pub open_files: usize,
+    /// Whether requests and responses are encoded and decoded.
+    pub codec: bool,
+    /// The minimum and maximum network delay, in ns.
+    pub delay: (u64, u64),
+    /// The producers' settings.
+    pub producers: Vec<ProducerKnobs>,
+    /// Whether clients send in bursts with pauses in between ([`Traffic`]).
+    #[serde(default)]
+    pub is_light: bool,
+    /// The number of readers.
+    pub readers: u32,
+    /// How records of the topics under test are deleted, if at all.
+    pub trim: Option<Trim>,
+    /// The approximate interval between an operator's changes, in ns.
+    pub operator: Option<u64>,
+    /// Snapshot and retention settings that keep the metadata log short, if any.
+    pub metadata: Option<MetadataKnobs>,
+    /// Consumer groups.
+    pub groups: Vec<GroupKnobs>,
+    /// Whether offsets expire after a minute, and groups idle for longer than that at the end of
+    /// the run. The groups still have members, so they must keep their offsets.
+    pub idles: bool,
+    /// The number of fetch session slots per broker, if limited.
+    pub fetch_sessions: Option<u32>,
+    /// The compacted topic and the log cleaner's settings, if any.
+    #[serde(default)]
+    pub compaction: Option<CompactionKnobs>,
+    /// Whether clients also use the partitions of other workloads, so that features interact.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shares_topics: bool,
+    /// Tiered storage, if the run has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tiering: Option<TieringKnobs>,
+    /// When to record the state of all nodes.
+    pub look_at: Option<u64>,
+    /// How long clients run before the cluster is healed and drained, in ns.
+    pub load: u64,
+    /// The ids of the clients that are left out.
+    pub absent: BTreeSet<u32>,
+    /// The faults and their times in ns, sorted by time.
+    pub faults: Vec<(u64, Fault)>,
+}
 
 /// A retention limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! How the nodes of a plan are configured and formatted.
 
 use super::NODE;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
 use crate::random::Random as _;
 use bytes::Bytes;

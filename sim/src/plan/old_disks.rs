@@ -1,6 +1,6 @@
 //! Plans the mistake of starting nodes on old or empty disks.
 
-use super::current::{Fault, Plan};
+use super::{Fault, Plan};
 use super::{LOAD, MS, SECOND, TopicKnobs};
 use crate::random::Random as _;
 use klamm_config::Durability;

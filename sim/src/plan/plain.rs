@@ -1,7 +1,7 @@
 //! Minimal plans. Failing runs are shrunk towards them, and they are used to measure speed and to
 //! compare the tiers.
 
-use super::current::Plan;
+use super::Plan;
 use super::{ProducerKnobs, TopicKnobs};
 use klamm_config::Durability;
 use klamm_protocol::wire::batch::Compression;

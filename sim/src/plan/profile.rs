@@ -4,7 +4,7 @@
 //! general plan exercises the area most. So the seed alone replays any failure, and every plan
 //! stays within the fault bounds.
 
-use super::current::{Fault, FileKind, Plan};
+use super::{Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};
 use clap::ValueEnum;
 use klamm_config::Durability;

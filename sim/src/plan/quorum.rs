@@ -1,6 +1,6 @@
 //! The metadata quorum of a run: its initial voters, voter changes and timeouts.
 
-use super::current::Fault;
+use super::Fault;
 use super::{LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
 use klamm_protocol::rng::Rng;

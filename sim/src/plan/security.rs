@@ -1,6 +1,6 @@
 //! The runs that have an authorizer, SASL and quotas, and their principals.
 
-use super::current::Plan;
+use super::Plan;
 use crate::random::Random as _;
 use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 use klamm_protocol::rng;

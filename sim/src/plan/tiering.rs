@@ -1,6 +1,6 @@
 //! Tiered storage in a run: the brokers' and topics' settings, and the bucket's faults.
 
-use super::current::Plan;
+use super::Plan;
 use super::{LOAD, MS, Retention, SECOND, Trim, pick};
 use crate::random::Random as _;
 use klamm_protocol::rng;

@@ -2,7 +2,7 @@
 //! traffic therefore tests several times as many faults per second, and also covers idle logs and
 //! epochs without records. Heavy traffic covers long queues and thousands of segments.
 
-use super::current::Plan;
+use super::Plan;
 use crate::random::Random as _;
 use clap::ValueEnum;
 use klamm_protocol::rng;

@@ -1,6 +1,6 @@
 //! The transactional clients of a run.
 
-use super::current::Plan;
+use super::Plan;
 use super::pick;
 use crate::random::Random as _;
 use klamm_protocol::rng;

@@ -1,6 +1,6 @@
 //! Crashes that are triggered by an event instead of a time.
 
-use super::current::Fault;
+use super::Fault;
 use super::{LOAD, MS, SECOND, TopicKnobs};
 use crate::random::Random as _;
 use klamm_config::Durability;
@@ -89,7 +89,7 @@ impl Fault {
 
 #[cfg(test)]
 mod tests {
-    use crate::plan::current::{Fault, Plan};
+    use crate::plan::{Fault, Plan};
     use klamm_config::Durability;
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::CLUSTER;
 use super::nodes::properties;
-use crate::plan::current::{Fault, Plan};
+use crate::plan::{Fault, Plan};
 use crate::plan::{LOG_DIRS, NODES_MAX, PARTITIONS};
 use klamm_config::BrokerConfig;
 use klamm_protocol::ApiKey;

@@ -5,9 +5,9 @@
 //! Removing anything shifts later events, and with them the timing that the bug needs. So if a
 //! removal fails with the original seed, the smaller plan is also run with a few other seeds.
 
-use crate::plan::current::{Fault, Plan};
+use crate::plan::{Fault, Plan};
 use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
-use crate::run::tape::current::Tape;
+use crate::run::tape::Tape;
 use crate::workload::clients::{self, ADMIN};
 use crate::world::chance::{Decisions, Matter};
 use std::collections::BTreeSet;

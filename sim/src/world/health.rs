@@ -1,7 +1,7 @@
 //! Which nodes are affected by faults, and when. Runners update it, and checks use it to decide
 //! whether a delay or a disruption has a cause.
 
-use crate::plan::current::Fault;
+use crate::plan::Fault;
 use crate::world::disk::Stall;
 use klamm_protocol::collections::SortedMap;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ mod flags;
 #[path = "../../../jepsen/tests/it/compat/json.rs"]
 mod json;
 
-use klamm_sim::run::tape::current::Tape;
+use klamm_sim::run::tape::Tape;
 
 const TAPES: [&str; 3] = [
     include_str!("../fixtures/0.1.0/tapes/torn-tail-kept.json"),

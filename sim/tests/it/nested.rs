@@ -1,9 +1,9 @@
 //! What `cargo sim` runs: built by a nested cargo, exactly as `cargo sim` does it and in the same
 //! folder, then run for a few seeds of the tier that needs `--cfg madsim`, and for the kept tapes.
 
-use klamm_sim::plan::current::Plan;
+use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::rule_of;
-use klamm_sim::run::tape::current::Tape;
+use klamm_sim::run::tape::Tape;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

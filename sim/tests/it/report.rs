@@ -2,7 +2,7 @@
 //! command. `jepsen/system/browser` tests its appearance.
 
 use crate::nested;
-use klamm_sim::plan::current::Plan;
+use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::Outcome;
 use klamm_sim::report::{self, Recorder, Sheet, Told};
 use klamm_sim::run;

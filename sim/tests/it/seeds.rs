@@ -2,7 +2,7 @@
 //! size, and the same as in the optimized simulator.
 
 use crate::nested;
-use klamm_sim::plan::current::Plan;
+use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::Outcome;
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node
 //! can rely on klamm-specific behavior.
 
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use klamm_core::broker::View;
 use klamm_log::partition::METADATA_TOPIC;
 use klamm_metadata::controller::Image;

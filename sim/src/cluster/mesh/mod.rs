@@ -251,11 +251,7 @@ impl Mesh {
     }
 
     /// See [`Node::set_mistake`].
-    pub(crate) fn set_mistake(
-        &mut self,
-        id: u32,
-        mistake: Option<crate::plan::current::Mistake>,
-    ) -> bool {
+    pub(crate) fn set_mistake(&mut self, id: u32, mistake: Option<crate::plan::Mistake>) -> bool {
         self.hosts.get_mut(&id).expect("a node of this mesh").node.set_mistake(mistake)
     }
 

@@ -1,7 +1,7 @@
 //! Crashes during operations that must be atomic: while a metadata snapshot is written, while a
 //! snapshot replaces a log, and while a cleaned segment replaces other segments.
 
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::world::chance::{Chance, Matter};
 use klamm_config::Durability;
 use klamm_log::log::snapshot::CHECKPOINT;

@@ -1,7 +1,7 @@
 //! Faults that are injected when a node has just restarted.
 
 use super::SECOND;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::world::chance::{Chance, Matter};
 use klamm_config::Durability;

@@ -3,7 +3,7 @@
 
 use crate::check::Oracle;
 use crate::check::corruption::ESSENTIAL_FILES;
-use crate::plan::current::{Fault, Plan, Spoilt};
+use crate::plan::{Fault, Plan, Spoilt};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
 use klamm_config::quorum::METADATA_FOLDER;

@@ -1,7 +1,7 @@
 //! Chooses where segments are corrupted.
 
 use crate::check::corruption::Corruption;
-use crate::plan::current::Fault;
+use crate::plan::Fault;
 use crate::random::Random as _;
 use crate::world::disk::{Disk, SECTOR};
 use bytes::Bytes;

@@ -12,8 +12,8 @@ pub(super) use corrupt_segment::{delete_corrupt_files, rot};
 pub(super) use ledger::{Ledger, totals};
 pub(super) use old_disks::{NodeCopy, OldDisks, RETRY as ROLLBACK_RETRY, Rollback};
 
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 
 /// The minimum time for which all nodes are up between two steps of a rolling restart.
 pub(crate) const ROLLING_PAUSE: u64 = SECOND / 2;

@@ -3,7 +3,7 @@
 
 use crate::check::{CopiedReplicas, Oracle};
 use crate::plan::MS;
-use crate::plan::current::{Fault, Plan};
+use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
 use crate::world::disk::{Disk, DiskCopy};
 use klamm_protocol::rng::Rng;

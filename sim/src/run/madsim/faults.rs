@@ -1,8 +1,8 @@
 //! Injects the plan's faults into full nodes, and ends them.
 
 use super::{Alarm, End, NodeState, Party, Runner, host, observe};
-use crate::plan::current::{Fault, Mistake};
 use crate::plan::security::SASL_PORT;
+use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, controller_endpoint, mistakes, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{

@@ -3,9 +3,9 @@
 
 use super::pace::Pace;
 use crate::check::at_rest::Resources;
-use crate::plan::current::{Mistake, Plan};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::plan::{CLUSTER, LOG_DIRS, nodes};
+use crate::plan::{Mistake, Plan};
 use crate::world::disk::{Bites, Disk};
 use klamm_core::broker::View;
 use klamm_net::config::given::Given;

@@ -6,7 +6,7 @@ use super::host::{self, Host};
 use super::pace::Pace;
 use super::{GONE, Runner, bucket, observe};
 use crate::check::restore::Expected;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::{SECOND, TieringKnobs, nodes};
 use crate::random::Random as _;
 use crate::world::bucket::Bucket;

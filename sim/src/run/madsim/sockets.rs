@@ -2,7 +2,7 @@
 //! and announces an oversized frame. The node must serve it and others as documented.
 
 use super::host;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::workload::canary;
 use crate::workload::script::{Outcome, batch, produce_request, require};
 use bytes::{Buf as _, Bytes, BytesMut};

@@ -2,8 +2,8 @@
 //! heals, and the applications must finish.
 
 use super::Runner;
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::report::Recorder;
 use crate::run::injection;

@@ -2,7 +2,7 @@
 
 use super::{Alarm, NodeState, Runner, formatted, with_second};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
-use crate::plan::current::Fault;
+use crate::plan::Fault;
 use crate::plan::{NODE, SECOND, mistakes, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{

@@ -3,8 +3,8 @@
 
 use super::Runner;
 use crate::plan::FetcherKnobs;
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 use crate::report::Recorder;
 use crate::report::outcome::Outcome;
 use crate::run::phases::tier::Tier as _;

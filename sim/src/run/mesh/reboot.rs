@@ -10,8 +10,8 @@
 
 use super::{Alarm, Runner};
 use crate::cluster::mesh::Proposal;
+use crate::plan::Fault;
 use crate::plan::SECOND;
-use crate::plan::current::Fault;
 use crate::random::Random as _;
 use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;

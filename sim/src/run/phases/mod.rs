@@ -6,8 +6,8 @@ mod idle;
 mod recovery;
 pub(super) mod tier;
 
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 use crate::workload::Book;
 use klamm_protocol::address::Address;
 use tier::Tier;

@@ -14,7 +14,7 @@ use super::POLL;
 use super::tier::{Disruption, Exit, Tier};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::KEYED;
 use crate::plan::{FetcherKnobs, SECOND};
 use crate::random::Random as _;

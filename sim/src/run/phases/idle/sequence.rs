@@ -3,8 +3,8 @@
 
 use super::{Exit, IdlePhases, POLL, Tier};
 use crate::check::Oracle;
+use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 use crate::random::Random as _;
 use crate::workload::scenarios;
 use klamm_config::Durability;

@@ -1,6 +1,8 @@
-//! The tape that the simulator uses, which holds any fault.
+//! The tape of a run on the mesh: its plan and its random decisions. The file can be read and
+//! edited, and replayed after the code has changed. Decisions that it lacks are drawn from the
+//! seed, and counted.
 
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::world::chance::{Chance, Decisions, KINDS, kind_of};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -205,7 +207,7 @@ mod tests {
     fn whom_a_fault_strikes_can_be_edited() {
         let plan = Plan {
             load: 1_000_000_000,
-            faults: vec![(500_000_000, crate::plan::current::Fault::Pause(1_000_000))],
+            faults: vec![(500_000_000, crate::plan::Fault::Pause(1_000_000))],
             ..Plan::plain(0, 3)
         };
         for victim in [1, 2] {
