@@ -309,18 +309,8 @@ impl Node {
     }
 
     /// Advances recovery, the store and reads as far as possible without time passing, and returns
-    /// one completion at a time. Before the broker receives a failure, its view is passed to
-    /// `last_look`: other nodes may learn state that a log no longer shows once it is closed.
-    pub fn turn(&mut self, now: Now, last_look: impl FnOnce(View<'_>)) -> Option<Done> {
-        let mut last_look = Some(last_look);
-        self.turn_observed(now, &mut |view, _, activity| {
-            if let Activity::Input(Input::Stored { outcome: Err(_), .. }) = activity {
-                last_look.take().into_iter().for_each(|look| look(view));
-            }
-        })
-    }
-
-    /// Like `turn`, but first passes every result of the store to `observe`.
+    /// one completion at a time. `observe` gets each result of the store before the broker does:
+    /// other nodes may learn state that a log no longer shows once it is closed.
     pub(crate) fn turn_observed(
         &mut self,
         now: Now,

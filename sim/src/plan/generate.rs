@@ -4,10 +4,11 @@ use super::compaction::{self, CompactionKnobs};
 use super::{Fault, LOAD, PARTITIONS, Plan, ProducerKnobs, SECOND, TopicKnobs, Traffic};
 use super::{clocks, fetchers, group, quorum, schedule, tiering, topics, triggered_crash};
 use super::{controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
+use super::{delays, mistakes};
 use crate::random::Random as _;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
-use klamm_protocol::rng;
+use klamm_protocol::rng::{self, Rng};
 use std::collections::BTreeSet;
 
 impl Plan {
@@ -48,14 +49,7 @@ impl Plan {
         let rng = &mut rng;
         let durability =
             if rng.random_ratio(3, 4) { Durability::Fsync } else { Durability::PageCache };
-        let mut more = rng::stream(seed, "producers");
-        let mut producers: Vec<ProducerKnobs> = (0..rng.random_range(1..=3))
-            .map(|at| refine(producer(at == 0, rng), &mut more))
-            .collect();
-        let mut doubts = rng::stream(seed, "doubts");
-        for knobs in producers.iter_mut().filter(|knobs| knobs.idempotent) {
-            knobs.doubts = *pick(&mut doubts, &[0, 0, 0, 30]);
-        }
+        let producers = producers(seed, rng);
         Self {
             seed,
             nodes: 1,
@@ -113,12 +107,7 @@ impl Plan {
             look_at: None,
             load: LOAD,
             absent: BTreeSet::new(),
-            faults: {
-                let faults = schedule::faults(durability, &mut rng::stream(seed, "faults"));
-                let faults =
-                    schedule::with_exhausted_inodes(faults, &mut rng::stream(seed, "inodes"));
-                triggered_crash::with(faults, durability, &mut rng::stream(seed, "ambush"))
-            },
+            faults: node_faults(seed, durability),
         }
         .with_topics()
     }
@@ -132,124 +121,144 @@ impl Plan {
     #[must_use]
     #[cold]
     pub fn on(self, nodes: u32) -> Self {
-        let mut rng = rng::stream(self.seed, "cluster");
-        let nodes =
-            if nodes == 0 { some_nodes(&mut rng::stream(self.seed, "nodes")) } else { nodes };
+        let seed = self.seed;
+        let stream = |name| rng::stream(seed, name);
+        let nodes = if nodes == 0 { some_nodes(&mut stream("nodes")) } else { nodes };
         if nodes == 1 {
             return self;
         }
-        let mut roles = rng::stream(self.seed, "roles");
+        let mut roles = stream("roles");
         let controllers = controllers_of(nodes, &mut roles);
         let brokers = nodes - controllers;
-        let mut topics =
-            topics::topics(self.topics.len(), brokers, &mut rng::stream(self.seed, "topics"));
-        let candidates: Vec<u32> = (controllers + 1..=nodes).collect();
-        let mut faults = self.faults.clone();
-        faults.extend(schedule::cluster_faults(
-            self.durability,
-            &mut rng::stream(self.seed, "cluster faults"),
-        ));
-        if controllers > 0 && roles.random_bool(0.5) {
-            faults = schedule::with_wipes(faults, &mut roles);
-            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
+        let mut rng = stream("cluster");
+        let mut plan = Self {
+            nodes,
+            controllers,
+            replication: i16::try_from(brokers.min(3)).expect("it is at most 3"),
+            min_isr: 2,
+            session_ms: *pick(&mut rng, &[1_000, 2_000, 9_000]),
+            lag_ms: *pick(&mut rng, &[1_000, 5_000, 30_000]),
+            imbalance_s: *pick(&mut rng, &[300, 300, 1, 4]),
+            fetchers: fetchers::fetchers(self.delay.1, &mut stream("fetchers")),
+            topics: topics::topics(self.topics.len(), brokers, &mut stream("topics")),
+            racks: *pick(&mut stream("near"), &[2, 3, 0, 0]),
+            patience: quorum::patience(self.delay.1, &mut stream("patience")),
+            reassign: *pick(&mut stream("reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]),
+            minimum: *pick(&mut stream("minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
+            idles: false,
+            compaction: self.compaction.map(CompactionKnobs::on_cluster),
+            ..self
+        };
+        plan.faults
+            .extend(schedule::cluster_faults(plan.durability, &mut stream("cluster faults")));
+        let mut plan = plan
+            .with_wipes_or_corruption(&mut roles)
+            .with_quorum()
+            .with_lost_second_disks()
+            .with_one_power_loss()
+            .with_transient_faults();
+        // In runs that lose disks, this can briefly leave only an empty replica online.
+        let loses_disks = plan.durability == Durability::Fsync
+            && plan.faults.iter().any(|(_, fault)| fault.takes_a_disk());
+        plan.relay = *pick(&mut rng, if loses_disks { &[0, 60, 60] } else { &[0, 0, 60] });
+        plan.with_old_disks()
+    }
+
+    /// Never both: the corrupt replica must not be the last one.
+    fn with_wipes_or_corruption(mut self, roles: &mut Rng) -> Self {
+        if self.controllers > 0 && roles.random_bool(0.5) {
+            self.faults = schedule::with_wipes(self.faults, roles);
+            self.tolerate_disk_loss();
         } else {
-            // Only without wipes: the corrupt replica must not be the last one.
-            faults = schedule::with_rot(
-                faults,
-                self.durability,
-                &candidates,
-                &mut rng::stream(self.seed, "rot"),
-            );
+            let brokers: Vec<u32> = self.brokers().collect();
+            let rng = &mut rng::stream(self.seed, "rot");
+            self.faults = schedule::with_rot(self.faults, self.durability, &brokers, rng);
         }
-        let voters = if controllers == 0 { nodes } else { controllers };
-        let mut rng_of_quorum = rng::stream(self.seed, "voters");
-        let mut quorum = quorum::quorum(voters, &mut rng_of_quorum);
-        let voter_wipes =
-            if quorum.is_some() { quorum::wipes(voters, &mut rng_of_quorum) } else { Vec::new() };
-        if let Some(quorum) = &mut quorum {
-            quorum.wipes_until = voter_wipes.iter().map(|(at, _)| *at).max().unwrap_or(0);
+        self
+    }
+
+    /// Decides whether the voters change, and whether they then also lose their disks.
+    fn with_quorum(mut self) -> Self {
+        let voters = if self.controllers == 0 { self.nodes } else { self.controllers };
+        let rng = &mut rng::stream(self.seed, "voters");
+        self.quorum = quorum::quorum(voters, rng);
+        let Some(quorum) = &mut self.quorum else { return self };
+        let wipes = quorum::wipes(voters, rng);
+        quorum.wipes_until = wipes.iter().map(|(at, _)| *at).max().unwrap_or(0);
+        if self.controllers == 0 && !wipes.is_empty() {
+            schedule::remove_bit_flips(&mut self.faults);
+            self.tolerate_disk_loss();
         }
-        if controllers == 0 && !voter_wipes.is_empty() {
-            schedule::remove_bit_flips(&mut faults);
-            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
-        }
-        faults.extend(voter_wipes);
+        self.faults.extend(wipes);
+        self
+    }
+
+    fn with_lost_second_disks(mut self) -> Self {
         let moves_dirs = self.move_dirs.is_some() && self.durability == Durability::Fsync;
         if moves_dirs && rng::stream(self.seed, "lost second disk").random_ratio(1, 3) {
-            faults = schedule::with_lost_second_disks(
-                faults,
-                &mut rng::stream(self.seed, "lost second disks"),
-            );
-            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
+            let rng = &mut rng::stream(self.seed, "lost second disks");
+            self.faults = schedule::with_lost_second_disks(self.faults, rng);
+            self.tolerate_disk_loss();
         }
-        // One machine loses its unflushed data, so everything that it acknowledged must also be on
-        // another one.
-        let loses_one = self.durability == Durability::PageCache
-            && rng::stream(self.seed, "loss").random_bool(0.5);
-        if loses_one {
-            faults =
-                triggered_crash::with_one_power_loss(faults, &mut rng::stream(self.seed, "loss"));
-            topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
-            topics.iter_mut().for_each(|topic| topic.min_isr = 2);
-            triggered_crash::with_reboot_in_proposal(
-                &mut faults,
-                &topics,
-                &mut rng::stream(self.seed, "reboot in proposal"),
-            );
+        self
+    }
+
+    /// In half of the page-cache runs one machine loses its unflushed data, so everything that it
+    /// acknowledged must also be on another one.
+    fn with_one_power_loss(mut self) -> Self {
+        let seed = self.seed;
+        let stream = |name| rng::stream(seed, name);
+        if self.durability == Durability::PageCache && stream("loss").random_bool(0.5) {
+            self.faults = triggered_crash::with_one_power_loss(self.faults, &mut stream("loss"));
+            self.tolerate_disk_loss();
+            self.topics.iter_mut().for_each(|topic| topic.min_isr = 2);
+            let rng = &mut stream("reboot in proposal");
+            triggered_crash::with_reboot_in_proposal(&mut self.faults, &self.topics, rng);
         }
+        self
+    }
+
+    /// Adds the cluster faults that destroy no data.
+    fn with_transient_faults(mut self) -> Self {
+        let seed = self.seed;
+        let stream = |name| rng::stream(seed, name);
+        let mut faults = std::mem::take(&mut self.faults);
         faults = schedule::with_read_errors_at_losses(
             faults,
             self.durability,
-            &mut rng::stream(self.seed, "read errors"),
+            &mut stream("read errors"),
         );
-        faults = schedule::with_stalls(faults, &mut rng::stream(self.seed, "stalls"));
-        faults = schedule::with_stalled_disks(faults, &mut rng::stream(self.seed, "stalled disks"));
-        faults.extend(super::delays::delays(
-            self.transactions().is_some(),
-            &mut rng::stream(self.seed, "message delays"),
-        ));
-        faults = schedule::with_late_metadata(faults, &mut rng::stream(self.seed, "late metadata"));
-        let (session_ms, lag_ms) =
-            (*pick(&mut rng, &[1_000, 2_000, 9_000]), *pick(&mut rng, &[1_000, 5_000, 30_000]));
-        faults = schedule::with_laggards(faults, lag_ms, &mut rng::stream(self.seed, "laggards"));
-        faults = schedule::with_relocations(faults, &mut rng::stream(self.seed, "relocations"));
-        faults = schedule::with_garbles(faults, &mut rng::stream(self.seed, "garbles"));
-        faults.extend(super::mistakes::mistake(
-            &self,
-            &mut rng::stream(self.seed, "configuration mistake"),
-        ));
+        faults = schedule::with_stalls(faults, &mut stream("stalls"));
+        faults = schedule::with_stalled_disks(faults, &mut stream("stalled disks"));
+        faults.extend(delays::delays(self.transactions().is_some(), &mut stream("message delays")));
+        faults = schedule::with_late_metadata(faults, &mut stream("late metadata"));
+        faults = schedule::with_laggards(faults, self.lag_ms, &mut stream("laggards"));
+        faults = schedule::with_relocations(faults, &mut stream("relocations"));
+        faults = schedule::with_garbles(faults, &mut stream("garbles"));
+        faults.extend(mistakes::mistake(&self, &mut stream("configuration mistake")));
         faults.shared_sort();
-        let loses_disks = self.durability == Durability::Fsync
-            && faults.iter().any(|(_, fault)| fault.takes_a_disk());
-        let moves = *pick(
-            &mut rng::stream(self.seed, "reassign"),
-            &[None, Some(2 * SECOND), Some(5 * SECOND)],
-        );
-        Self {
-            nodes,
-            controllers,
-            replication: i16::try_from(brokers.min(3)).expect("three at most"),
-            min_isr: 2,
-            session_ms,
-            lag_ms,
-            fetchers: fetchers::fetchers(self.delay.1, &mut rng::stream(self.seed, "fetchers")),
-            topics,
-            racks: *pick(&mut rng::stream(self.seed, "near"), &[2, 3, 0, 0]),
-            imbalance_s: *pick(&mut rng, &[300, 300, 1, 4]),
-            quorum,
-            patience: quorum::patience(self.delay.1, &mut rng::stream(self.seed, "patience")),
-            // In runs that lose disks, this can briefly leave only an empty replica online.
-            relay: *pick(&mut rng, if loses_disks { &[0, 60, 60] } else { &[0, 0, 60] }),
-            reassign: moves,
-            minimum: *pick(
-                &mut rng::stream(self.seed, "minimum"),
-                &[None, Some(SECOND), Some(4 * SECOND)],
-            ),
-            idles: false,
-            compaction: self.compaction.map(CompactionKnobs::on_cluster),
-            faults,
-            ..self
-        }
-        .with_old_disks()
+        Self { faults, ..self }
     }
+
+    fn tolerate_disk_loss(&mut self) {
+        self.topics.iter_mut().for_each(TopicKnobs::tolerate_disk_loss);
+    }
+}
+
+fn producers(seed: u64, rng: &mut Rng) -> Vec<ProducerKnobs> {
+    let mut more = rng::stream(seed, "producers");
+    let mut producers: Vec<ProducerKnobs> =
+        (0..rng.random_range(1..=3)).map(|at| refine(producer(at == 0, rng), &mut more)).collect();
+    let mut doubts = rng::stream(seed, "doubts");
+    for knobs in producers.iter_mut().filter(|knobs| knobs.idempotent) {
+        knobs.doubts = *pick(&mut doubts, &[0, 0, 0, 30]);
+    }
+    producers
+}
+
+/// The faults that a single node can have.
+fn node_faults(seed: u64, durability: Durability) -> Vec<(u64, Fault)> {
+    let faults = schedule::faults(durability, &mut rng::stream(seed, "faults"));
+    let faults = schedule::with_exhausted_inodes(faults, &mut rng::stream(seed, "inodes"));
+    triggered_crash::with(faults, durability, &mut rng::stream(seed, "ambush"))
 }

@@ -20,13 +20,39 @@ pub(crate) const RESERVE_BYTES: u64 = 8_000;
 /// Kafka's selector that sends clients to replicas in their rack.
 const RACK_AWARE: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
+type Properties = Vec<(&'static str, String)>;
+
 /// A node's properties.
-pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> {
+pub(crate) fn properties(plan: &Plan, node: u32) -> Properties {
+    let mut all = base_properties(plan);
+    add_metadata_log_properties(plan, node, &mut all);
+    add_consumer_group_properties(plan, &mut all);
+    add_timeouts_and_fetch_sizes(plan, &mut all);
+    add_workload_properties(plan, &mut all);
+    all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
+    all.extend(plan.tiering.into_iter().flat_map(|knobs| knobs.properties()));
+    if plan.has_small_limits() {
+        all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
+    }
+    if plan.idles {
+        all.push(("offsets.retention.minutes", "1".to_owned()));
+    }
+    if let Some(rack) = plan.rack_of(node).filter(|_| node > plan.controllers) {
+        all.push(("broker.rack", rack));
+        all.push(("replica.selector.class", RACK_AWARE.to_owned()));
+    }
+    if plan.nodes > 1 {
+        add_cluster_properties(plan, &mut all);
+    }
+    all
+}
+
+fn base_properties(plan: &Plan) -> Properties {
     let durability = match plan.durability {
         Durability::Fsync => "fsync",
         Durability::PageCache => "page-cache",
     };
-    let mut all = vec![
+    vec![
         ("log.durability", durability.to_owned()),
         // No journal, one that is always checkpointing, and two that last longer.
         (
@@ -65,7 +91,10 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
             "group.max.size",
             if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned(),
         ),
-    ];
+    ]
+}
+
+fn add_metadata_log_properties(plan: &Plan, node: u32, all: &mut Properties) {
     // A single node is never exempt, or the settings would apply to no node.
     if let Some(metadata) =
         plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node))
@@ -79,6 +108,9 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
         all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
     }
+}
+
+fn add_consumer_group_properties(plan: &Plan, all: &mut Properties) {
     let session = plan.consumer_session_or_default().as_millis();
     all.extend(
         ["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"]
@@ -88,6 +120,9 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
     all.extend(beats.map(|key| (key, (session / 4).to_string())));
     all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
+}
+
+fn add_timeouts_and_fetch_sizes(plan: &Plan, all: &mut Properties) {
     if let Some(knobs) = plan.patience {
         all.push(("controller.quorum.election.timeout.ms", knobs.election_ms.to_string()));
         all.push(("controller.quorum.election.backoff.max.ms", knobs.backoff_ms.to_string()));
@@ -104,6 +139,10 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
     if let Some(count) = plan.fetch_sessions {
         all.push(("max.incremental.fetch.session.cache.slots", count.to_string()));
     }
+}
+
+/// Compaction, transactions, share groups and streams groups.
+fn add_workload_properties(plan: &Plan, all: &mut Properties) {
     if let Some(knobs) = plan.compaction {
         all.push(("offsets.topic.segment.bytes", knobs.segment_bytes.to_string()));
         all.push(("log.cleaner.min.cleanable.ratio", format!("0.{:02}", knobs.dirty_percent)));
@@ -129,48 +168,34 @@ pub(crate) fn properties(plan: &Plan, node: u32) -> Vec<(&'static str, String)> 
         all.push(("group.streams.num.standby.replicas", (1 + plan.seed % 2).to_string()));
         all.push(("group.streams.initial.rebalance.delay.ms", "300".to_owned()));
     }
-    all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
-    all.extend(plan.tiering.into_iter().flat_map(|knobs| knobs.properties()));
-    if plan.has_small_limits() {
-        all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
-    }
-    if plan.idles {
-        all.push(("offsets.retention.minutes", "1".to_owned()));
-    }
-    if let Some(rack) = plan.rack_of(node).filter(|_| node > plan.controllers) {
-        all.push(("broker.rack", rack));
-        all.push(("replica.selector.class", RACK_AWARE.to_owned()));
-    }
-    if plan.nodes > 1 {
-        let of_voters =
-            |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
-        all.push(match plan.quorum {
-            None => {
-                ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093")))
-            }
-            Some(_) => (
-                "controller.quorum.bootstrap.servers",
-                of_voters(&|node| format!("node-{node}:9093")),
-            ),
-        });
-        if !plan.omits_replication_keys() {
-            all.push(("min.insync.replicas", plan.min_isr.to_string()));
-            all.push(("default.replication.factor", plan.replication.to_string()));
+}
+
+/// The properties that matter only with several nodes.
+fn add_cluster_properties(plan: &Plan, all: &mut Properties) {
+    let of_voters =
+        |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
+    all.push(match plan.quorum {
+        None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
+        Some(_) => {
+            ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093")))
         }
-        // If unset, it is limited by the number of brokers at the time when all voters have
-        // registered. That may be 1, and the only replica must not be on the node that loses data.
-        if plan.controllers > 0 || plan.loses_a_copy() {
-            all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
-        }
-        all.push(("broker.heartbeat.interval.ms", (plan.session_ms / 4).to_string()));
-        all.push(("broker.session.timeout.ms", plan.session_ms.to_string()));
-        all.push(("replica.lag.time.max.ms", plan.lag_ms.to_string()));
-        all.push(("log.dir.stall.timeout.ms", plan.bounds().disk_stall.as_millis().to_string()));
-        all.push(("log.dir.probation.ms", "300".to_owned()));
-        all.push(("replica.high.watermark.checkpoint.interval.ms", "1000".to_owned()));
-        all.push(("leader.imbalance.check.interval.seconds", plan.imbalance_s.to_string()));
+    });
+    if !plan.omits_replication_keys() {
+        all.push(("min.insync.replicas", plan.min_isr.to_string()));
+        all.push(("default.replication.factor", plan.replication.to_string()));
     }
-    all
+    // If unset, it is limited by the number of brokers at the time when all voters have
+    // registered. That may be 1, and the only replica must not be on the node that loses data.
+    if plan.controllers > 0 || plan.loses_a_copy() {
+        all.push(("offsets.topic.replication.factor", plan.replication.to_string()));
+    }
+    all.push(("broker.heartbeat.interval.ms", (plan.session_ms / 4).to_string()));
+    all.push(("broker.session.timeout.ms", plan.session_ms.to_string()));
+    all.push(("replica.lag.time.max.ms", plan.lag_ms.to_string()));
+    all.push(("log.dir.stall.timeout.ms", plan.bounds().disk_stall.as_millis().to_string()));
+    all.push(("log.dir.probation.ms", "300".to_owned()));
+    all.push(("replica.high.watermark.checkpoint.interval.ms", "1000".to_owned()));
+    all.push(("leader.imbalance.check.interval.seconds", plan.imbalance_s.to_string()));
 }
 
 /// The id of a node's first log directory.

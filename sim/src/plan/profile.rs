@@ -103,12 +103,7 @@ impl Profile {
             // Restarts alone do not test groups.
             Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
-            Self::Consumers => plan
-                .groups
-                .iter()
-                .filter(|group| group.consumer.is_some())
-                .map(|group| group.members as usize - 1)
-                .sum(),
+            Self::Consumers => consumer_protocol_members(plan),
             // Heavy traffic makes these runs very slow.
             Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages if !plan.is_light => {
                 return 0;
@@ -116,12 +111,7 @@ impl Profile {
             Self::Copies => moves_during_cleanup(plan),
             Self::CatchUps => interrupted_catch_ups(plan),
             Self::Deletions => moves_during_deletion(plan),
-            Self::Outages
-                if plan.durability != Durability::PageCache
-                    || !triggered_crash::loses_power_after_kills(&plan.faults) =>
-            {
-                0
-            }
+            Self::Outages if !loses_page_cache_after_kills(plan) => 0,
             Self::Outages => doubled_by(&[plan.controllers == 0, plan.segment_bytes > 4_000]),
             Self::Timeouts
                 if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() =>
@@ -132,26 +122,8 @@ impl Profile {
             Self::FullDisks => {
                 faults * usize::from(plan.recall > 0) + 8 * starts_without_epochs(plan)
             }
-            Self::Moves => {
-                let changes = [
-                    plan.reassign,
-                    plan.move_dirs,
-                    plan.minimum,
-                    plan.quorum.map(|quorum| quorum.every),
-                ];
-                changes
-                    .into_iter()
-                    .flatten()
-                    .map(|every| if every <= 2_000_000_000 { 4 } else { 2 })
-                    .sum()
-            }
-            Self::Disks => {
-                if plan.disks > 1 {
-                    2
-                } else {
-                    0
-                }
-            }
+            Self::Moves => move_frequency(plan),
+            Self::Disks => 2 * usize::from(plan.disks > 1),
             // These profiles have prerequisites.
             Self::Metadata if plan.minimum.is_none() => return 0,
             Self::Unclean if !may_elect_replica_behind_log_start(plan) => return 0,
@@ -162,29 +134,14 @@ impl Profile {
             }
             Self::Tiering | Self::TieredRetention if plan.tiering.is_none() => return 0,
             Self::Tiering => tiering(plan),
-            Self::TieredRetention
-                if !matches!(
-                    plan.trim.and_then(|trim| trim.retention),
-                    Some(Retention::Bytes(_))
-                ) =>
-            {
-                return 1;
-            }
+            Self::TieredRetention if !has_size_limit(plan) => return 1,
             Self::TieredRetention => 2 * tiering(plan),
             Self::Unreadable if !plan.loses_a_copy() || !plan.is_light => return 0,
             Self::Unreadable => faults * doubled_by(&[plan.durability == Durability::PageCache; 3]),
             Self::Stalls => {
                 faults * doubled_by(&[plan.disks > 1, plan.disks > 1, plan.lag_ms <= 1_000])
             }
-            Self::Directories => {
-                let beside = [
-                    plan.reassign.is_some(),
-                    plan.move_dirs.is_some(),
-                    plan.relay > 0,
-                    plan.recall > 0,
-                ];
-                faults * beside.into_iter().filter(|is_there| *is_there).count()
-            }
+            Self::Directories => faults * moves_and_restarts(plan),
             // These need three replicas, so that two remain when one is missing.
             Self::Metadata | Self::Rot => {
                 faults * plan.topics.iter().filter(|topic| topic.replication > 2).count()
@@ -209,21 +166,17 @@ impl Profile {
                     | F::LateMetadata(_)
                     | F::Stall(_)
             ),
-            Self::Disks => {
-                let fails = matches!(
-                    fault,
-                    F::FailSync
-                        | F::FailWrite
-                        | F::FailReads(_)
-                        | F::BreakDisk { .. }
-                        | F::Rot { .. }
-                );
-                fails
-                    || matches!(
-                        fault,
-                        F::FillDisk { .. } | F::FillSecondDisk { .. } | F::PowerLoss { .. }
-                    )
-            }
+            Self::Disks => matches!(
+                fault,
+                F::FailSync
+                    | F::FailWrite
+                    | F::FailReads(_)
+                    | F::BreakDisk { .. }
+                    | F::Rot { .. }
+                    | F::FillDisk { .. }
+                    | F::FillSecondDisk { .. }
+                    | F::PowerLoss { .. }
+            ),
             Self::Groups => matches!(fault, F::PauseClient(_) | F::Restart { .. }),
             Self::Moves => matches!(fault, F::LoseSecondDisk { .. } | F::WipeVoter { .. }),
             Self::Restarts => {
@@ -270,6 +223,35 @@ impl Profile {
             }
         }
     }
+}
+
+/// Counts the members, after the first, of the groups that use the consumer protocol.
+fn consumer_protocol_members(plan: &Plan) -> usize {
+    let groups = plan.groups.iter().filter(|group| group.consumer.is_some());
+    groups.map(|group| group.members as usize - 1).sum()
+}
+
+/// Scores how often replicas, minimum ISR sizes and voters change.
+fn move_frequency(plan: &Plan) -> usize {
+    let intervals =
+        [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
+    intervals.into_iter().flatten().map(|every| if every <= 2 * SECOND { 4 } else { 2 }).sum()
+}
+
+/// Counts the kinds of replica moves and of follow-up restarts.
+fn moves_and_restarts(plan: &Plan) -> usize {
+    let kinds =
+        [plan.reassign.is_some(), plan.move_dirs.is_some(), plan.relay > 0, plan.recall > 0];
+    kinds.into_iter().filter(|is_enabled| *is_enabled).count()
+}
+
+fn has_size_limit(plan: &Plan) -> bool {
+    matches!(plan.trim.and_then(|trim| trim.retention), Some(Retention::Bytes(_)))
+}
+
+fn loses_page_cache_after_kills(plan: &Plan) -> bool {
+    plan.durability == Durability::PageCache
+        && triggered_crash::loses_power_after_kills(&plan.faults)
 }
 
 /// Whether a replica may be elected that lacks records that others have already deleted.

@@ -44,29 +44,13 @@ impl Plan {
             self.topics.len(),
             self.keys.div_ceil(PARTITIONS) as usize..=100,
         )?;
-        self.topics
-            .iter()
-            .try_for_each(|topic| within("`topics.replication`", topic.replication, 1..=brokers))?;
-        within("the number of `producers`", self.producers.len(), 1..=100)?;
-        self.producers.iter().try_for_each(|producer| {
-            within("`producers.processes`", producer.processes, 1..=1_000)
-        })?;
-        self.producers
-            .iter()
-            .try_for_each(|producer| within("`producers.acks`", producer.acks, -1..=1))?;
-        if self.producers.iter().any(|producer| producer.idempotent && producer.acks != -1) {
-            return Err("`producers.acks` must be -1 if `producers.idempotent` is true".to_owned());
+        for topic in &self.topics {
+            within("`topics.replication`", topic.replication, 1..=brokers)?;
         }
-        self.producers.iter().try_for_each(|it| {
-            within(
-                "`producers.request_timeout` in ns",
-                it.request_timeout.as_nanos(),
-                1_000_000..=DAY_NS.into(),
-            )
-        })?;
-        self.topics
-            .iter()
-            .try_for_each(|topic| within("`topics.min_isr`", topic.min_isr, 1..=i16::MAX))?;
+        self.validate_producers()?;
+        for topic in &self.topics {
+            within("`topics.min_isr`", topic.min_isr, 1..=i16::MAX)?;
+        }
         within("`readers`", self.readers, 0..=10)?;
         within("`delay[1]`", self.delay.1, 0..=DAY_NS)?;
         within("`delay[0]`", self.delay.0, 0..=self.delay.1)?;
@@ -77,15 +61,42 @@ impl Plan {
         within("`index_run`", self.index_run, 1..=1 << 20)?;
         within("`session_ms`", self.session_ms, 4..=3_600_000)?;
         within("`lag_ms`", self.lag_ms, 1..=3_600_000)?;
-        self.quorum
-            .iter()
-            .try_for_each(|quorum| within("`quorum.first`", quorum.first, 1..=NODES_MAX))?;
-        self.tiering
-            .iter()
-            .try_for_each(|knobs| within("`tiering.faults`", knobs.faults, 0..=100))?;
-        self.tiering
-            .iter()
-            .try_for_each(|knobs| within("`tiering.latency`", knobs.latency, 0..=DAY_NS))?;
+        if let Some(quorum) = self.quorum {
+            within("`quorum.first`", quorum.first, 1..=NODES_MAX)?;
+        }
+        if let Some(tiering) = self.tiering {
+            within("`tiering.faults`", tiering.faults, 0..=100)?;
+            within("`tiering.latency`", tiering.latency, 0..=DAY_NS)?;
+        }
+        self.validate_faults()?;
+        let fixed = properties(self, self.nodes)
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect();
+        BrokerConfig::new(BrokerId(1), CLUSTER, Vec::new(), Vec::new(), fixed)
+            .map(drop)
+            .map_err(|why| format!("it sets an invalid property: {why}"))
+    }
+
+    fn validate_producers(&self) -> Result<(), String> {
+        within("the number of `producers`", self.producers.len(), 1..=100)?;
+        for producer in &self.producers {
+            within("`producers.processes`", producer.processes, 1..=1_000)?;
+        }
+        for producer in &self.producers {
+            within("`producers.acks`", producer.acks, -1..=1)?;
+        }
+        if self.producers.iter().any(|producer| producer.idempotent && producer.acks != -1) {
+            return Err("`producers.acks` must be -1 if `producers.idempotent` is true".to_owned());
+        }
+        for producer in &self.producers {
+            let timeout = producer.request_timeout.as_nanos();
+            within("`producers.request_timeout` in ns", timeout, 1_000_000..=DAY_NS.into())?;
+        }
+        Ok(())
+    }
+
+    fn validate_faults(&self) -> Result<(), String> {
         for (at, fault) in &self.faults {
             within("the time of a fault", *at, 0..=DAY_NS)?;
             within("the duration of a fault", fault.lasts().unwrap_or(0), 0..=DAY_NS)?;
@@ -97,13 +108,7 @@ impl Plan {
                 within("`rot.node`", *node, 1..=self.nodes)?;
             }
         }
-        let fixed = properties(self, self.nodes)
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect();
-        BrokerConfig::new(BrokerId(1), CLUSTER, Vec::new(), Vec::new(), fixed)
-            .map(drop)
-            .map_err(|why| format!("it sets an invalid property: {why}"))
+        Ok(())
     }
 }
 

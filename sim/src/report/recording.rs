@@ -41,7 +41,7 @@ pub(super) struct StateChange {
 }
 
 /// The time span of a fault or its effect.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize)]
 pub(super) struct Band {
     pub(super) from: u64,
     /// Equal to `from` if it is instantaneous.

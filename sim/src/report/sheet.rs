@@ -3,7 +3,7 @@
 
 use super::deeds::{Operation, Operations};
 use super::finding::{Finding, Witness, track_of_key};
-use super::messages::{End, Message};
+use super::messages::{End, Message, Messages};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::story::{Line, story};
 use super::thin;
@@ -12,7 +12,7 @@ use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::BrokerId;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of points per replica, for the affected partition and for the others.
 const POINTS_MAX: (usize, usize) = (3_000, 400);
@@ -94,7 +94,7 @@ pub struct Sheet {
     pub(super) nodes: Vec<u32>,
     /// Time, node, state, reason.
     pub(super) turns: Vec<(u64, u32, &'static str, String)>,
-    pub(super) bands: Vec<BandSheet>,
+    pub(super) bands: Vec<Band>,
     /// Time, node, level, text.
     pub(super) notes: Vec<(u64, u32, &'static str, String)>,
     pub(super) partitions: Vec<PartitionSheet>,
@@ -118,17 +118,6 @@ pub(super) struct FoundSheet {
     pub(super) node: Option<u32>,
     /// The offsets that show it.
     pub(super) offsets: Vec<i64>,
-}
-
-/// A fault or its effect.
-#[derive(Debug, Serialize)]
-pub(super) struct BandSheet {
-    pub(super) from: u64,
-    pub(super) until: u64,
-    pub(super) node: u32,
-    pub(super) other: Option<u32>,
-    pub(super) name: &'static str,
-    pub(super) text: String,
 }
 
 /// A partition.
@@ -155,60 +144,13 @@ impl Sheet {
             .map(|found| story(&recording, found, told.witness.as_ref()))
             .unwrap_or_default();
         let focus = found.as_ref().map_or(told.virtual_ns, |found| found.at);
-        let (from, partition) =
-            (focus.saturating_sub(NEAR), found.as_ref().and_then(|found| found.partition));
-        let mut points_left_out = 0;
-        let partitions = recording.tracks.iter().enumerate().map(|(number, track)| {
-            let max = if Some(number) == partition { POINTS_MAX.0 } else { POINTS_MAX.1 };
-            let (sheet, without) = partition_sheet(track, max, (from, focus));
-            points_left_out += without;
-            sheet
-        });
-        let partitions = partitions.collect();
-        note_omitted(&mut left_out, points_left_out, "intermediate points of the offset curves");
-        note_omitted(
-            &mut left_out,
-            recording.tracks_left_out.len(),
-            "topics over the report's limit",
-        );
-        let keys = histories.iter().flat_map(History::ops).flat_map(|op| op.action.mops().to_vec());
-        let keys = keys
-            .filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(key) } else { None })
-            .collect::<BTreeSet<Key>>();
-        let keys = keys
-            .into_iter()
-            .filter_map(|key| Some((key.0, track_of_key(&recording, key)?)))
-            .collect();
-        let (all_operations, without) = operation_lines(&deeds.all, focus);
-        note_omitted(
-            &mut left_out,
-            without,
-            "client operations: empty polls and those furthest from the violation",
-        );
+        let affected = found.as_ref().and_then(|found| found.partition);
+        let partitions = partition_sheets(&recording, affected, focus, &mut left_out);
+        let keys = partitions_of_keys(&recording, &histories);
+        let operation_lines = operation_lines(&deeds.all, focus, &mut left_out);
         let moments: Vec<u64> = [Some(focus), told.look_at].into_iter().flatten().collect();
-        let (apis, messages, without) = message_lines(&recording.messages.kept, &moments);
-        let forgotten = recording.messages.forgotten as usize;
-        note_omitted(
-            &mut left_out,
-            without + forgotten,
-            "messages: the most frequent types furthest from the violation; use `--look-at \
-             SECONDS` to keep those around another time",
-        );
-        let mut notes: Vec<_> = if recording.notes.is_empty() {
-            told.notes
-                .iter()
-                .map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone()))
-                .collect()
-        } else {
-            recording
-                .notes
-                .iter()
-                .map(|note| (note.at, note.node, level_name(note.level), note.text.clone()))
-                .collect()
-        };
-        let without = notes.len().saturating_sub(NOTES_MAX);
-        notes.drain(..without);
-        note_omitted(&mut left_out, without, "oldest log lines");
+        let (apis, messages) = message_lines(&recording.messages, &moments, &mut left_out);
+        let notes = log_lines(&recording, &told, &mut left_out);
         let mut violations = told.violations;
         note_omitted(
             &mut left_out,
@@ -226,52 +168,90 @@ impl Sheet {
             events: told.trace.1,
             virtual_ns: told.virtual_ns.max(recording.now),
             faults: told.faults,
-            found: found.map(|found| FoundSheet {
-                at: found.at,
-                what: found.what,
-                partition: found.partition,
-                node: found.node,
-                offsets: told
-                    .witness
-                    .iter()
-                    .flat_map(|witness| witness.offsets.iter().map(|offset| offset.0))
-                    .collect(),
-            }),
+            found: found.map(|found| FoundSheet::new(found, told.witness.as_ref())),
             violations,
-            story: story
-                .into_iter()
-                .map(|Line { at, node, kind, text, .. }| {
-                    (at, node.map_or(-1, i64::from), kind, text)
-                })
-                .collect(),
+            story: story.into_iter().map(story_line).collect(),
             nodes: (1..=told.nodes).collect(),
             turns: recording
                 .turns
                 .into_iter()
                 .map(|turn| (turn.at, turn.node, state_name(turn.state), turn.why))
                 .collect(),
-            bands: recording
-                .bands
-                .into_iter()
-                .map(|Band { from, until, node, other, name, text }| BandSheet {
-                    from,
-                    until,
-                    node,
-                    other,
-                    name,
-                    text,
-                })
-                .collect(),
+            bands: recording.bands,
             notes,
             partitions,
             keys,
             lanes: deeds.lanes,
-            deeds: all_operations,
+            deeds: operation_lines,
             apis,
             messages,
             left_out,
         }
     }
+}
+
+impl FoundSheet {
+    fn new(finding: Finding, witness: Option<&Witness>) -> Self {
+        let Finding { at, what, partition, node } = finding;
+        let offsets = witness.iter().flat_map(|witness| &witness.offsets).map(|offset| offset.0);
+        Self { at, what, partition, node, offsets: offsets.collect() }
+    }
+}
+
+fn story_line(Line { at, node, kind, text, .. }: Line) -> StoryLine {
+    (at, node.map_or(-1, i64::from), kind, text)
+}
+
+/// The `affected` partition keeps more points, and all keep more of those just before `focus`.
+fn partition_sheets(
+    recording: &Recording,
+    affected: Option<usize>,
+    focus: u64,
+    left_out: &mut Vec<String>,
+) -> Vec<PartitionSheet> {
+    let mut sheets = Vec::new();
+    let mut omitted_points = 0;
+    for (number, track) in recording.tracks.iter().enumerate() {
+        let max = if Some(number) == affected { POINTS_MAX.0 } else { POINTS_MAX.1 };
+        let (sheet, omitted) = partition_sheet(track, max, (focus.saturating_sub(NEAR), focus));
+        sheets.push(sheet);
+        omitted_points += omitted;
+    }
+    note_omitted(left_out, omitted_points, "intermediate points of the offset curves");
+    note_omitted(left_out, recording.tracks_left_out.len(), "topics over the report's limit");
+    sheets
+}
+
+/// The partition index of each key that was sent to.
+fn partitions_of_keys(recording: &Recording, histories: &[History]) -> BTreeMap<u32, usize> {
+    let mops = histories.iter().flat_map(History::ops).flat_map(|op| op.action.mops());
+    let keys: BTreeSet<Key> = mops
+        .filter_map(|mop| if let Mop::Send { key, .. } = mop { Some(*key) } else { None })
+        .collect();
+    keys.into_iter().filter_map(|key| Some((key.0, track_of_key(recording, key)?))).collect()
+}
+
+fn log_lines(
+    recording: &Recording,
+    told: &Told,
+    left_out: &mut Vec<String>,
+) -> Vec<(u64, u32, &'static str, String)> {
+    let mut notes: Vec<_> = if recording.notes.is_empty() {
+        told.notes
+            .iter()
+            .map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone()))
+            .collect()
+    } else {
+        recording
+            .notes
+            .iter()
+            .map(|note| (note.at, note.node, level_name(note.level), note.text.clone()))
+            .collect()
+    };
+    let without = notes.len().saturating_sub(NOTES_MAX);
+    notes.drain(..without);
+    note_omitted(left_out, without, "oldest log lines");
+    notes
 }
 
 fn note_omitted(left_out: &mut Vec<String>, count: usize, what: &str) {
@@ -338,7 +318,11 @@ fn point_line(point: &Point) -> PointLine {
     (point.at, part, point.epoch, point.leader, point.start, point.end, point.durable, point.high)
 }
 
-fn operation_lines(deeds: &[Operation], focus: u64) -> (Vec<OperationLine>, usize) {
+fn operation_lines(
+    deeds: &[Operation],
+    focus: u64,
+    left_out: &mut Vec<String>,
+) -> Vec<OperationLine> {
     let mut kept: Vec<&Operation> =
         deeds.iter().filter(|operation| !operation.is_empty()).collect();
     if kept.len() > OPERATIONS_MAX {
@@ -367,16 +351,19 @@ fn operation_lines(deeds: &[Operation], focus: u64) -> (Vec<OperationLine>, usiz
             operation.text.clone(),
         )
     };
-    (kept.iter().map(line).collect(), deeds.len() - kept.len())
+    let what = "client operations: empty polls and those furthest from the violation";
+    note_omitted(left_out, deeds.len() - kept.len(), what);
+    kept.iter().map(line).collect()
 }
 
 /// Selects the messages to show. Rare ones are kept for the whole run. Common ones are kept by
 /// their distance from `moments`, preferring those between nodes.
 fn message_lines(
-    messages: &VecDeque<Message>,
+    messages: &Messages,
     moments: &[u64],
-) -> (Vec<&'static str>, Vec<MessageLine>, usize) {
-    let mut kept: Vec<&Message> = messages.iter().collect();
+    left_out: &mut Vec<String>,
+) -> (Vec<&'static str>, Vec<MessageLine>) {
+    let mut kept: Vec<&Message> = messages.kept.iter().collect();
     if kept.len() > MESSAGES_MAX {
         let distance = |message: &Message| {
             moments
@@ -423,5 +410,11 @@ fn message_lines(
         )
     };
     let lines = kept.iter().map(line).collect();
-    (names, lines, messages.len() - kept.len())
+    note_omitted(
+        left_out,
+        messages.kept.len() - kept.len() + messages.forgotten as usize,
+        "messages: the most frequent types furthest from the violation; use `--look-at SECONDS` \
+         to keep those around another time",
+    );
+    (names, lines)
 }

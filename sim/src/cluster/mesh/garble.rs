@@ -72,12 +72,12 @@ fn in_batch(bytes: &[u8], pick: usize) -> usize {
 impl Mesh {
     /// Corrupts the next responses to a node.
     pub(crate) fn garble(&mut self, id: u32, garble: Garble) {
-        self.hosts.get_mut(&id).expect("a node of this mesh").garble = Some(garble);
+        self.host_mut(id).garble = Some(garble);
     }
 
     /// Applies any pending corruption to a response that a node has received.
     pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         if let Some(garble) =
             host.garble.filter(|garble| garble.answers > 0 && garble.inject(answer))
         {

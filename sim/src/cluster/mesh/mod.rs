@@ -15,7 +15,7 @@ pub use garble::Garble;
 pub use net::Weather;
 pub use proposals::Proposal;
 pub use swap::Swaps;
-pub use triggered_crash::{TriggeredCrash, TriggeredCrash as Ambush};
+pub use triggered_crash::TriggeredCrash;
 
 use super::link::{LinkId, Links, ToNode};
 use super::node::Node;
@@ -243,7 +243,7 @@ impl Mesh {
 
     /// Replaces a node that is down with another machine.
     pub fn replace(&mut self, id: u32, node: Node) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         assert!(host.node.is_down(), "a running node is not replaced");
         let lives = host.node.lives();
         host.node = node.after(lives);
@@ -252,13 +252,13 @@ impl Mesh {
 
     /// See [`Node::set_mistake`].
     pub(crate) fn set_mistake(&mut self, id: u32, mistake: Option<crate::plan::Mistake>) -> bool {
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.set_mistake(mistake)
+        self.host_mut(id).node.set_mistake(mistake)
     }
 
     /// Moves a node that is down to the next address of `node-7.1`, `node-7.2`, …, which it then
     /// advertises. Its host name, `node-7`, always resolves to it.
     pub(crate) fn relocate(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         assert!(host.node.is_down(), "a running node stays where it is");
         host.home += 1;
         host.node.advertise(id, host.home);
@@ -302,7 +302,7 @@ impl Mesh {
 
     /// Starts a node that is down.
     pub fn start(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         host.node.start();
         host.tick = None;
         self.befell(id, "starts".to_owned());
@@ -313,7 +313,7 @@ impl Mesh {
 
     /// Crashes a node now. Effects that the broker has emitted but that were not executed are lost.
     pub fn crash(&mut self, id: u32, power: bool) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         if host.node.is_down() {
             // The page cache survives a process crash.
             if power {
@@ -331,21 +331,20 @@ impl Mesh {
         }
         self.oracle.on_exit(id);
         self.turns(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.crash(power);
+        self.host_mut(id).node.crash(power);
         self.counts.crashes += 1;
         if power {
             self.oracle.without_power(id);
         }
         self.trace.note(self.timeline.now(), id, "crash", &power);
-        self.hosts.get_mut(&id).expect("a node of this mesh").ajar_until =
-            self.timeline.now() + self.net.ajar(id);
+        self.host_mut(id).ajar_until = self.timeline.now() + self.net.ajar(id);
         self.end_links_of(id);
         self.end_calls_of(id, !power);
     }
 
     /// Cuts the power of a node that is already down.
     pub(crate) fn power_off(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         assert!(host.node.is_down(), "a running node crashes");
         host.node.crash(true);
         self.turns(id, State::Down, "lost power");
@@ -357,14 +356,14 @@ impl Mesh {
         if self.chance.decide(Matter::Moment { node: id }, |rng| rng.random_range(0..=1)) == 1 {
             return self.crash_in_disk(id, after, power);
         }
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         host.node.pace().disarm();
         host.death = Some(Death { effects: after, power });
     }
 
     /// Crashes a node at the start of a disk operation, after `operations` others.
     pub(crate) fn crash_in_disk(&mut self, id: u32, operations: u64, power: bool) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         host.node.pace().arm(operations);
         // A controller makes few disk operations.
         host.death = Some(Death { effects: 2 * operations + 50, power });
@@ -372,7 +371,7 @@ impl Mesh {
 
     /// Cancels the pending crashes of a node.
     pub(crate) fn disarm(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         (host.trigger, host.death, host.garble) = (None, None, None);
         host.node.pace().disarm();
     }
@@ -393,7 +392,7 @@ impl Mesh {
         self.recorder.keep(|recording| {
             recording.band((now, until), (id, None), "paused", "receives no input".to_owned())
         });
-        self.hosts.get_mut(&id).expect("a node of this mesh").paused_until = until;
+        self.host_mut(id).paused_until = until;
     }
 
     /// Delivers nothing to a client before `until`.
@@ -405,7 +404,7 @@ impl Mesh {
 
     /// Moves a node's wall clock by `by_ms`.
     pub(crate) fn jump_clock(&mut self, id: u32, by_ms: i64) {
-        self.hosts.get_mut(&id).expect("a node of this mesh").clock.jump(by_ms);
+        self.host_mut(id).clock.jump(by_ms);
     }
 
     /// Sets a node's wall clock this far ahead of the true time.
@@ -427,9 +426,9 @@ impl Mesh {
     /// Makes a node's clocks run fast or slow by this many parts per million from now on.
     pub fn drift(&mut self, id: u32, millionths: i64) {
         let now = self.timeline.now();
-        self.hosts.get_mut(&id).expect("a node of this mesh").clock.drift(now, millionths);
+        self.host_mut(id).clock.drift(now, millionths);
         // Its deadline now falls at a different mesh time.
-        self.hosts.get_mut(&id).expect("a node of this mesh").tick = None;
+        self.host_mut(id).tick = None;
         self.plan_tick(id);
     }
 
@@ -464,6 +463,10 @@ impl Mesh {
     fn turns(&mut self, id: u32, state: State, why: &str) {
         self.stopped.extend((state == State::Down).then_some(id));
         self.recorder.keep(|recording| recording.turn(self.timeline.now(), id, state, why));
+    }
+
+    fn host_mut(&mut self, id: u32) -> &mut Host {
+        self.hosts.get_mut(&id).expect("the node belongs to this mesh")
     }
 
     fn now_at(&self, id: u32) -> Now {

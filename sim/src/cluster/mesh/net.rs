@@ -485,7 +485,7 @@ impl Mesh {
             let now = self.now_at(node);
             let closed = Input::Closed { conn: ConnId(id.0) };
             self.oracle.input(node, &closed);
-            self.hosts.get_mut(&node).expect("a node of this mesh").node.handle_input(now, closed);
+            self.host_mut(node).node.handle_input(now, closed);
             self.settle(node);
         }
     }

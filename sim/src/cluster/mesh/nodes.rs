@@ -55,11 +55,7 @@ impl Mesh {
                 let at = self.now_at(node);
                 self.counts.inputs += 1;
                 probe::drain_recent(drop);
-                self.hosts
-                    .get_mut(&node)
-                    .expect("a node of this mesh")
-                    .node
-                    .accept(at, conn, client, listener);
+                self.host_mut(node).node.accept(at, conn, client, listener);
                 return self.settle(node);
             }
             ToNode::Request { header, body, batches } if is_open => {
@@ -83,7 +79,7 @@ impl Mesh {
         // Probes that clients hit do not belong to this node.
         probe::drain_recent(drop);
         self.oracle.input(id, &input);
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle_input(now, input);
+        self.host_mut(id).node.handle_input(now, input);
         self.settle(id)
     }
 
@@ -123,7 +119,7 @@ impl Mesh {
 
     pub(super) fn node_tick(&mut self, id: u32, life: u64) -> Step {
         let now = self.timeline.now();
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         if host.node.lives() != life || host.tick.is_none_or(|at| at > now) {
             return Step::Event;
         }
@@ -136,7 +132,7 @@ impl Mesh {
         }
         let at = self.now_at(id);
         probe::drain_recent(drop);
-        self.hosts.get_mut(&id).expect("a node of this mesh").node.handle_input(at, Input::Tick);
+        self.host_mut(id).node.handle_input(at, Input::Tick);
         self.settle(id)
     }
 
@@ -147,9 +143,9 @@ impl Mesh {
 
     /// Like `settle`, but the broker may have had no input since its last inspection: most disk
     /// operations complete without an input to the broker.
-    fn go_on(&mut self, id: u32, is_told: bool) -> Step {
+    fn go_on(&mut self, id: u32, mut is_told: bool) -> Step {
         const TURNS_MAX: u32 = 1_000_000;
-        let (mut step, mut is_told) = (Step::Event, is_told);
+        let mut step = Step::Event;
         for turn in 0.. {
             assert!(
                 turn < TURNS_MAX,
@@ -159,9 +155,7 @@ impl Mesh {
                 return step;
             }
             self.look_for_trigger(id);
-            while let Some(effect) =
-                self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect()
-            {
+            while let Some(effect) = self.host_mut(id).node.poll_effect() {
                 if let Some(halted) = self.carry_out(id, effect) {
                     return halted;
                 }
@@ -169,38 +163,17 @@ impl Mesh {
                     return step;
                 }
             }
-            if std::mem::take(
-                &mut self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news,
-            ) {
+            if std::mem::take(&mut self.host_mut(id).has_told_news) {
                 self.look_at(id);
             }
-            let now = self.now_at(id);
-            let host = self.hosts.get_mut(&id).expect("a node of this mesh");
-            if let Some(broker) = host.node.broker().filter(|_| is_told) {
+            if is_told && let Some(broker) = self.hosts[&id].node.broker() {
                 broker.check();
             }
-            let life = host.node.lives();
-            let done = host.node.turn_observed(now, &mut |view, disks, activity| {
-                if let Activity::Recovered(recovered) = activity {
-                    self.oracle.on_recovered(id, disks, recovered);
-                } else if let Activity::Input(Input::Stored { ticket, outcome }) = activity {
-                    self.oracle.on_store_result(id, disks, *ticket, outcome);
-                    if outcome.is_err() {
-                        self.oracle.look(id, life, view);
-                    }
-                }
-            });
+            let done = self.poll_node(id);
             is_told |= done.is_some();
             match done {
                 None => break,
-                Some(Done::Stored { ticket, is_ok }) => {
-                    self.oracle.stored(id, ticket, is_ok);
-                    self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
-                    self.counts.inputs += 1;
-                    if let Some(log) = self.oracle.cleaned(id, ticket) {
-                        self.compare_files(id, Some(log));
-                    }
-                }
+                Some(Done::Stored { ticket, is_ok }) => self.on_stored(id, ticket, is_ok),
                 Some(Done::Opened) => {
                     self.oracle.opened(id, self.hosts[&id].node.disk());
                     self.turns(id, State::Up, "finished recovery");
@@ -230,12 +203,36 @@ impl Mesh {
         step
     }
 
+    /// Takes the node's next completion, and shows the results of its store to the oracle.
+    fn poll_node(&mut self, id: u32) -> Option<Done> {
+        let now = self.now_at(id);
+        let host = self.hosts.get_mut(&id).expect("the node belongs to this mesh");
+        let life = host.node.lives();
+        host.node.turn_observed(now, &mut |view, disks, activity| {
+            if let Activity::Recovered(recovered) = activity {
+                self.oracle.on_recovered(id, disks, recovered);
+            } else if let Activity::Input(Input::Stored { ticket, outcome }) = activity {
+                self.oracle.on_store_result(id, disks, *ticket, outcome);
+                if outcome.is_err() {
+                    self.oracle.look(id, life, view);
+                }
+            }
+        })
+    }
+
+    fn on_stored(&mut self, id: u32, ticket: Ticket, is_ok: bool) {
+        self.oracle.stored(id, ticket, is_ok);
+        self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
+        self.counts.inputs += 1;
+        if let Some(log) = self.oracle.cleaned(id, ticket) {
+            self.compare_files(id, Some(log));
+        }
+    }
+
     /// Inspects a node that is about to crash. Its decisions count, because other nodes may have
     /// received them.
     pub(super) fn look_at_last(&mut self, id: u32) {
-        while let Some(effect) =
-            self.hosts.get_mut(&id).expect("a node of this mesh").node.poll_effect()
-        {
+        while let Some(effect) = self.host_mut(id).node.poll_effect() {
             if let Some(broker) = self.hosts[&id].node.broker() {
                 self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
             }
@@ -254,7 +251,7 @@ impl Mesh {
     /// Inspects what has changed, and periodically everything, so that unreported changes are
     /// detected too.
     fn look_at(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.hosts.get_mut(&id).expect("the node belongs to this mesh");
         host.looks += 1;
         let (oracle, recorder, life, now) =
             (&mut self.oracle, &self.recorder, host.node.lives(), self.timeline.now());
@@ -305,7 +302,7 @@ impl Mesh {
     }
 
     pub(super) fn plan_tick(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         let Some(deadline) = host.node.deadline().map(|at| host.clock.when(at)) else { return };
         if host.tick.is_some_and(|at| at <= deadline) {
             return;
@@ -316,7 +313,7 @@ impl Mesh {
     }
 
     fn crash_is_due(&mut self, id: u32) -> bool {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         let Some(Death { effects, power }) = &mut host.death else { return false };
         if *effects > 0 {
             *effects -= 1;
@@ -351,7 +348,7 @@ impl Mesh {
             Effect::Reply { conn, correlation, version: _, body } => {
                 self.trace.note(now, id, "reply", &body);
                 if self.oracle.tells_news(&body) {
-                    self.hosts.get_mut(&id).expect("a node of this mesh").has_told_news = true;
+                    self.host_mut(id).has_told_news = true;
                 }
                 self.look_for_acknowledgement(id, &body);
                 self.reply(id, LinkId(conn.0), correlation, body);
@@ -364,11 +361,7 @@ impl Mesh {
                     self.crash_after(id, after, power);
                     self.counts.swaps += 1;
                 }
-                self.hosts
-                    .get_mut(&id)
-                    .expect("a node of this mesh")
-                    .node
-                    .start_operation(ticket, op);
+                self.host_mut(id).node.start_operation(ticket, op);
             }
             Effect::Remote { ticket, op } => {
                 self.trace.note(now, id, "remote", &op);
@@ -424,7 +417,7 @@ impl Mesh {
             | Halt::DirsOffline { why }
             | Halt::Metadata { why } => self.turns(id, State::Down, why),
         }
-        let node = &mut self.hosts.get_mut(&id).expect("a node of this mesh").node;
+        let node = &mut self.host_mut(id).node;
         match why {
             Halt::Stopped => {
                 node.close();
@@ -444,7 +437,7 @@ impl Mesh {
 
     fn reply(&mut self, node: u32, id: LinkId, correlation: CorrelationId, mut body: Response) {
         let regions = link::regions_of(&mut body);
-        let host = self.hosts.get_mut(&node).expect("a node of this mesh");
+        let host = self.host_mut(node);
         let read = (!regions.is_empty()).then(|| host.node.read(id, regions));
         let Some(link) = self.links.get_mut(id) else { return };
         link.outgoing.push_back(Outgoing { correlation, body, read });
@@ -463,11 +456,7 @@ impl Mesh {
             self.end_link(id, false);
             let now = self.now_at(node);
             self.oracle.input(node, &Input::Closed { conn });
-            self.hosts
-                .get_mut(&node)
-                .expect("a node of this mesh")
-                .node
-                .handle_input(now, Input::Closed { conn });
+            self.host_mut(node).node.handle_input(now, Input::Closed { conn });
             return;
         };
         link::fill(&mut out.body, bytes);
@@ -497,7 +486,7 @@ impl Mesh {
     // --- calls to other nodes ---
 
     pub(in crate::cluster) fn peers_of(&mut self, node: u32) -> &mut Peers {
-        &mut self.hosts.get_mut(&node).expect("a node of this mesh").peers
+        &mut self.host_mut(node).peers
     }
 
     /// Fails the calls as lost after a short delay.

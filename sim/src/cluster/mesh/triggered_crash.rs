@@ -35,12 +35,12 @@ impl TriggeredCrash {
 impl Mesh {
     /// Crashes the victim when node `id` does what `crash` waits for.
     pub(crate) fn arm_crash(&mut self, id: u32, crash: TriggeredCrash) {
-        self.hosts.get_mut(&id).expect("a node of this mesh").trigger = Some(crash);
+        self.host_mut(id).trigger = Some(crash);
     }
 
     /// Checks whether the node has hit a probe that its trigger waits for.
     pub(super) fn look_for_trigger(&mut self, id: u32) {
-        let host = self.hosts.get_mut(&id).expect("a node of this mesh");
+        let host = self.host_mut(id);
         let waiting = host.trigger;
         let (mut found, mut cleans) = (false, false);
         probe::drain_recent(|probe| {

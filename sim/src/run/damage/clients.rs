@@ -23,7 +23,7 @@ use klamm_protocol::wire::api::incremental_alter_configs::{
 };
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::produce::ProduceRequest;
-use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use std::collections::BTreeSet;
 
@@ -255,53 +255,13 @@ impl Clients {
         };
         producer.sequence.0 += batch.header().records;
         cluster.retry(TIMEOUT, |cluster| {
-            let mut errors = Vec::new();
-            for node in NODES {
-                let led = cases.iter().filter(|case| cluster.leader(case.name) == Some(node));
-                let topic_data: Vec<_> = led
-                    .flat_map(|case| produce_request(case.name, -1, &batch).topic_data)
-                    .collect();
-                if topic_data.is_empty() {
-                    continue;
+            produce_to_leaders(cluster, &mut cases, &batch, |case, node, base_offset| {
+                for (delta, payload) in (0..).zip(payloads) {
+                    let offset = base_offset.plus(delta);
+                    let added =
+                        case.ledger.add(offset, payload.clone(), fate, case.topic.is_compacted);
+                    added.unwrap_or_else(|what| case.fail(node, what));
                 }
-                let transactional_id = is_transactional.then(|| TRANSACTIONAL_ID.to_owned());
-                for topic in cluster
-                    .call(
-                        node,
-                        ProduceRequest {
-                            transactional_id,
-                            acks: -1,
-                            timeout_ms: 5_000,
-                            topic_data,
-                        },
-                    )?
-                    .responses
-                {
-                    for result in topic.partition_responses {
-                        if !result.error_code.is_none() {
-                            errors.push(result.error_code);
-                            continue;
-                        }
-                        let case = cases.remove(
-                            cases
-                                .iter()
-                                .position(|case| case.name == (&topic.name, result.index.0))
-                                .expect("it was requested"),
-                        );
-                        for (delta, payload) in (0..).zip(payloads) {
-                            let added = case.ledger.add(
-                                result.base_offset.plus(delta),
-                                payload.clone(),
-                                fate,
-                                case.topic.is_compacted,
-                            );
-                            added.unwrap_or_else(|what| case.fail(node, what));
-                        }
-                    }
-                }
-            }
-            cases.first().map_or(Ok(()), |case| {
-                Err(format!("cannot produce to {:?}: {errors:?}", case.name))
             })
         })
     }
@@ -353,6 +313,41 @@ impl Clients {
             )
         })
     }
+}
+
+/// Sends `batch` to the leader of each pending case. A case whose leader acknowledges it is removed
+/// and passed to `on_written`, with the leader and the base offset.
+fn produce_to_leaders(
+    cluster: &mut Cluster,
+    pending: &mut Vec<&mut Case>,
+    batch: &Batch,
+    on_written: impl Fn(&mut Case, u32, Offset),
+) -> Outcome {
+    let mut errors = Vec::new();
+    for node in NODES {
+        let led = pending.iter().filter(|case| cluster.leader(case.name) == Some(node));
+        let topic_data: Vec<_> =
+            led.flat_map(|case| produce_request(case.name, -1, batch).topic_data).collect();
+        if topic_data.is_empty() {
+            continue;
+        }
+        let transactional_id =
+            batch.header().is_transactional().then(|| TRANSACTIONAL_ID.to_owned());
+        let request = ProduceRequest { transactional_id, acks: -1, timeout_ms: 5_000, topic_data };
+        for topic in cluster.call(node, request)?.responses {
+            for result in topic.partition_responses {
+                if !result.error_code.is_none() {
+                    errors.push(result.error_code);
+                    continue;
+                }
+                let at = pending.iter().position(|case| case.name == (&topic.name, result.index.0));
+                on_written(pending.remove(at.expect("it was requested")), node, result.base_offset);
+            }
+        }
+    }
+    pending
+        .first()
+        .map_or(Ok(()), |case| Err(format!("cannot produce to {:?}: {errors:?}", case.name)))
 }
 
 fn coordinator(cluster: &Cluster, topic: &'static str) -> Outcome<u32> {

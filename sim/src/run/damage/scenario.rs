@@ -178,21 +178,7 @@ impl Scenario {
             Exists::AfterCrash => self.state = State::Crashed,
             Exists::AfterKill => self.state = State::Killed,
             Exists::DuringMove => {
-                throttle_moves(&mut self.cluster, 1)?;
-                self.cluster.sleep(ATTEMPT / 10);
-                let to_other_dir = |case: &Case| AlterReplicaLogDir {
-                    path: LOG_DIRS[1 - usize::from(
-                        self.cluster.replica(VICTIM, case.name).expect("it is in sync").dir.0,
-                    )]
-                    .to_owned(),
-                    topics: vec![AlterReplicaLogDirTopic {
-                        name: case.name.0.to_owned(),
-                        partitions: vec![PartitionIndex(case.name.1)],
-                    }],
-                };
-                let dirs = self.cases.iter().map(to_other_dir).collect();
-                self.cluster.call(VICTIM, AlterReplicaLogDirsRequest { dirs })?;
-                self.cluster.sleep(ATTEMPT / 10);
+                self.start_slow_moves()?;
             }
             Exists::DuringCatchUp => {
                 // Without its broker epoch, the node must assume that its logs have lost their
@@ -205,13 +191,7 @@ impl Scenario {
             Exists::DuringReReplication => {
                 self.cluster.stop(VICTIM)?;
                 for disk in self.cluster.mesh.node(VICTIM).disks() {
-                    let newest = disk
-                        .contents("plain-0")
-                        .into_iter()
-                        .rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
-                    newest
-                        .into_iter()
-                        .for_each(|(path, _)| disk.edit(&path, |bytes| _ = bytes.pop()));
+                    tear_newest_segment(disk, "plain-0");
                 }
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
@@ -224,17 +204,8 @@ impl Scenario {
                 self.kill_when_present(target.kind);
             }
             Exists::DuringJournalReplay => {
-                // A torn journal, and a log without its segments.
                 self.cluster.mesh.crash(VICTIM, false);
-                for disk in self.cluster.mesh.node(VICTIM).disks() {
-                    for (path, _) in disk.files() {
-                        match kind_of(&path) {
-                            "journal" => disk.edit(&path, |bytes| bytes.extend([0xff; 32])),
-                            ".log" if path.starts_with("plain-0/") => disk.take_away(&path),
-                            _ => {}
-                        }
-                    }
-                }
+                self.tear_journal_and_remove_segments();
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
             }
@@ -245,16 +216,44 @@ impl Scenario {
             Exists::DuringMetadataRecovery => {
                 self.cluster.mesh.crash(VICTIM, false);
                 let disk = self.cluster.mesh.node(VICTIM).disk();
-                let newest = disk
-                    .contents(METADATA_FOLDER)
-                    .into_iter()
-                    .rfind(|(path, it)| kind_of(path) == ".log" && !it.is_empty());
-                disk.edit(&newest.expect("there is metadata").0, |bytes| _ = bytes.pop());
+                assert!(tear_newest_segment(disk, METADATA_FOLDER), "there is metadata");
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
             }
         }
         Ok(())
+    }
+
+    /// Starts to move each replica of the victim to its other log directory, at one byte per second.
+    fn start_slow_moves(&mut self) -> Outcome {
+        throttle_moves(&mut self.cluster, 1)?;
+        self.cluster.sleep(ATTEMPT / 10);
+        let to_other_dir = |case: &Case| AlterReplicaLogDir {
+            path: LOG_DIRS[1 - usize::from(
+                self.cluster.replica(VICTIM, case.name).expect("it is in sync").dir.0,
+            )]
+            .to_owned(),
+            topics: vec![AlterReplicaLogDirTopic {
+                name: case.name.0.to_owned(),
+                partitions: vec![PartitionIndex(case.name.1)],
+            }],
+        };
+        let dirs = self.cases.iter().map(to_other_dir).collect();
+        self.cluster.call(VICTIM, AlterReplicaLogDirsRequest { dirs })?;
+        self.cluster.sleep(ATTEMPT / 10);
+        Ok(())
+    }
+
+    fn tear_journal_and_remove_segments(&self) {
+        for disk in self.cluster.mesh.node(VICTIM).disks() {
+            for (path, _) in disk.files() {
+                match kind_of(&path) {
+                    "journal" => disk.edit(&path, |bytes| bytes.extend([0xff; 32])),
+                    ".log" if path.starts_with("plain-0/") => disk.take_away(&path),
+                    _ => {}
+                }
+            }
+        }
     }
 
     fn kill_when_present(&mut self, kind: &str) {
@@ -545,6 +544,17 @@ fn is_cleaned_up(cluster: &Cluster, node: u32, case: &Case, start: Offset) -> bo
 
 fn log<'a>(cluster: &'a Cluster, node: u32, case: &Case) -> Option<&'a Log> {
     cluster.replica(node, case.name).and_then(Partition::open_log)
+}
+
+/// Removes the last byte of a log. Returns whether the log has any on this disk.
+fn tear_newest_segment(disk: &Disk, folder: &str) -> bool {
+    let newest = disk
+        .contents(folder)
+        .into_iter()
+        .rfind(|(path, bytes)| kind_of(path) == ".log" && !bytes.is_empty());
+    let Some((path, _)) = newest else { return false };
+    disk.edit(&path, |bytes| _ = bytes.pop());
+    true
 }
 
 fn paths(cluster: &Cluster, node: u32) -> impl Iterator<Item = String> {

@@ -9,7 +9,7 @@ use crate::run::injection::{
     self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
 };
 use crate::workload::clients;
-use crate::world::disk::Stall;
+use crate::world::disk::{Disk, Stall};
 use klamm_log::log::checkpoint::{self, HIGHS_FILE};
 use klamm_sys::net::weather::{self, Barrier};
 use madsim::net::NetSim;
@@ -51,7 +51,7 @@ impl Runner {
         });
         // A shrunk plan may lack the randomly chosen client.
         let client = self.clients.get(&clients::some_client(&self.plan, &mut self.rng)).copied();
-        if self.act(fault, node, client).await {
+        if self.apply(fault, node, client).await {
             self.state(node).ledger.bit(fault.name());
         }
     }
@@ -125,44 +125,104 @@ impl Runner {
     }
 
     /// Returns whether the fault is already known to take effect.
-    async fn act(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+    async fn apply(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
         let now = self.now();
         let state = self.state(node);
-        let (machine, disk) = (state.machine, state.host.disks().remove(0));
+
         match fault {
-            // The tasks of a full node hit their probes on their own, so a triggered crash happens
-            // immediately.
-            Fault::Kill { after, down }
-            | Fault::PowerLoss { after, down }
-            | Fault::Ambush { after, down, .. } => {
-                if state.alive.is_none() {
-                    return false;
-                }
-                state.down = down;
-                state.host.pace().arm(
-                    after % CRASH_WITHIN,
-                    machine,
-                    matches!(fault, Fault::PowerLoss { .. } | Fault::Ambush { power: true, .. }),
-                );
+            Fault::Kill { after, down } => return state.crash_soon(after, down, false),
+            Fault::PowerLoss { after, down } => return state.crash_soon(after, down, true),
+            // The tasks of a full node hit their probes on their own, so there is no trigger to wait for.
+            Fault::Ambush { after, down, power, .. } => {
+                return state.crash_soon(after, down, power);
             }
             Fault::Restart { down } => return state.restart(down),
             Fault::Misconfigure { mistake, lasts } => {
-                if !observe::oracle(|oracle| mistakes::can_be_noticed(oracle.image(), node)) {
-                    return false;
-                }
-                self.reconfigure(node, Some(mistake));
-                self.alarm(now + lasts, Alarm::Correct(node));
+                return self.misconfigure(node, mistake, now + lasts);
             }
-            Fault::Pause(lasts) => self.pause(machine, now + lasts),
+            Fault::Pause(lasts) => self.pause(self.party(node).machine, now + lasts),
             Fault::PauseClient(lasts) => {
                 return client.map(|client| self.pause(client.machine, now + lasts)).is_some();
             }
-            Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
-            Fault::Reset(count) => {
-                (0..count)
-                    .for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
+            Fault::ClockJump(by) => state.host.jump_clock(by),
+            Fault::WrongClock { by, restarts, .. } => {
+                state.host.jump_clock(by);
+                if restarts {
+                    state.restart(injection::HALTED_DOWN);
+                }
+            }
+            Fault::Drift(by) => {
+                state.host.drift(by);
+                return state.restart(injection::HALTED_DOWN);
+            }
+            Fault::KillMany { all, power, down } => {
+                let other = self.another(node);
+                for victim in
+                    self.plan.nodes().filter(|victim| all || [node, other].contains(victim))
+                {
+                    self.state(victim).down = self.rng.random_range(0..=down);
+                    self.go_down(victim, End::of_crash(power));
+                }
+            }
+            Fault::Rolling { down } => {
+                for (at, victim) in (0..).zip(self.plan.nodes()) {
+                    self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
+                }
+            }
+            Fault::SlowDisk { .. }
+            | Fault::StallDisk { .. }
+            | Fault::FillDisk { .. }
+            | Fault::BreakDisk { .. }
+            | Fault::FillSecondDisk { .. }
+            | Fault::NoSpaceFor { .. } => return self.apply_to_disks(fault, node),
+            Fault::FailSync | Fault::FailWrite | Fault::FailReads(_) => {
+                self.arm_io_error(fault, node);
                 return false;
             }
+            Fault::Rot { pick, misreads, .. } => {
+                return corrupt_segments(node, &state.host.disks()[0], pick, misreads);
+            }
+            Fault::Cut(_)
+            | Fault::Reset(_)
+            | Fault::DelayMessage { .. }
+            | Fault::Stall(_)
+            | Fault::SlowLink { .. }
+            | Fault::OneWay(_)
+            | Fault::Ring(_)
+            | Fault::Refuse(_)
+            | Fault::LateMetadata(_)
+            | Fault::Laggards { .. } => return self.apply_to_network(fault, node, client),
+            Fault::Wipe { down }
+            | Fault::WipeVoter { down }
+            | Fault::LoseSecondDisk { down, .. } => {
+                return self.lose_disks(fault, down).await;
+            }
+            Fault::OldCopy { age, .. } => {
+                self.copy_disks(fault, now + age);
+                return false;
+            }
+            Fault::EmptyVoters { .. } => {
+                self.old_disks.set_empty_majority(fault, &mut self.rng);
+                self.roll_back();
+                return false;
+            }
+            Fault::Spoil { what, pick } => {
+                self.at_start.push((what, pick));
+                return false;
+            }
+            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => {
+                unreachable!("a plan of whole nodes has none")
+            }
+        }
+        true
+    }
+
+    /// Like `apply`, for a fault of a node's disks.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn apply_to_disks(&mut self, fault: Fault, node: u32) -> bool {
+        let now = self.now();
+        let state = self.state(node);
+        match fault {
             Fault::SlowDisk { factor, lasts } => {
                 state.host.pace().slow_down(f64::from(factor));
                 self.alarm(now + lasts, Alarm::Unslow(node));
@@ -176,24 +236,8 @@ impl Runner {
                 }));
                 self.alarm(now + lasts, Alarm::Unstall(node, disk));
             }
-            Fault::FailSync => {
-                let power = self.rng.random_ratio(1, 4);
-                self.state(node).ledger.disk_fault(power);
-                disk.faults(|faults| faults.failing_syncs = 1);
-                return false;
-            }
-            Fault::FailWrite => {
-                state.ledger.disk_fault(false);
-                disk.faults(|faults| faults.failing_writes = 1);
-                return false;
-            }
-            Fault::FailReads(count) => {
-                state.ledger.disk_fault(false);
-                state.ledger.wants_restart = true;
-                disk.faults(|faults| faults.failing_reads = count);
-                return false;
-            }
             Fault::FillDisk { left, lasts, files } => {
+                let disk = state.host.disks().remove(0);
                 let used = disk.used();
                 disk.faults(|faults| {
                     faults.no_new_files = files;
@@ -201,39 +245,6 @@ impl Runner {
                 });
                 state.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::Empty(node));
-            }
-            Fault::ClockJump(by) => state.host.jump_clock(by),
-            Fault::WrongClock { by, restarts, .. } => {
-                state.host.jump_clock(by);
-                if restarts {
-                    state.restart(injection::HALTED_DOWN);
-                }
-            }
-            Fault::Drift(by) => {
-                state.host.drift(by);
-                return state.restart(injection::HALTED_DOWN);
-            }
-            // This may corrupt the last copy. At the end, an operator restores whatever is still
-            // corrupt.
-            Fault::Rot { pick, misreads, .. } => {
-                let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
-                let highs = file
-                    .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
-                    .unwrap_or_default();
-                let corruptions = injection::rot(&disk, pick, misreads, |folder| {
-                    highs
-                        .get(folder)
-                        .copied()
-                        .filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder)))
-                        .unwrap_or_default()
-                });
-                let took_effect = !corruptions.is_empty();
-                observe::oracle(|oracle| {
-                    corruptions
-                        .into_iter()
-                        .for_each(|corruption| oracle.on_corrupted(node, corruption))
-                });
-                return took_effect;
             }
             Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. }
                 if state.host.disks().len() < 2 =>
@@ -262,6 +273,47 @@ impl Runner {
                     .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
                 return false;
             }
+            other => unreachable!("{other:?} is not a disk fault"),
+        }
+        true
+    }
+
+    /// Makes the next operations of a node's first disk fail.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn arm_io_error(&mut self, fault: Fault, node: u32) {
+        let state = self.state(node);
+        let disk = state.host.disks().remove(0);
+        match fault {
+            Fault::FailSync => {
+                let power = self.rng.random_ratio(1, 4);
+                self.state(node).ledger.disk_fault(power);
+                disk.faults(|faults| faults.failing_syncs = 1);
+            }
+            Fault::FailWrite => {
+                state.ledger.disk_fault(false);
+                disk.faults(|faults| faults.failing_writes = 1);
+            }
+            Fault::FailReads(count) => {
+                state.ledger.disk_fault(false);
+                state.ledger.wants_restart = true;
+                disk.faults(|faults| faults.failing_reads = count);
+            }
+            other => unreachable!("{other:?} is not an I/O error"),
+        }
+    }
+
+    /// Like `apply`, for a fault of the network.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn apply_to_network(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+        let now = self.now();
+        let machine = self.party(node).machine;
+        match fault {
+            Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
+            Fault::Reset(count) => {
+                (0..count)
+                    .for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
+                return false;
+            }
             Fault::DelayMessage { .. } => {
                 observe::delays(|delays| delays.arm(fault, self.plan.load));
                 return false;
@@ -269,14 +321,7 @@ impl Runner {
             Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
             Fault::SlowLink { by, lasts } => {
                 let other = self.another(node);
-                for (to, from) in [(node, other), (other, node)] {
-                    weather::slow_down(
-                        self.party(to).machine,
-                        host::ip(from),
-                        Duration::from_nanos(by),
-                        Duration::from_nanos(lasts),
-                    );
-                }
+                self.slow_link([(other, node), (node, other)], by, lasts);
             }
             Fault::OneWay(lasts) => {
                 let other = self.another(node);
@@ -295,20 +340,6 @@ impl Runner {
                     self.alarm(now + lasts, Alarm::Mend(self.party(node), self.party(other)));
                 }
             }
-            Fault::KillMany { all, power, down } => {
-                let other = self.another(node);
-                for victim in
-                    self.plan.nodes().filter(|victim| all || [node, other].contains(victim))
-                {
-                    self.state(victim).down = self.rng.random_range(0..=down);
-                    self.go_down(victim, End::of_crash(power));
-                }
-            }
-            Fault::Rolling { down } => {
-                for (at, victim) in (0..).zip(self.plan.nodes()) {
-                    self.alarm(now + at * (down + ROLLING_PAUSE), Alarm::Restart(victim, down));
-                }
-            }
             Fault::LateMetadata(lasts) => self.hold_metadata(node, 0..lasts),
             Fault::Laggards { lasts, late } => {
                 let from = lasts.saturating_sub(late);
@@ -319,37 +350,36 @@ impl Runner {
                     self.hold_fetches(follower, (node, port), 0..until);
                 }
             }
-            Fault::Wipe { down }
-            | Fault::WipeVoter { down }
-            | Fault::LoseSecondDisk { down, .. } => {
-                return self.lose_disks(fault, down).await;
-            }
-            Fault::OldCopy { age, .. } => {
-                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else {
-                    return false;
-                };
-                let disks = self.state(victim).host.disks();
-                self.old_disks.set_copy(
-                    fault,
-                    observe::oracle(|oracle| NodeCopy::take(victim, &disks, oracle)),
-                );
-                self.alarm(now + age, Alarm::RollBack);
-                return false;
-            }
-            Fault::EmptyVoters { .. } => {
-                self.old_disks.set_empty_majority(fault, &mut self.rng);
-                self.roll_back();
-                return false;
-            }
-            Fault::Spoil { what, pick } => {
-                self.at_start.push((what, pick));
-                return false;
-            }
-            Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => {
-                unreachable!("a plan of whole nodes has none")
-            }
+            other => unreachable!("{other:?} is not a network fault"),
         }
         true
+    }
+
+    /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
+    fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
+        if !observe::oracle(|oracle| mistakes::can_be_noticed(oracle.image(), node)) {
+            return false;
+        }
+        self.reconfigure(node, Some(mistake));
+        self.alarm(until, Alarm::Correct(node));
+        true
+    }
+
+    /// Copies the disks of a random node, and schedules their rollback.
+    fn copy_disks(&mut self, fault: Fault, rollback_at: u64) {
+        let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return };
+        let disks = self.state(victim).host.disks();
+        self.old_disks
+            .set_copy(fault, observe::oracle(|oracle| NodeCopy::take(victim, &disks, oracle)));
+        self.alarm(rollback_at, Alarm::RollBack);
+    }
+
+    /// Delays the messages between two nodes by up to `by` ns, for `lasts` ns.
+    pub(super) fn slow_link(&self, ways: [(u32, u32); 2], by: u64, lasts: u64) {
+        let [by, lasts] = [by, lasts].map(Duration::from_nanos);
+        for (from, to) in ways {
+            weather::slow_down(self.party(to).machine, host::ip(from), by, lasts);
+        }
     }
 
     /// Puts the copies of disks back, as soon as the cluster can survive that.
@@ -499,7 +529,38 @@ impl Runner {
     }
 }
 
+/// This may corrupt the last copy. At the end, an operator restores whatever is still corrupt.
+/// Returns whether there was a segment that could be corrupted.
+fn corrupt_segments(node: u32, disk: &Disk, pick: u64, misreads: u32) -> bool {
+    let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
+    let highs = file
+        .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
+        .unwrap_or_default();
+    let corruptions = injection::rot(disk, pick, misreads, |folder| {
+        highs
+            .get(folder)
+            .copied()
+            .filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder)))
+            .unwrap_or_default()
+    });
+    let took_effect = !corruptions.is_empty();
+    observe::oracle(|oracle| {
+        corruptions.into_iter().for_each(|corruption| oracle.on_corrupted(node, corruption))
+    });
+    took_effect
+}
+
 impl NodeState {
+    /// Crashes the node at a later disk operation. Returns whether it is running.
+    fn crash_soon(&mut self, after: u64, down: u64, power: bool) -> bool {
+        if self.alive.is_none() {
+            return false;
+        }
+        self.down = down;
+        self.host.pace().arm(after % CRASH_WITHIN, self.machine, power);
+        true
+    }
+
     /// Asks the node to stop, and restarts it after `down`. Returns whether it was running.
     pub(super) fn restart(&mut self, down: u64) -> bool {
         let Some(life) = self.alive else { return false };

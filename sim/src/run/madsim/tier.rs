@@ -91,14 +91,7 @@ impl Tier for Runner {
                 }
             }
             Disruption::SlowLink { other, by } => {
-                for (from, to) in [(node, other), (other, node)] {
-                    weather::slow_down(
-                        self.party(to).machine,
-                        host::ip(from),
-                        Duration::from_nanos(by),
-                        Duration::from_nanos(lasts),
-                    );
-                }
+                self.slow_link([(node, other), (other, node)], by, lasts)
             }
         }
     }

@@ -2,12 +2,13 @@
 
 use super::{Alarm, NodeState, Runner, formatted, with_second};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
-use crate::plan::Fault;
+use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, SECOND, mistakes, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{
     self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
 };
+use crate::world::actor::ClientId;
 use crate::world::chance::Matter;
 use crate::world::disk::{Bites, Stall};
 use klamm_config::quorum::METADATA_FOLDER;
@@ -33,154 +34,55 @@ impl Runner {
         self.recorder.keep(|recording| {
             recording.band((now, until), (node, None), fault.name(), fault.words())
         });
-        let up = self.mesh.node(node).broker().is_some();
         let client = self.some_client();
-        let is_noticed = mistakes::can_be_noticed(self.mesh.oracle().image(), node);
+        if self.apply(fault, node, client) {
+            self.state(node).ledger.bit(fault.name());
+        }
+    }
+
+    /// Returns whether the fault is already known to take effect. The others are counted when they do.
+    fn apply(&mut self, fault: Fault, node: u32, client: ClientId) -> bool {
+        let now = self.mesh.now();
         match fault {
-            Fault::Kill { after, down } | Fault::PowerLoss { after, down } if up => {
-                self.state(node).down = down;
-                self.mesh.crash_after(node, after, matches!(fault, Fault::PowerLoss { .. }));
-                self.state(node).ledger.bit(fault.name());
+            Fault::Kill { after, down } => self.crash_soon(node, after, down, false),
+            Fault::PowerLoss { after, down } => self.crash_soon(node, after, down, true),
+            Fault::Restart { down } => return self.restart(node, down),
+            Fault::Misconfigure { mistake, lasts } => {
+                return self.misconfigure(node, mistake, now + lasts);
             }
-            // There are no effects to count during recovery, so it crashes immediately.
-            Fault::Kill { down, .. } | Fault::PowerLoss { down, .. } => {
-                self.state(node).down = down;
-                self.mesh.crash(node, matches!(fault, Fault::PowerLoss { .. }));
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::Restart { down } if up => {
-                self.state(node).down = down;
-                self.mesh.stop(node);
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::Restart { .. } => {}
-            Fault::Misconfigure { mistake, lasts } if is_noticed => {
-                self.mesh.set_mistake(node, Some(mistake));
-                self.restart(node, injection::HALTED_DOWN);
-                self.alarm(now + lasts, Alarm::Correct(node));
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::Misconfigure { .. } => {}
-            Fault::Pause(lasts) => {
-                self.mesh.pause(node, now + lasts);
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::PauseClient(lasts) => {
-                self.mesh.pause_client(client, now + lasts);
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::Cut(lasts) => {
-                match self.some_other(node) {
-                    Some(other) => self.mesh.cut_nodes(node, other, now + lasts),
-                    None => self.mesh.cut(client, node, now + lasts),
-                }
-                self.state(node).ledger.bit(fault.name());
-            }
+            Fault::Pause(lasts) => self.mesh.pause(node, now + lasts),
+            Fault::PauseClient(lasts) => self.mesh.pause_client(client, now + lasts),
+            Fault::Cut(lasts) => match self.some_other(node) {
+                Some(other) => self.mesh.cut_nodes(node, other, now + lasts),
+                None => self.mesh.cut(client, node, now + lasts),
+            },
             Fault::Reset(count) => {
                 let before = self.mesh.counts().resets;
                 (0..count).for_each(|_| self.mesh.reset_one(&mut self.rng));
-                if self.mesh.counts().resets > before {
-                    self.state(node).ledger.bit(fault.name());
-                }
+                return self.mesh.counts().resets > before;
             }
-            Fault::SlowDisk { factor, lasts } => {
-                self.mesh.node(node).pace().slow_down(f64::from(factor));
-                self.alarm(now + lasts, Alarm::Unslow(node));
-                self.state(node).ledger.bit(fault.name());
+            Fault::ClockJump(by) => self.mesh.jump_clock(node, by),
+            Fault::WrongClock { by, restarts, .. } => self.set_wrong_clock(node, by, restarts),
+            Fault::Ambush { .. }
+            | Fault::OldCopy { .. }
+            | Fault::EmptyVoters { .. }
+            | Fault::Spoil { .. }
+            | Fault::Relocate
+            | Fault::DelayMessage { .. }
+            | Fault::Garble { .. } => {
+                self.arm(fault, node);
+                return false;
             }
-            Fault::StallDisk { lasts, only_syncs, second } => {
-                let disk = usize::from(second && self.plan.disks > 1);
-                self.mesh.node(node).disks()[disk].set_stall(Some(if only_syncs {
-                    Stall::Syncs
-                } else {
-                    Stall::Everything
-                }));
-                self.alarm(now + lasts, Alarm::Unstall(node, disk));
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::FailSync => {
-                let power = self.rng.random_ratio(1, 4);
-                self.fail(node, power, |faults| faults.failing_syncs = 1);
-            }
-            Fault::FailWrite => self.fail(node, false, |faults| faults.failing_writes = 1),
-            Fault::FailReads(count) => {
-                self.state(node).ledger.wants_restart = true;
-                self.fail(node, false, |faults| faults.failing_reads = count);
-            }
-            Fault::BreakDisk { lasts } => {
-                let Some(disk) = self.mesh.node(node).disks().get(1) else { return };
-                disk.faults(|faults| faults.broken = true);
-                self.has_two_losses |= up && self.mesh.oracle().is_loss_untold(node);
-                self.state(node).ledger.wants_restart = true;
-                self.alarm(now + lasts, Alarm::Mend(node));
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::FillDisk { lasts, files: true, .. } => {
-                self.fill_disks(node, fault, 0, now + lasts, |faults, _| faults.no_new_files = true)
-            }
-            Fault::FillDisk { left, lasts, .. } => {
-                self.fill_disks(node, fault, 0, now + lasts, |faults, used| {
-                    faults.capacity = Some(used + left)
-                });
-            }
-            Fault::FillSecondDisk { lasts } => {
-                self.fill_disks(node, fault, 1, now + lasts, |faults, _| faults.capacity = Some(0))
-            }
-            Fault::NoSpaceFor { files, lasts, restarts } => {
-                self.mesh
-                    .node(node)
-                    .disks()
-                    .iter()
-                    .for_each(|disk| disk.deny_space_for(Some(files.pattern())));
-                self.state(node).ledger.is_filled = true;
-                self.alarm(now + lasts, Alarm::Empty(node));
-                injection::spread(now, lasts, restarts)
-                    .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
-            }
-            Fault::Rot { pick, misreads, .. } => {
-                let disk = self.mesh.node(node).disk().clone();
-                let corruptions =
-                    injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node));
-                if !corruptions.is_empty() {
-                    corruptions
-                        .into_iter()
-                        .for_each(|corruption| self.mesh.oracle().on_corrupted(node, corruption));
-                    self.state(node).ledger.bit(fault.name());
-                }
-            }
-            Fault::Ambush { salt, after, down, power } => {
-                let victim =
-                    if salt.is_some() { self.some_other(node).unwrap_or(node) } else { node };
-                self.state(victim).down = down;
-                self.mesh.arm_crash(node, TriggeredCrash { salt, victim, after, power });
-            }
-            Fault::ClockJump(by) => {
-                self.mesh.jump_clock(node, by);
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::OldCopy { age, .. } => {
-                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return };
-                let disks = self.mesh.node(victim).disks().to_vec();
-                self.old_disks.set_copy(fault, NodeCopy::take(victim, &disks, self.mesh.oracle()));
-                self.alarm(now + age, Alarm::RollBack);
-            }
-            Fault::EmptyVoters { .. } => {
-                self.old_disks.set_empty_majority(fault, &mut self.rng);
-                self.roll_back();
-            }
-            Fault::WrongClock { by, restarts, .. } => {
-                if restarts && up {
-                    self.state(node).down = injection::HALTED_DOWN;
-                    self.mesh.crash(node, false);
-                }
-                self.mesh.jump_clock(node, by);
-                self.state(node).ledger.bit(fault.name());
-            }
-            Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
-            Fault::DelayMessage { .. } => self.mesh.delays().arm(fault, self.plan.load),
-            Fault::Garble { answers, of_snapshots } => {
-                self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() })
-            }
+            Fault::SlowDisk { .. }
+            | Fault::StallDisk { .. }
+            | Fault::FailSync
+            | Fault::FailWrite
+            | Fault::FailReads(_)
+            | Fault::BreakDisk { .. }
+            | Fault::FillDisk { .. }
+            | Fault::FillSecondDisk { .. }
+            | Fault::NoSpaceFor { .. }
+            | Fault::Rot { .. } => return self.apply_to_disks(fault, node),
             Fault::OneWay(_)
             | Fault::Ring(_)
             | Fault::SlowLink { .. }
@@ -194,24 +96,110 @@ impl Runner {
             | Fault::WipeVoter { .. }
             | Fault::LoseSecondDisk { .. }
             | Fault::Rolling { .. }
-            | Fault::RebootInProposal { .. } => self.inject_into_cluster(fault, node),
+            | Fault::RebootInProposal { .. } => return self.apply_to_cluster(fault, node),
+        }
+        true
+    }
+
+    /// Prepares a fault that takes effect at a later event.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn arm(&mut self, fault: Fault, node: u32) {
+        match fault {
+            Fault::Ambush { salt, after, down, power } => {
+                let victim =
+                    if salt.is_some() { self.some_other(node).unwrap_or(node) } else { node };
+                self.state(victim).down = down;
+                self.mesh.arm_crash(node, TriggeredCrash { salt, victim, after, power });
+            }
+            Fault::OldCopy { age, .. } => {
+                let Some(victim) = OldDisks::choose(&self.plan, &mut self.rng) else { return };
+                let disks = self.mesh.node(victim).disks().to_vec();
+                self.old_disks.set_copy(fault, NodeCopy::take(victim, &disks, self.mesh.oracle()));
+                self.alarm(self.mesh.now() + age, Alarm::RollBack);
+            }
+            Fault::EmptyVoters { .. } => {
+                self.old_disks.set_empty_majority(fault, &mut self.rng);
+                self.roll_back();
+            }
+            Fault::Spoil { .. } | Fault::Relocate => self.at_start.push(fault),
+            Fault::DelayMessage { .. } => self.mesh.delays().arm(fault, self.plan.load),
+            Fault::Garble { answers, of_snapshots } => {
+                self.mesh.garble(node, Garble { answers, of_snapshots, pick: self.rng.random() })
+            }
+            other => unreachable!("{other:?} waits for no event"),
         }
     }
 
-    /// Injects a fault that affects several nodes or the network between them.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "`inject` keeps those that strike one node")]
-    fn inject_into_cluster(&mut self, fault: Fault, node: u32) {
+    /// Like `apply`, for a fault of a node's disks.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn apply_to_disks(&mut self, fault: Fault, node: u32) -> bool {
+        let now = self.mesh.now();
+        match fault {
+            Fault::SlowDisk { factor, lasts } => {
+                self.mesh.node(node).pace().slow_down(f64::from(factor));
+                self.alarm(now + lasts, Alarm::Unslow(node));
+            }
+            Fault::StallDisk { lasts, only_syncs, second } => {
+                let disk = usize::from(second && self.plan.disks > 1);
+                let stall = if only_syncs { Stall::Syncs } else { Stall::Everything };
+                self.mesh.node(node).disks()[disk].set_stall(Some(stall));
+                self.alarm(now + lasts, Alarm::Unstall(node, disk));
+            }
+            Fault::FailSync => {
+                let power = self.rng.random_ratio(1, 4);
+                self.fail(node, power, |faults| faults.failing_syncs = 1);
+                return false;
+            }
+            Fault::FailWrite => {
+                self.fail(node, false, |faults| faults.failing_writes = 1);
+                return false;
+            }
+            Fault::FailReads(count) => {
+                self.state(node).ledger.wants_restart = true;
+                self.fail(node, false, |faults| faults.failing_reads = count);
+                return false;
+            }
+            Fault::BreakDisk { lasts } => return self.break_second_disk(node, now + lasts),
+            Fault::FillDisk { lasts, files: true, .. } => {
+                self.fill_disks(node, 0, now + lasts, |faults, _| faults.no_new_files = true)
+            }
+            Fault::FillDisk { left, lasts, .. } => {
+                self.fill_disks(node, 0, now + lasts, |faults, used| {
+                    faults.capacity = Some(used + left)
+                })
+            }
+            Fault::FillSecondDisk { lasts } => {
+                self.fill_disks(node, 1, now + lasts, |faults, _| faults.capacity = Some(0))
+            }
+            Fault::NoSpaceFor { files, lasts, restarts } => {
+                for disk in self.mesh.node(node).disks() {
+                    disk.deny_space_for(Some(files.pattern()));
+                }
+                self.state(node).ledger.is_filled = true;
+                self.alarm(now + lasts, Alarm::Empty(node));
+                for at in injection::spread(now, lasts, restarts) {
+                    self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN));
+                }
+                return false;
+            }
+            Fault::Rot { pick, misreads, .. } => {
+                return self.corrupt_segments(node, pick, misreads);
+            }
+            other => unreachable!("{other:?} is not a disk fault"),
+        }
+        true
+    }
+
+    /// Like `apply`, for a fault that affects several nodes or the network between them.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
+    fn apply_to_cluster(&mut self, fault: Fault, node: u32) -> bool {
         let now = self.mesh.now();
         let other = self.another(node);
         match fault {
             Fault::OneWay(lasts) => self.mesh.cut_one_way(node, other, now + lasts),
             Fault::Ring(lasts) => injection::apart_in_ring(&self.plan, node)
                 .for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts)),
-            Fault::Stall(lasts) => {
-                if !self.mesh.stall_one(now + lasts, &mut self.rng) {
-                    return;
-                }
-            }
+            Fault::Stall(lasts) => return self.mesh.stall_one(now + lasts, &mut self.rng),
             Fault::LateMetadata(lasts) => {
                 self.mesh.hold_metadata(node, now..now + lasts);
                 // It may then have lagging followers, and make decisions about them from stale
@@ -223,20 +211,15 @@ impl Runner {
             Fault::Laggards { lasts, late } => {
                 let (from, until) = (now + lasts.saturating_sub(late), now + lasts);
                 self.mesh.hold_metadata(node, from..until);
-                self.plan.brokers().for_each(|follower| {
-                    self.mesh.hold_records(node, follower, self.rng.random_range(from..=until))
-                });
+                for follower in self.plan.brokers() {
+                    self.mesh.hold_records(node, follower, self.rng.random_range(from..=until));
+                }
             }
             Fault::SlowLink { by, lasts } => self.mesh.slow_link(node, other, now + lasts, by),
             Fault::Refuse(lasts) => self.mesh.refuse(node, now + lasts),
             Fault::Drift(by) => self.mesh.drift(node, by),
             Fault::KillMany { all, power, down } => {
-                for victim in self
-                    .plan
-                    .nodes()
-                    .filter(|victim| all || *victim == node || *victim == other)
-                    .collect::<Vec<_>>()
-                {
+                for victim in self.plan.nodes().filter(|id| all || [node, other].contains(id)) {
                     self.state(victim).down = self.rng.random_range(1_000_000..=down);
                     self.mesh.crash(victim, power);
                 }
@@ -244,22 +227,18 @@ impl Runner {
             Fault::Wipe { down } => {
                 let brokers: Vec<u32> = self.plan.brokers().collect();
                 let victim = brokers[self.rng.random_range(0..brokers.len())];
-                return self.wipe(victim, down, fault.name());
+                self.wipe(victim, down, fault.name());
+                return false;
             }
             Fault::WipeVoter { down } => {
-                let voters: Vec<u32> = self
-                    .plan
-                    .voters()
-                    .filter(|node| self.mesh.oracle().can_spare_voter(*node))
-                    .collect();
-                let Some(victim) = voters.get(self.rng.random_range(0..voters.len().max(1))) else {
-                    return;
-                };
-                return self.wipe(*victim, down, fault.name());
+                if let Some(victim) = self.some_spare_voter() {
+                    self.wipe(victim, down, fault.name());
+                }
+                return false;
             }
             Fault::LoseSecondDisk { within, down } => {
                 self.second_disk_goes = Some((now + within, down));
-                return;
+                return false;
             }
             Fault::Rolling { down } => {
                 for (at, victim) in (0..).zip(self.plan.nodes()) {
@@ -267,11 +246,74 @@ impl Runner {
                 }
             }
             Fault::RebootInProposal { away, down, is_lost } => {
-                return self.await_joiner(away, down, is_lost);
+                self.await_joiner(away, down, is_lost);
+                return false;
             }
-            other => unreachable!("{other:?} strikes one node"),
+            other => unreachable!("{other:?} affects only one node"),
         }
-        self.state(node).ledger.bit(fault.name());
+        true
+    }
+
+    /// Crashes a node after this many effects. A recovering node has none, so it crashes immediately.
+    fn crash_soon(&mut self, node: u32, after: u64, down: u64, power: bool) {
+        self.state(node).down = down;
+        if self.is_up(node) {
+            self.mesh.crash_after(node, after, power);
+        } else {
+            self.mesh.crash(node, power);
+        }
+    }
+
+    fn is_up(&self, node: u32) -> bool {
+        self.mesh.node(node).broker().is_some()
+    }
+
+    /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
+    fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
+        if !mistakes::can_be_noticed(self.mesh.oracle().image(), node) {
+            return false;
+        }
+        self.mesh.set_mistake(node, Some(mistake));
+        self.restart(node, injection::HALTED_DOWN);
+        self.alarm(until, Alarm::Correct(node));
+        true
+    }
+
+    fn set_wrong_clock(&mut self, node: u32, by_ms: i64, restarts: bool) {
+        if restarts && self.is_up(node) {
+            self.state(node).down = injection::HALTED_DOWN;
+            self.mesh.crash(node, false);
+        }
+        self.mesh.jump_clock(node, by_ms);
+    }
+
+    /// Returns whether the node has a second disk.
+    fn break_second_disk(&mut self, node: u32, until: u64) -> bool {
+        let Some(disk) = self.mesh.node(node).disks().get(1) else { return false };
+        disk.faults(|faults| faults.broken = true);
+        self.has_two_losses |= self.is_up(node) && self.mesh.oracle().is_loss_untold(node);
+        self.state(node).ledger.wants_restart = true;
+        self.alarm(until, Alarm::Mend(node));
+        true
+    }
+
+    /// Returns whether there was a segment that could be corrupted.
+    fn corrupt_segments(&mut self, node: u32, pick: u64, misreads: u32) -> bool {
+        let disk = self.mesh.node(node).disk().clone();
+        let corruptions =
+            injection::rot(&disk, pick, misreads, |folder| self.copied_below(folder, node));
+        let took_effect = !corruptions.is_empty();
+        for corruption in corruptions {
+            self.mesh.oracle().on_corrupted(node, corruption);
+        }
+        took_effect
+    }
+
+    /// A random voter whose disk the quorum can afford to lose.
+    fn some_spare_voter(&mut self) -> Option<u32> {
+        let voters: Vec<u32> =
+            self.plan.voters().filter(|node| self.mesh.oracle().can_spare_voter(*node)).collect();
+        voters.get(self.rng.random_range(0..voters.len().max(1))).copied()
     }
 
     /// Destroys a node's disk, unless that would lose data permanently.
@@ -383,7 +425,7 @@ impl Runner {
 
     /// Asks a node to stop, and to start again after `down`.
     pub(super) fn restart(&mut self, node: u32, down: u64) -> bool {
-        let is_there = self.mesh.node(node).broker().is_some() && !self.healed;
+        let is_there = self.is_up(node) && !self.healed;
         if is_there {
             self.state(node).down = down;
             self.mesh.stop(node);
@@ -395,7 +437,6 @@ impl Runner {
     fn fill_disks(
         &mut self,
         node: u32,
-        fault: Fault,
         from: usize,
         until: u64,
         fill: impl Fn(&mut crate::world::disk::Faults, u64),
@@ -406,7 +447,6 @@ impl Runner {
         }
         self.state(node).ledger.is_filled = true;
         self.alarm(until, Alarm::Empty(node));
-        self.state(node).ledger.bit(fault.name());
     }
 
     /// The offset up to which the log in that folder has an intact copy on another node.

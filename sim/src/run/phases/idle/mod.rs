@@ -75,44 +75,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.silent =
                 Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
         }
-        self.play(&[(0, scenarios::SETUP)]).await?;
-        let chosen: Vec<_> = (1..)
-            .zip(scenarios::AT_REST)
-            .filter(|(_, (_, one_in))| self.rng.random_ratio(1, *one_in))
-            .collect();
-        self.play(
-            &chosen
-                .into_iter()
-                .map(|(number, (scenario, _))| (number, scenario))
-                .collect::<Vec<_>>(),
-        )
-        .await?;
-        if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
-            self.play(&[
-                (17, scenarios::SINGLE_REPLICA),
-                (18, scenarios::QUOTAS),
-                (24, scenarios::CLIENT_METRICS),
-            ])
-            .await?;
-        }
-        if self.plan.has_share_group() {
-            let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
-            self.book.borrow_mut().share.on_compacted(KEYED, &removable);
-            self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
-            self.play(&[(30, scenarios::SHARE_GROWTH)]).await?;
-        }
-        if self.plan.omits_replication_keys() {
-            self.play(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
-        }
-        if self.plan.has_streams_group() {
-            self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
-        }
-        if self.plan.tiering.is_some() {
-            self.play(&[(28, scenarios::TIERED_GAP)]).await?;
-        }
-        if self.plan.has_small_limits() {
-            self.play(&[(19, scenarios::LIMITS)]).await?;
-        }
+        self.run_scenarios_at_rest().await?;
         if self.rng.random_ratio(1, 3) {
             // It appends hundreds of batches at once. One sync for each can take longer than
             // `replica.lag.time.max.ms`.
@@ -142,6 +105,45 @@ impl<T: Tier> IdlePhases<'_, T> {
 
     async fn wait(&mut self, ns: u64) -> Option<()> {
         self.tier.run_until(self.tier.now() + ns).await.then_some(())
+    }
+
+    /// Runs a random subset of the general scenarios, and those for the plan's features.
+    async fn run_scenarios_at_rest(&mut self) -> Option<()> {
+        self.play(&[(0, scenarios::SETUP)]).await?;
+        let mut chosen = Vec::new();
+        for (number, (scenario, one_in)) in (1..).zip(scenarios::AT_REST) {
+            if self.rng.random_ratio(1, one_in) {
+                chosen.push((number, scenario));
+            }
+        }
+        self.play(&chosen).await?;
+        if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
+            self.play(&[
+                (17, scenarios::SINGLE_REPLICA),
+                (18, scenarios::QUOTAS),
+                (24, scenarios::CLIENT_METRICS),
+            ])
+            .await?;
+        }
+        if self.plan.has_share_group() {
+            let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
+            self.book.borrow_mut().share.on_compacted(KEYED, &removable);
+            self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
+            self.play(&[(30, scenarios::SHARE_GROWTH)]).await?;
+        }
+        if self.plan.omits_replication_keys() {
+            self.play(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
+        }
+        if self.plan.has_streams_group() {
+            self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
+        }
+        if self.plan.tiering.is_some() {
+            self.play(&[(28, scenarios::TIERED_GAP)]).await?;
+        }
+        if self.plan.has_small_limits() {
+            self.play(&[(19, scenarios::LIMITS)]).await?;
+        }
+        Some(())
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
