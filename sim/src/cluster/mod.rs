@@ -2,8 +2,9 @@
 
 pub(crate) mod delays;
 pub(crate) mod identities;
+pub mod latency;
 pub mod link;
 pub mod mesh;
 pub mod node;
-pub mod pace;
 mod peers;
+mod timeline;

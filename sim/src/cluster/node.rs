@@ -4,8 +4,8 @@
 //! results back.
 
 use super::identities;
+use super::latency::DiskPace;
 use super::link::LinkId;
-use super::pace::DiskPace;
 use crate::plan::Mistake;
 use crate::world::actor::ClientId;
 use crate::world::disk::{Bites, Disk};

@@ -22,24 +22,24 @@ pub struct GroupKnobs {
     #[serde(default)]
     pub consumer: Option<ConsumerKnobs>,
     /// `partition.assignment.strategy`
-    #[serde(with = "words::assignors")]
+    #[serde(with = "serialize::assignors")]
     pub assignors: Vec<Assignor>,
     /// `session.timeout.ms`, or `group.consumer.session.timeout.ms`
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub session: Duration,
     /// `max.poll.interval.ms`
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub max_poll_interval: Duration,
     /// `auto.commit.interval.ms`
-    #[serde(with = "words::maybe_ns")]
+    #[serde(with = "serialize::maybe_ns")]
     pub auto_commit: Option<Duration>,
     /// `max.poll.records`
     pub max_records: usize,
     /// The longest time that the application takes to process the records of one poll.
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub think: Duration,
     /// The approximate interval between a member's unusual actions.
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub mood: Duration,
     /// Whether an evicted member claims its previous partitions when it rejoins, as old clients do.
     #[serde(default)]

@@ -21,13 +21,13 @@ mod queries;
 mod quorum;
 mod schedule;
 pub(crate) mod security;
+mod serialize;
 pub(crate) mod tiering;
 mod topics;
 mod traffic;
 pub(crate) mod transactions;
 mod triggered_crash;
 mod validate;
-mod words;
 
 use crate::random::Random as _;
 use klamm_config::Durability;
@@ -128,7 +128,7 @@ pub struct Plan {
     /// The number of keys. Two keys share a topic.
     pub keys: u32,
     /// `log.durability`
-    #[serde(with = "words::durability")]
+    #[serde(with = "serialize::durability")]
     pub durability: Durability,
     /// `internal.segment.bytes` of the topics.
     pub segment_bytes: u32,
@@ -205,21 +205,21 @@ pub struct ProducerKnobs {
     /// The number of processes that share the producer.
     pub processes: usize,
     /// `linger.ms`
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub linger: Duration,
     /// `batch.size`
     pub batch_size: usize,
     /// `compression.type`
-    #[serde(with = "words::compression")]
+    #[serde(with = "serialize::compression")]
     pub compression: Compression,
     /// `request.timeout.ms`
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub request_timeout: Duration,
     /// `delivery.timeout.ms`
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub delivery_timeout: Duration,
     /// The longest pause between sends.
-    #[serde(with = "words::ns")]
+    #[serde(with = "serialize::ns")]
     pub think: Duration,
     /// Records are padded to this size.
     pub record_bytes: usize,

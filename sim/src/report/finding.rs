@@ -1,7 +1,7 @@
 //! The first violation of a run: its time, partition, node and evidence.
 
+use super::data::Told;
 use super::recording::Recording;
-use super::sheet::Told;
 use crate::workload::partition_name;
 use klamm_checker::history::{Key, Offset, Op, Value};
 

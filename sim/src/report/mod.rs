@@ -3,21 +3,21 @@
 //! A [`Recorder`] records events during the run, without affecting it. The recording is reduced to
 //! a [`Sheet`] that is small enough for a page, which is then written to a file.
 
-mod deeds;
+mod data;
+mod downsample;
 mod finding;
 mod groups;
 mod messages;
+mod operations;
 pub mod outcome;
 mod page;
 mod recording;
-mod sheet;
 mod story;
 mod text;
-mod thin;
 
+pub use data::{Sheet, Told};
 pub use finding::Witness;
 pub use page::page;
-pub use sheet::{Sheet, Told};
 pub use text::text;
 
 pub(crate) use messages::End;

@@ -1,14 +1,14 @@
 //! The report as a self-contained HTML page.
 
-use super::sheet::Sheet;
+use super::data::Sheet;
 
 const FRAME: &str = include_str!("page/frame.html");
-const STYLES: &str = include_str!("page/looks.css");
+const STYLES: &str = include_str!("page/style.css");
 /// The scripts, in dependency order.
 const SCRIPTS: [&str; 4] = [
     include_str!("page/view.js"),
     include_str!("page/chart.js"),
-    include_str!("page/point.js"),
+    include_str!("page/tooltip.js"),
     include_str!("page/main.js"),
 ];
 

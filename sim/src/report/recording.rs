@@ -195,7 +195,7 @@ impl Recording {
             let points = track.replicas.entry(node).or_default();
             if points.last().is_none_or(|last| Point { at, ..*last } != point) {
                 if points.len() == POINTS_MAX {
-                    thin::halve(points);
+                    downsample::halve(points);
                 }
                 points.push(point);
             }

@@ -212,7 +212,7 @@ fn replica_transitions(node: u32, points: &[Point]) -> Vec<Line> {
         if is_open(&before) {
             last = Some(before);
         }
-        if thin::is_transition(&before, &now) {
+        if downsample::is_transition(&before, &now) {
             lines.extend(
                 turn(last.as_ref(), &before, &now)
                     .map(|(kind, text)| Line::new(now.at, Some(node), kind, text)),

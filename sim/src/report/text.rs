@@ -1,6 +1,6 @@
 //! The report as text: the same timeline, with one line per event.
 
-use super::sheet::Sheet;
+use super::data::Sheet;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 

@@ -7,9 +7,9 @@ mod crash;
 mod full;
 mod integrity;
 mod journal;
+mod latency;
 mod names;
 mod opening;
-mod pace;
 mod priority;
 mod producers;
 mod rare;
@@ -26,7 +26,7 @@ use klamm_protocol::passes;
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;
 use klamm_store::contract;
-use pace::Slow;
+use latency::Slow;
 use rand::RngExt as _;
 
 /// No journal, one that checkpoints all the time, and one that does not fill up.

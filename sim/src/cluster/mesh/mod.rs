@@ -19,8 +19,8 @@ pub use triggered_crash::TriggeredCrash;
 
 use super::link::{LinkId, Links, ToNode};
 use super::node::Node;
-use super::pace::Timeline;
 use super::peers::Peers;
+use super::timeline::Timeline;
 use crate::check::Oracle;
 use crate::random::Random as _;
 pub use crate::report::outcome::Counts;

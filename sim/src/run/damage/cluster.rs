@@ -1,9 +1,9 @@
 //! Three nodes with two log directories each on the mesh, driven by blocking calls.
 
 use crate::check::Oracle;
+use crate::cluster::latency::DiskPace;
 use crate::cluster::mesh::{Mesh, Step, Weather};
 use crate::cluster::node::{Node, Spec};
-use crate::cluster::pace::DiskPace;
 use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint, nodes};
 use crate::run::wait_for;
 use crate::workload::Book;

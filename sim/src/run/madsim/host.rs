@@ -1,7 +1,7 @@
 //! A node under test as a madsim machine: the state that survives its crashes, and what each
 //! incarnation starts with.
 
-use super::pace::Pace;
+use super::latency::Pace;
 use crate::check::at_rest::Resources;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::plan::{CLUSTER, LOG_DIRS, nodes};

@@ -6,14 +6,14 @@
 //! run uses one thread.
 
 mod bucket;
+mod client;
 mod faults;
-mod guest;
 mod host;
+mod latency;
 mod notes;
 mod observe;
-mod pace;
 mod restore;
-mod sight;
+mod snapshot;
 mod sockets;
 mod tier;
 
@@ -42,10 +42,10 @@ use klamm_protocol::time::Instant;
 use klamm_store::MetaProperties;
 use klamm_sys::clock::Clock;
 use klamm_sys::net::weather;
+use latency::Pace;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
-use pace::Pace;
-use sight::{Sight, Sights};
+use snapshot::{Sight, Sights};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -318,7 +318,7 @@ impl Runner {
     }
 
     fn add_client(&mut self, id: ClientId, actor: BoxedActor) {
-        let client = guest::build(&self.madsim, id, actor, &self.clock, &self.log);
+        let client = client::build(&self.madsim, id, actor, &self.clock, &self.log);
         self.clients.insert(id, client);
     }
 

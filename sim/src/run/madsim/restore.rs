@@ -3,7 +3,7 @@
 //! fails.
 
 use super::host::{self, Host};
-use super::pace::Pace;
+use super::latency::Pace;
 use super::{GONE, Runner, bucket, observe};
 use crate::check::restore::Expected;
 use crate::plan::Plan;

@@ -10,10 +10,10 @@ mod tier;
 
 use crate::check::Oracle;
 use crate::check::features::Features;
+use crate::cluster::latency::DiskPace;
 use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
 use crate::cluster::node::{Node, Spec};
-use crate::cluster::pace::DiskPace;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
 use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
 use crate::plan::{Fault, Plan};

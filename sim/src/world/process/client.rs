@@ -1,6 +1,6 @@
 //! Async wrappers around the producer and consumer state machines, for applications.
 
-use super::shell::{Handle, Shell};
+use super::runtime::{Handle, Shell};
 use klamm_client::GroupOffsets;
 use klamm_client::consumer::{self, Command, Event};
 use klamm_client::producer::{self, Failure, NewRecord, Token};

@@ -1,8 +1,8 @@
 //! An application process, which crashes at times chosen by the seed and is then restarted.
 
 mod client;
+mod runtime;
 mod share;
-mod shell;
 mod transactional;
 
 pub use client::{Consumer, Producer, Received};
@@ -18,7 +18,7 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::rng;
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use shell::Shell;
+use runtime::Shell;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};

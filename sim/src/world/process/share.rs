@@ -1,6 +1,6 @@
 //! An application's share consumer.
 
-use super::shell::{Handle, Shell};
+use super::runtime::{Handle, Shell};
 use klamm_client::producer::Token;
 use klamm_client::share::{self, Acknowledgement, Command, Delivery, Event};
 use klamm_protocol::error::ErrorCode;

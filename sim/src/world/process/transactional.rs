@@ -1,7 +1,7 @@
 //! An async wrapper around the transactional producer state machine, for applications.
 
 use super::client::record;
-use super::shell::{Handle, Shell};
+use super::runtime::{Handle, Shell};
 use klamm_client::GroupOffsets;
 use klamm_client::producer::Token;
 use klamm_client::producer::transactional::{self, Command, Event, TransactionError};

@@ -2,7 +2,7 @@
 
 mod copies;
 
-use super::pace::Slow;
+use super::latency::Slow;
 use bytes::Bytes;
 use klamm_config::Durability;
 use klamm_config::quorum::METADATA_FOLDER;

@@ -1,7 +1,7 @@
 //! Random operations on a few logs, with crashes at any disk completion, against a model of what
 //! must and what may be there afterwards.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::producers::Producers;

@@ -1,7 +1,7 @@
 //! An operation on a whole log that fails on a full disk succeeds once there is space, and then
 //! survives a crash as usual.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use klamm_log::log::FoundLog;
 use klamm_log::log::checkpoint::STARTS_FILE;
 use klamm_log::store::StoreFault;

@@ -1,7 +1,7 @@
 //! Damage to bytes that Kafka's formats leave without a checksum is harmless or reported. It never
 //! changes what the store returns.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use klamm_log::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
 use klamm_log::log::clean::Terms;
 use klamm_log::log::producers::Producers;

@@ -1,7 +1,7 @@
 //! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does
 //! not fit the disk. `crash` covers random crashes.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;

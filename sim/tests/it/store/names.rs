@@ -1,8 +1,8 @@
 //! Many folders that are created and deleted at once share their directory syncs. Every
 //! acknowledged operation must survive any crash.
 
-use super::pace::Slow;
-use klamm_log::store::StoreOp;
+use super::latency::Slow;
+use klamm_log::store::op::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

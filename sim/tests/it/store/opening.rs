@@ -1,8 +1,8 @@
 //! A directory that fails while its logs are recovered goes offline, and the ids of its logs are
 //! reassigned.
 
-use super::pace::Slow;
-use klamm_log::store::{StoreOp, Stored};
+use super::latency::Slow;
+use klamm_log::store::op::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

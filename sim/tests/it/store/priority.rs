@@ -1,6 +1,6 @@
 //! The metadata log does not wait for the data logs in its directory.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};

@@ -1,7 +1,7 @@
 //! Cases that random tests rarely reach: files that were changed externally, and a read or a
 //! compaction that another operation overtakes.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::{self, STARTS_FILE};

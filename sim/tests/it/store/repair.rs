@@ -1,8 +1,8 @@
 //! A repair of a compacted log with transactions drops only what the corrupt bytes can have
 //! affected.
 
-use super::pace::Slow;
-use klamm_log::store::StoreOp;
+use super::latency::Slow;
+use klamm_log::store::op::StoreOp;
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };

@@ -1,8 +1,8 @@
 //! Interrupts a log restart with a crash at each disk completion. Either the complete old log or
 //! the new one must remain.
 
-use super::pace::Slow;
-use klamm_log::store::{StoreOp, Stored};
+use super::latency::Slow;
+use klamm_log::store::op::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::chance::Chance;
 use klamm_sim::world::disk::Disk;

@@ -1,7 +1,7 @@
 //! Logs that are rolled and compacted right after recovery. Their content is already durable, so a
 //! segment may be replaced before its turn to be synced again.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use klamm_log::log::checkpoint;
 use klamm_log::log::clean::Terms;
 use klamm_log::store::StoreFault;

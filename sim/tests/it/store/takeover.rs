@@ -1,7 +1,7 @@
 //! A directory as Apache Kafka leaves it is taken over, with a crash at each disk completion. Its
 //! transactions must come out as they were written.
 
-use super::pace::Slow;
+use super::latency::Slow;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_log::log::aborted::{AbortedTxn, index_path};
 use klamm_log::log::clean::Terms;

@@ -2,7 +2,7 @@
 
 use super::SharedTrace;
 use super::host::{self, News};
-use crate::cluster::pace::Speed;
+use crate::cluster::latency::Speed;
 use crate::world::chance::Chance;
 use crate::world::disk::{self, Cost};
 use klamm_sys::clock::Clock;

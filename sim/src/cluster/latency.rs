@@ -1,73 +1,14 @@
-//! Virtual time for the mesh: one event queue, and disks whose operations complete through it.
+//! Disk latency on the mesh: operations complete through the mesh's event queue.
 
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::{Cost, Pace};
 use rand::RngExt as _;
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
-
-/// Scheduled events, ordered by time, then by creation order.
-#[derive(Debug)]
-pub struct Timeline<E> {
-    now: u64,
-    made: u64,
-    /// The time, sequence number and slot of each event.
-    order: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    events: Vec<Option<E>>,
-    free: Vec<usize>,
-}
-
-impl<E> Default for Timeline<E> {
-    fn default() -> Self {
-        Self { now: 0, made: 0, order: BinaryHeap::new(), events: Vec::new(), free: Vec::new() }
-    }
-}
-
-impl<E> Timeline<E> {
-    /// Nanoseconds since the run began.
-    #[must_use]
-    pub fn now(&self) -> u64 {
-        self.now
-    }
-
-    /// Schedules `event` for `at`, or for now if that has passed.
-    pub fn at(&mut self, at: u64, event: E) {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.events.push(None);
-            self.events.len() - 1
-        });
-        self.events[place] = Some(event);
-        self.order.push(Reverse((at.max(self.now), self.made, place)));
-        self.made += 1;
-    }
-
-    /// Schedules `event` in `delay` nanoseconds.
-    pub fn after(&mut self, delay: u64, event: E) {
-        self.at(self.now.saturating_add(delay), event);
-    }
-
-    /// Whether no events are scheduled.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
-    }
-
-    /// Advances to the next event that is due no later than `until`.
-    pub fn next(&mut self, until: u64) -> Option<E> {
-        let Reverse((at, _, place)) = *self.order.peek()?;
-        if at > until {
-            return None;
-        }
-        self.order.pop();
-        self.now = at;
-        self.free.push(place);
-        Some(self.events[place].take().expect("an event that is to come has its place to itself"))
-    }
-}
 
 #[derive(Debug, Default)]
 struct Pacer {

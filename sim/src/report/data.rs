@@ -1,9 +1,9 @@
 //! The data of a report, reduced to fit a page, with a list of what was omitted. Times are in ns
 //! since the start of the run.
 
-use super::deeds::{Operation, Operations};
 use super::finding::{Finding, Witness, track_of_key};
 use super::messages::{End, Message, Messages};
+use super::operations::{Operation, Operations};
 use super::recording::{Band, Part, Point, Recording, State, Track};
 use super::story::{Line, story};
 use super::thin;
@@ -282,7 +282,7 @@ fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionShe
         |ids: &mut dyn Iterator<Item = &BrokerId>| ids.map(|id| id.0).collect::<Vec<i32>>();
     let mut without = 0;
     let replicas = track.replicas.iter().map(|(node, points)| {
-        let kept = thin::thinned(points, max, near);
+        let kept = downsample::thinned(points, max, near);
         without += points.len() - kept.len();
         (*node, kept.iter().map(point_line).collect())
     });
