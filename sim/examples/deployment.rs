@@ -3,7 +3,7 @@
 //! restarted a second later. The results are in `docs/guide/applications.md`.
 
 use klamm_core::client::assign::Assignor;
-use klamm_core::client::consumer::{Command, Event, GroupConfig, Protocol};
+use klamm_core::client::consumer::{GroupConfig, Protocol};
 use klamm_core::id::{Offset, PartitionIndex};
 use klamm_sim::app::{Consumer, Process, World};
 use std::cell::RefCell;
@@ -25,7 +25,7 @@ const DOWNTIME: Duration = Duration::from_secs(1);
 const MIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// The times of all deliveries of each record.
-type Seen = Rc<RefCell<BTreeMap<(PartitionIndex, Offset), Vec<Duration>>>>;
+type Deliveries = Rc<RefCell<BTreeMap<(PartitionIndex, Offset), Vec<Duration>>>>;
 
 /// The configuration of a group's members.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ struct Cost {
     /// The sum of the pauses of all partitions.
     total: Duration,
     /// The number of redelivered records.
-    again: usize,
+    redelivered: usize,
 }
 
 impl Setup {
@@ -70,22 +70,23 @@ async fn write(process: Process) {
             producer
                 .send("topic", Some(&key.to_string()), "")
                 .await
-                .expect("nothing goes wrong here");
+                .expect("the run has no faults");
         }
         process.sleep(SEND_INTERVAL).await;
     }
 }
 
-async fn read(process: &Process, consumer: &mut Consumer, seen: &Seen) {
-    for record in consumer.poll().await.expect("all can be read") {
-        seen.borrow_mut()
+async fn read(process: &Process, consumer: &mut Consumer, deliveries: &Deliveries) {
+    for record in consumer.poll().await.expect("the records can be read") {
+        deliveries
+            .borrow_mut()
             .entry((record.part.partition, record.record.offset))
             .or_default()
             .push(process.elapsed());
     }
 }
 
-async fn member(process: Process, number: u32, setup: Setup, seen: Seen) {
+async fn member(process: Process, number: u32, setup: Setup, deliveries: Deliveries) {
     let start = || {
         let mut consumer = process.consumer_with(|config| config.group = Some(setup.group(number)));
         consumer.subscribe(&["topic"]);
@@ -93,39 +94,37 @@ async fn member(process: Process, number: u32, setup: Setup, seen: Seen) {
     };
     let mut consumer = start();
     while process.elapsed() < FIRST_RESTART + RESTART_INTERVAL * number {
-        read(&process, &mut consumer, &seen).await;
+        read(&process, &mut consumer, &deliveries).await;
     }
-    consumer.tell(Command::Close);
-    while consumer.event().await != Event::Closed {}
-    drop(consumer);
+    consumer.close().await;
     process.sleep(DOWNTIME).await;
     let mut consumer = start();
     loop {
-        read(&process, &mut consumer, &seen).await;
+        read(&process, &mut consumer, &deliveries).await;
     }
 }
 
 fn deploy(setup: Setup) -> Cost {
-    let seen = Seen::default();
+    let deliveries = Deliveries::default();
     let end = FIRST_RESTART + RESTART_INTERVAL * MEMBERS;
     let mut world =
         World::new(1).without_faults().topic("topic", PARTITIONS as u32).process("writer", write);
     for number in 0..MEMBERS {
-        let seen = seen.clone();
+        let deliveries = deliveries.clone();
         world = world.process(&format!("member {number}"), move |process| {
-            member(process, number, setup, seen.clone())
+            member(process, number, setup, deliveries.clone())
         });
     }
     world
-        .run_until(|| seen.borrow().values().last().is_some_and(|at| at[0] > end))
-        .expect("nothing goes wrong here");
-    cost(&seen.borrow())
+        .run_until(|| deliveries.borrow().values().last().is_some_and(|at| at[0] > end))
+        .expect("the run has no faults");
+    cost(&deliveries.borrow())
 }
 
-fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
+fn cost(deliveries: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
     let mut pauses: Vec<Duration> = Vec::new();
     let mut parts = BTreeSet::new();
-    let records: Vec<_> = seen.iter().collect();
+    let records: Vec<_> = deliveries.iter().collect();
     for pair in records.windows(2) {
         let [((part, offset), before), ((next_part, next), after)] = pair else {
             unreachable!("windows of two")
@@ -146,7 +145,7 @@ fn cost(seen: &BTreeMap<(PartitionIndex, Offset), Vec<Duration>>) -> Cost {
     Cost {
         longest: pauses.iter().copied().max().unwrap_or_default(),
         total: pauses.iter().sum(),
-        again: seen.values().map(|times| times.len() - 1).sum(),
+        redelivered: deliveries.values().map(|times| times.len() - 1).sum(),
     }
 }
 
@@ -160,9 +159,9 @@ fn main() {
         setup("consumer (KIP-848), static members", None, true),
     ];
     for setup in setups {
-        let Cost { longest, total, again } = deploy(setup);
+        let Cost { longest, total, redelivered } = deploy(setup);
         println!(
-            "{:36} longest pause {:5} ms, total {:6} ms, {again} redelivered",
+            "{:36} longest pause {:5} ms, total {:6} ms, {redelivered} redelivered",
             setup.name,
             longest.as_millis(),
             total.as_millis()

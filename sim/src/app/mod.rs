@@ -58,7 +58,7 @@ use crate::workload::script::{Script, ScriptActor};
 use crate::workload::{Book, topics_made};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
-use crate::world::process::{Main, Supervisor};
+use crate::world::process::{MainFn, Supervisor};
 use klamm_protocol::collections::SharedSort as _;
 use std::cell::Cell;
 use std::future::Future;
@@ -75,13 +75,13 @@ const FIRST_CLIENT_ID: u32 = 10;
 pub struct World {
     seed: u64,
     brokers: u32,
-    has_faults: bool,
+    has_random_faults: bool,
     /// Faults added with `inject`, with their times in ns.
     faults: Vec<(u64, Fault)>,
     topics: Vec<(String, u32)>,
     /// Group, key and value.
     group_configs: Vec<[String; 3]>,
-    processes: Vec<(String, Main)>,
+    processes: Vec<(String, MainFn)>,
 }
 
 impl World {
@@ -91,7 +91,7 @@ impl World {
         Self {
             seed,
             brokers: 3,
-            has_faults: true,
+            has_random_faults: true,
             faults: Vec::new(),
             topics: Vec::new(),
             group_configs: Vec::new(),
@@ -113,7 +113,7 @@ impl World {
     /// occur.
     #[must_use]
     pub fn without_faults(self) -> Self {
-        Self { has_faults: false, ..self }
+        Self { has_random_faults: false, ..self }
     }
 
     /// Injects `fault` at time `at` after the start of the run, in addition to any random faults.
@@ -171,7 +171,7 @@ impl World {
     /// cluster was healed, or if the cluster violated one of its invariants.
     pub fn run_until(self, is_done: impl Fn() -> bool) -> Result<Ended, String> {
         let plan = self.plan();
-        let at: Vec<_> = plan.brokers().map(Mesh::address).collect();
+        let addresses: Vec<_> = plan.brokers().map(Mesh::address).collect();
         let book = Book::default();
         let topic = |(name, partitions): &(String, u32)| NewTopic {
             name: name.clone(),
@@ -180,7 +180,7 @@ impl World {
             configs: vec![("min.insync.replicas", plan.min_isr.to_string())],
         };
         let admin: BoxedActor = Box::new(AdminActor::new(
-            at.clone(),
+            addresses.clone(),
             self.topics.iter().map(topic).collect(),
             book.clone(),
         ));
@@ -193,24 +193,24 @@ impl World {
             });
             clients.push((ClientId(FIRST_CLIENT_ID - 2), Box::new(script)));
         }
-        let crashes_until = if self.has_faults { plan.load } else { 0 };
+        let crashes_until = if self.has_random_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST_CLIENT_ID..).zip(self.processes) {
             let (has_topics, is_configured) = (topics_made(&book), is_configured.clone());
-            let may_start = Box::new(move || has_topics() && is_configured.get());
+            let can_start = Box::new(move || has_topics() && is_configured.get());
             clients.push((
                 ClientId(id),
                 Box::new(Supervisor::new(
                     &name,
                     main,
                     (self.seed, crashes_until),
-                    at.clone(),
-                    may_start,
+                    addresses.clone(),
+                    can_start,
                 )),
             ));
         }
         run_apps(plan, Apps { clients, is_done: &is_done }).and_then(|ended| {
             match book.borrow().violations.first() {
-                Some(what) => Err(what.clone()),
+                Some(violation) => Err(violation.clone()),
                 None => Ok(ended),
             }
         })
@@ -224,15 +224,16 @@ impl World {
             (None, None, None, None, None, None);
         (plan.groups, plan.idles, plan.tiering) = (Vec::new(), false, None);
         plan.faults.retain(|(_, fault)| {
-            self.has_faults && (!fault.takes_a_disk() || matches!(fault, Fault::Wipe { .. }))
+            self.has_random_faults
+                && (!fault.destroys_disk() || matches!(fault, Fault::Wipe { .. }))
         });
-        if !self.has_faults {
+        if !self.has_random_faults {
             (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) =
                 (0, None, None, None, None);
         }
         // Records may be lost if a partition needs an operator to elect its leader.
-        if plan.may_strand() {
-            plan.faults.retain(|(_, fault)| !fault.takes_a_disk());
+        if plan.may_lose_all_leaders() {
+            plan.faults.retain(|(_, fault)| !fault.destroys_disk());
         }
         plan.faults.extend(&self.faults);
         plan.faults.shared_sort_by_key(|(at, _)| *at);

@@ -21,7 +21,7 @@ pub(super) struct Conformance {
     /// Print every checked request and response, and the errors that each API returned.
     #[arg(long)]
     verbose: bool,
-    /// Switch on this mutant.
+    /// Enable a mutant: a deliberate bug that the simulator should detect.
     #[arg(long, value_parser = super::mutant)]
     mutant: Option<Mutation>,
 }
@@ -29,7 +29,7 @@ pub(super) struct Conformance {
 pub(super) fn conformance(
     Conformance { seeds, steps, no_shrink, verbose, mutant }: &Conformance,
 ) -> ExitCode {
-    super::switch(*mutant);
+    super::set_mutant(*mutant);
     let (mut summary, mut is_clean) = (Summary::default(), true);
     for seed in seeds.clone() {
         let mut sequence = Sequence::new(seed);

@@ -1,8 +1,8 @@
 //! Reports which probes a sweep hits, and which ones a test covers with `passes!`. A cold probe is
 //! a rare branch that nothing tests. Also reports the pairs of features and faults that never met.
 
-use super::How;
-use super::sweep::run_through;
+use super::RunArgs;
+use super::sweep::run_to_end;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::io;
 use std::ops::Range;
@@ -15,21 +15,21 @@ const PRODUCT: &[&str] = &["core", "node"];
 const TESTS: &[&str] = &["core", "node", "sim/tests"];
 
 /// The names that a macro is called with, each with the first file that does so.
-type Named = SortedMap<String, PathBuf>;
+type MacroCalls = SortedMap<String, PathBuf>;
 
-pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> ExitCode {
-    let (known, vouched) = match probes_and_scenarios() {
+pub(super) fn coverage(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) -> ExitCode {
+    let (known, covered) = match all_and_covered_probes() {
         Ok(found) => found,
         Err(why) => {
             eprintln!("{why}");
             return ExitCode::from(2);
         }
     };
-    let summary = run_through(seeds, how, jobs);
+    let summary = run_to_end(seeds, args, jobs);
     let (mut scripted, mut cold) = (0, 0);
     for name in known.keys() {
         let hits = summary.probes.get(name.as_str()).copied().unwrap_or(0);
-        let remark = match (hits, vouched.get(name)) {
+        let remark = match (hits, covered.get(name)) {
             (0, Some(path)) => {
                 scripted += 1;
                 format!("  covered by a test in {}", path.display())
@@ -57,21 +57,21 @@ pub(super) fn coverage(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Exit
 }
 
 /// All probes, and those that a test covers.
-fn probes_and_scenarios() -> Result<(Named, Named), String> {
-    let (known, vouched) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
-    let unknown = vouched.iter().filter(|(name, _)| !known.contains_key(*name));
+fn all_and_covered_probes() -> Result<(MacroCalls, MacroCalls), String> {
+    let (known, covered) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
+    let unknown = covered.iter().filter(|(name, _)| !known.contains_key(*name));
     let unknown: Vec<String> = unknown
         .map(|(name, path)| {
             format!("{} claims to cover the probe `{name}`, which does not exist", path.display())
         })
         .collect();
-    if unknown.is_empty() { Ok((known, vouched)) } else { Err(unknown.join("\n")) }
+    if unknown.is_empty() { Ok((known, covered)) } else { Err(unknown.join("\n")) }
 }
 
-fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
+fn named(of_macro: &str, folders: &[&str]) -> Result<MacroCalls, String> {
     let root =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
-    let mut names = Named::new();
+    let mut names = MacroCalls::new();
     for folder in folders {
         collect(root, Path::new(folder), of_macro, &mut names)
             .map_err(|error| format!("cannot read the sources in {folder}: {error}"))?;
@@ -80,7 +80,7 @@ fn named(of_macro: &str, folders: &[&str]) -> Result<Named, String> {
 }
 
 /// Scans the sources below `folder` in name order, because a file system lists them in any order.
-fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut Named) -> io::Result<()> {
+fn collect(root: &Path, folder: &Path, of_macro: &str, names: &mut MacroCalls) -> io::Result<()> {
     let mut paths = std::fs::read_dir(root.join(folder))?
         .map(|entry| Ok(folder.join(entry?.file_name())))
         .collect::<io::Result<Vec<_>>>()?;
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_found_however_its_call_is_broken_and_not_in_a_comment() {
+    fn names_are_found_in_wrapped_calls_but_not_in_comments() {
         let source = "passes!(\"one\");\n    // passes!(\"no more\");\n    passes!(\n        \
                       \"two, (long)\"\n    );\n    probe!(\"three\");\n";
         assert_eq!(names_in(source, "passes"), ["one", "two, (long)"]);
@@ -126,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn each_scenario_vouches_for_a_probe_that_there_is() {
-        let (_, vouched) = probes_and_scenarios().unwrap_or_else(|why| panic!("{why}"));
+    fn tests_cover_only_probes_that_exist() {
+        let (_, covered) = all_and_covered_probes().unwrap_or_else(|why| panic!("{why}"));
         assert_eq!(
-            vouched["a produce request names a partition twice"],
+            covered["a produce request names a partition twice"],
             Path::new("core/tests/it/log.rs")
         );
     }

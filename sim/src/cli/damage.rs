@@ -17,7 +17,7 @@ pub(super) struct Damage {
     /// Print every flip and the nodes' logs.
     #[arg(long)]
     log: bool,
-    /// Switch on this mutant.
+    /// Enable a mutant: a deliberate bug that the simulator should detect.
     #[arg(long, value_parser = super::mutant)]
     mutant: Option<Mutation>,
 }
@@ -29,7 +29,7 @@ pub(super) fn damage(Damage { seeds, only, log, mutant }: &Damage) -> ExitCode {
         eprintln!("unknown trial `{unknown}`; valid names: {}", names.join(", "));
         return ExitCode::from(2);
     }
-    super::switch(*mutant);
+    super::set_mutant(*mutant);
     let option = mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
     let (mut trials, mut flips, mut failed) = (0, 0, 0);
     for seed in seeds.clone() {

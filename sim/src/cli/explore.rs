@@ -1,6 +1,6 @@
 //! The `explore` command, which checks all schedules of a small cluster.
 
-use super::{mutant, switch};
+use super::{mutant, set_mutant};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use klamm_explore::explore::{self, Count, End, Limits, Model};
@@ -15,7 +15,7 @@ use std::time::Instant;
 pub(super) struct Explore {
     /// The model to check.
     #[arg(long)]
-    model: Which,
+    model: ModelKind,
     /// Quorum model: number of voters.
     #[arg(long)]
     voters: Option<usize>,
@@ -64,7 +64,7 @@ pub(super) struct Explore {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Which {
+enum ModelKind {
     /// The metadata quorum: leader election and commitment.
     Quorum,
     /// One partition on three brokers, with a scripted controller.
@@ -73,62 +73,62 @@ enum Which {
 
 impl Explore {
     fn quorum(&self) -> QuorumModel {
-        let usual = quorum::Bounds::USUAL;
+        let defaults = quorum::Bounds::USUAL;
         QuorumModel {
             bounds: quorum::Bounds {
-                voters: self.voters.unwrap_or(usual.voters),
-                observers: self.observers.unwrap_or(usual.observers),
-                epochs: self.epochs.unwrap_or(usual.epochs),
-                log: self.log.unwrap_or(usual.log),
-                flight: self.flight.unwrap_or(usual.flight),
-                timers: self.timers.unwrap_or(usual.timers),
-                crashes: self.crashes.unwrap_or(usual.crashes),
-                losses: self.losses.unwrap_or(usual.losses),
-                writes: self.writes.unwrap_or(usual.writes),
+                voters: self.voters.unwrap_or(defaults.voters),
+                observers: self.observers.unwrap_or(defaults.observers),
+                epochs: self.epochs.unwrap_or(defaults.epochs),
+                log: self.log.unwrap_or(defaults.log),
+                flight: self.flight.unwrap_or(defaults.flight),
+                timers: self.timers.unwrap_or(defaults.timers),
+                crashes: self.crashes.unwrap_or(defaults.crashes),
+                losses: self.losses.unwrap_or(defaults.losses),
+                writes: self.writes.unwrap_or(defaults.writes),
             },
         }
     }
 
     fn partition(&self) -> PartitionModel {
-        let usual = partition::Bounds::USUAL;
+        let defaults = partition::Bounds::USUAL;
         PartitionModel {
             bounds: partition::Bounds {
-                flight: self.flight.unwrap_or(usual.flight),
-                timers: self.timers.unwrap_or(usual.timers),
-                crashes: self.crashes.unwrap_or(usual.crashes),
-                losses: self.losses.unwrap_or(usual.losses),
-                writes: self.writes.unwrap_or(usual.writes),
-                elections: self.elections.unwrap_or(usual.elections),
-                shrinks: self.shrinks.unwrap_or(usual.shrinks),
-                retries: self.retries.unwrap_or(usual.retries),
+                flight: self.flight.unwrap_or(defaults.flight),
+                timers: self.timers.unwrap_or(defaults.timers),
+                crashes: self.crashes.unwrap_or(defaults.crashes),
+                losses: self.losses.unwrap_or(defaults.losses),
+                writes: self.writes.unwrap_or(defaults.writes),
+                elections: self.elections.unwrap_or(defaults.elections),
+                shrinks: self.shrinks.unwrap_or(defaults.shrinks),
+                retries: self.retries.unwrap_or(defaults.retries),
             },
         }
     }
 }
 
-pub(super) fn explore(how: &Explore) -> ExitCode {
-    switch(how.mutant);
-    let limits = Limits { states: how.states, bytes: how.memory << 20 };
-    match how.model {
-        Which::Quorum => {
-            let model = how.quorum();
+pub(super) fn explore(args: &Explore) -> ExitCode {
+    set_mutant(args.mutant);
+    let limits = Limits { states: args.states, bytes: args.memory << 20 };
+    match args.model {
+        ModelKind::Quorum => {
+            let model = args.quorum();
             println!("bounds: {}", model.bounds);
-            walk(&model, limits)
+            run_model(&model, limits)
         }
-        Which::Partition => {
-            let model = how.partition();
+        ModelKind::Partition => {
+            let model = args.partition();
             println!("bounds: {}", model.bounds);
-            walk(&model, limits)
+            run_model(&model, limits)
         }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the wall time is measured from outside")]
-fn walk(model: &impl Model, limits: Limits) -> ExitCode {
+fn run_model(model: &impl Model, limits: Limits) -> ExitCode {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     bar.set_style(
         ProgressStyle::with_template("{spinner} {pos} states {per_sec} {elapsed} {msg}")
-            .expect("a template of ours"),
+            .expect("the template is valid"),
     );
     let before = Instant::now();
     let (count, end) = explore::explore(model, limits, |count| {
@@ -136,11 +136,11 @@ fn walk(model: &impl Model, limits: Limits) -> ExitCode {
         bar.set_message(format!("depth {}, {} states queued", count.depth, count.frontier));
     });
     bar.finish_and_clear();
-    tell(&count, &end, before.elapsed().as_secs_f64());
+    print_result(&count, &end, before.elapsed().as_secs_f64());
     ExitCode::from(u8::from(end != End::Whole))
 }
 
-fn tell(count: &Count, end: &End, seconds: f64) {
+fn print_result(count: &Count, end: &End, seconds: f64) {
     let verdict = match end {
         End::Whole => "complete".to_owned(),
         End::Short(limit) => format!(

@@ -2,7 +2,7 @@
 
 use super::shard::Shard;
 use super::summary::Summary;
-use super::{How, replay_options, word};
+use super::{RunArgs, replay_options, value_name};
 use crate::world::trace::Trace;
 use serde::{Deserialize, Serialize};
 use std::io::{Error, ErrorKind};
@@ -47,15 +47,23 @@ pub(super) struct Journal {
 impl Journal {
     /// Opens the journal at `path` and returns the earlier results, which are empty if there is no
     /// file yet.
-    pub(super) fn open(path: &Path, how: How, shard: Shard) -> Result<(Self, Summary), String> {
+    pub(super) fn open(
+        path: &Path,
+        args: RunArgs,
+        shard: Shard,
+    ) -> Result<(Self, Summary), String> {
         let program = std::env::current_exe()
             .and_then(std::fs::read)
             .map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
         let mut build = Trace::default();
-        build.note(0, 0, "build", &program);
-        let (build, tier) = (format!("{:016x}", build.digest()), how.tier.name().to_owned());
-        let origin =
-            Origin { build, tier, profile: word(&how.profile), options: replay_options(how) };
+        build.record(0, 0, "build", &program);
+        let (build, tier) = (format!("{:016x}", build.digest()), args.tier.name().to_owned());
+        let origin = Origin {
+            build,
+            tier,
+            profile: value_name(&args.profile),
+            options: replay_options(args),
+        };
         let journal = Self { path: path.to_owned(), origin, shard };
         let summary = journal.read().map_err(|why| {
             format!(
@@ -64,7 +72,7 @@ impl Journal {
             )
         })?;
         // A path that cannot be written is reported before hours are spent.
-        journal.keep(&summary, false)?;
+        journal.save(&summary, false)?;
         Ok((journal, summary))
     }
 
@@ -87,7 +95,7 @@ impl Journal {
     }
 
     /// Replaces the file atomically, because a sweep may be killed at any moment.
-    pub(super) fn keep(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
+    pub(super) fn save(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
         let results = Results {
             of: self.describe(),
             origin: self.origin.clone(),

@@ -1,6 +1,6 @@
 //! The `large` command.
 
-use super::{Job, Ran, Tier, caught, tell, timed};
+use super::{Job, RunResult, Tier, catch_panic, tell, timed};
 use crate::plan::NODES_MAX;
 use crate::plan::Plan;
 use crate::run::{Size, run_large};
@@ -12,7 +12,7 @@ pub(super) struct Large {
     /// The seed to run.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Number of brokers, in four racks. There are three controllers besides.
+    /// Number of brokers, in four racks. The cluster also has three controllers.
     #[arg(long, default_value_t = 400, value_parser = clap::value_parser!(u32).range(4..=i64::from(NODES_MAX)))]
     brokers: u32,
     /// Number of topics, each with one partition and three replicas.
@@ -34,11 +34,11 @@ pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
         );
     };
     let (outcome, wall) =
-        timed(|| caught(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
+        timed(|| catch_panic(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
     outcome.iter().for_each(|outcome| on_phase("the run has ended", outcome.virtual_ns));
-    tell(
+    print_result(
         &Job::of_plan(Plan::general(seed), Tier::Mesh),
-        &Ran { outcome, features: Default::default(), wall, cpu: wall },
+        &RunResult { outcome, features: Default::default(), wall, cpu: wall },
     )
 }
 

@@ -36,7 +36,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
 /// On each tier another process must produce the same trace, and both tiers must reach the same
 /// verdict.
 fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
-    let broken_on = |tier: Tier| {
+    let rule_on = |tier: Tier| {
         let mut command = Command::new(other);
         command.args([
             "run",
@@ -47,27 +47,27 @@ fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
             "--tier",
             tier.name(),
         ]);
-        let there = std::thread::spawn(move || command.output());
+        let theirs = std::thread::spawn(move || command.output());
         let job = Job::of_plan(Plan::general(seed).on(nodes), tier);
-        let ran = job.run_apart();
-        let there = there
+        let result = job.run_in_thread();
+        let theirs = theirs
             .join()
             .expect("waiting does not panic")
             .map_err(|error| format!("cannot run {}: {error}", other.display()))?;
-        let (here, there) = (
-            job.line(&ran),
-            String::from_utf8_lossy(&[there.stdout, there.stderr].concat()).into_owned(),
+        let (ours, theirs) = (
+            job.line(&result),
+            String::from_utf8_lossy(&[theirs.stdout, theirs.stderr].concat()).into_owned(),
         );
-        if there.contains(&here) {
-            Ok(ran.broken_rule())
+        if theirs.contains(&ours) {
+            Ok(result.first_rule())
         } else {
             Err(format!(
-                "this process printed `{here}`, but another process printed `{}`",
-                there.trim()
+                "this process printed `{ours}`, but another process printed `{}`",
+                theirs.trim()
             ))
         }
     };
-    match (broken_on(Tier::Mesh)?, broken_on(Tier::Madsim)?) {
+    match (rule_on(Tier::Mesh)?, rule_on(Tier::Madsim)?) {
         (Some(rule), None) => Err(format!("violation only on the mesh tier: {rule}")),
         (None, Some(rule)) => Err(format!("violation only on the madsim tier: {rule}")),
         (None, None) | (Some(_), Some(_)) => Ok(()),
@@ -77,12 +77,13 @@ fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
 /// Without faults and with one client, both tiers end with the same records at the same offsets.
 fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
     let logs_on = |tier: Tier| {
-        let ran = Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_apart();
-        match ran.broken_rule() {
+        let result =
+            Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_in_thread();
+        match result.first_rule() {
             Some(rule) => {
                 Err(format!("violation on the {} tier without faults: {rule}", tier.name()))
             }
-            None => ran.outcome.map(|outcome| read(&outcome.history)),
+            None => result.outcome.map(|outcome| read(&outcome.history)),
         }
     };
     let (mesh, madsim) = (logs_on(Tier::Mesh)?, logs_on(Tier::Madsim)?);

@@ -58,9 +58,9 @@ enum Command {
         #[arg(long)]
         seed: u64,
         #[command(flatten)]
-        how: How,
+        args: RunArgs,
         #[command(flatten)]
-        keep: Keep,
+        output: OutputArgs,
         /// Dump the state of all nodes at this virtual time (see `--notes`) and keep the messages
         /// around it in the report. Mesh tier only.
         #[arg(long, value_name = "SECONDS", value_parser = amount)]
@@ -78,13 +78,13 @@ enum Command {
         #[arg(long, default_value = "mesh")]
         tier: Tier,
         #[command(flatten)]
-        keep: Keep,
+        output: OutputArgs,
     },
     /// Minimize a failing run: remove faults, clients, nodes and delays while the same rule is
     /// still violated. On the madsim tier only the plan is minimized.
     Shrink {
         #[command(flatten)]
-        what: tapes::What,
+        input: tapes::ShrinkInput,
         /// Write the tape of the smallest failing run to this file.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
@@ -117,7 +117,7 @@ enum Command {
         #[arg(long, value_parser = seeds, default_value = "0..500")]
         seeds: Range<u64>,
         #[command(flatten)]
-        how: How,
+        args: RunArgs,
         /// Number of seeds to run in parallel [default: number of cores].
         #[arg(long)]
         jobs: Option<usize>,
@@ -127,7 +127,7 @@ enum Command {
     Explore(explore::Explore),
     /// Enable each mutant (a deliberate bug) in turn and count the seeds needed to detect it. Exits
     /// with 1 if one is missed.
-    Mutants(mutants::Search),
+    Mutants(mutants::MutantsArgs),
     /// Test the simulator itself: each seed must give the same trace in another process, the same
     /// verdict on both tiers and, without faults, the same logs.
     Meta {
@@ -146,9 +146,9 @@ enum Command {
     Speed,
 }
 
-/// What is kept of a run.
+/// The files and extra output of a run.
 #[derive(clap::Args, Clone)]
-struct Keep {
+struct OutputArgs {
     /// Write the client history to this file as JSON lines.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
@@ -163,9 +163,9 @@ struct Keep {
     tape: Option<PathBuf>,
 }
 
-/// What is simulated, and with which bug put back.
+/// The options that select the tier, the cluster and a mutant.
 #[derive(clap::Args, Clone, Copy)]
-struct How {
+struct RunArgs {
     /// The simulation tier.
     #[arg(long, default_value = "mesh")]
     tier: Tier,
@@ -185,7 +185,7 @@ struct How {
     look_at: Option<u64>,
 }
 
-impl How {
+impl RunArgs {
     /// The seed that is run as the `number`th.
     fn seed(self, number: u64) -> u64 {
         self.profile.seed(number, self.nodes)
@@ -242,7 +242,7 @@ fn mutant(text: &str) -> Result<Mutation, String> {
 }
 
 /// The outcome of one seed, or its panic.
-struct Ran {
+struct RunResult {
     outcome: Result<Outcome, String>,
     features: Features,
     wall: Duration,
@@ -251,29 +251,29 @@ struct Ran {
 }
 
 /// The command that runs a seed again.
-fn replay_line(seed: u64, how: How) -> String {
-    format!("cargo sim run --seed {seed} {}", replay_options(how))
+fn replay_line(seed: u64, args: RunArgs) -> String {
+    format!("cargo sim run --seed {seed} {}", replay_options(args))
 }
 
-fn replay_options(how: How) -> String {
+fn replay_options(args: RunArgs) -> String {
     let mutant =
-        how.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
-    let traffic = if how.traffic == Traffic::Mixed {
+        args.mutant.map(|mutant| format!(" --mutant {}", mutant.name())).unwrap_or_default();
+    let traffic = if args.traffic == Traffic::Mixed {
         String::new()
     } else {
-        format!(" --traffic {}", word(&how.traffic))
+        format!(" --traffic {}", value_name(&args.traffic))
     };
-    format!("--tier {} --nodes {}{traffic}{mutant}", how.tier.name(), how.nodes)
+    format!("--tier {} --nodes {}{traffic}{mutant}", args.tier.name(), args.nodes)
 }
 
 /// The value's name on the command line.
-fn word(value: &impl ValueEnum) -> String {
+fn value_name(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("none is hidden").get_name().to_owned()
 }
 
-impl Ran {
+impl RunResult {
     /// The first rule that was violated.
-    fn broken_rule(&self) -> Option<String> {
+    fn first_rule(&self) -> Option<String> {
         self.violations().first().map(|violation| rule_of(violation))
     }
 
@@ -312,17 +312,17 @@ struct Job {
 
 impl Job {
     /// The `number`th seed of its profile.
-    fn of_seed(number: u64, how: How) -> Self {
-        let seed = how.seed(number);
-        let mut plan = Plan::general(seed).on(how.nodes).under(how.traffic);
-        plan.look_at = how.look_at;
-        let tape = Tape::of(plan, how.mutant.map(|mutant| mutant.name().to_owned()));
+    fn of_seed(number: u64, args: RunArgs) -> Self {
+        let seed = args.seed(number);
+        let mut plan = Plan::general(seed).on(args.nodes).under(args.traffic);
+        plan.look_at = args.look_at;
+        let tape = Tape::of(plan, args.mutant.map(|mutant| mutant.name().to_owned()));
         Self {
-            tier: how.tier,
-            mutant: how.mutant,
+            tier: args.tier,
+            mutant: args.mutant,
             tape,
             chance: Chance::of_seed(seed),
-            replay: replay_line(seed, how),
+            replay: replay_line(seed, args),
         }
     }
 
@@ -338,15 +338,15 @@ impl Job {
     }
 
     /// The summary line, which is the same each time the job is run.
-    fn line(&self, ran: &Ran) -> String {
-        let (trace, events, virtual_ns) = ran
+    fn line(&self, result: &RunResult) -> String {
+        let (trace, events, virtual_ns) = result
             .outcome
             .as_ref()
             .map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
         let (seed, tier, verdict) = (
             self.seed(),
             self.tier.name(),
-            if ran.violations().is_empty() { "clean" } else { "violation" },
+            if result.violations().is_empty() { "clean" } else { "violation" },
         );
         format!(
             "seed {seed} tier {tier} verdict {verdict} trace {trace:016x} events {events} virtual \
@@ -356,7 +356,7 @@ impl Job {
     }
 
     /// Runs it in a thread of its own, so that no thread-local leaks from one run to the next.
-    fn run_apart(&self) -> Ran {
+    fn run_in_thread(&self) -> RunResult {
         std::thread::scope(|scope| scope.spawn(|| self.run(&Recorder::default())).join())
             .expect("a run's panic is caught inside")
     }
@@ -366,16 +366,16 @@ impl Job {
     }
 
     /// Runs it in this thread. If the run panics, the recorder keeps what it recorded until then.
-    fn run(&self, recorder: &Recorder) -> Ran {
+    fn run(&self, recorder: &Recorder) -> RunResult {
         let cpu_before = cpu_time();
-        let (outcome, wall) = timed(|| caught(self.mutant, || self.run_tier(recorder)));
+        let (outcome, wall) = timed(|| catch_panic(self.mutant, || self.run_tier(recorder)));
         let cpu =
             cpu_time().zip(cpu_before).map_or(wall, |(after, before)| after.saturating_sub(before));
         let (outcome, features) = outcome.map_or_else(
             |panic| (Err(panic), Features::default()),
             |(it, features)| (Ok(it), features),
         );
-        Ran { outcome, features, wall, cpu }
+        RunResult { outcome, features, wall, cpu }
     }
 
     fn run_tier(&self, recorder: &Recorder) -> (Outcome, Features) {
@@ -396,10 +396,10 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 }
 
 /// Runs `work` in this thread with the mutant enabled. A panic is returned as its message.
-fn caught<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, String> {
-    switch(mutant);
+fn catch_panic<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, String> {
+    set_mutant(mutant);
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
-    switch(None);
+    set_mutant(None);
     outcome.map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
@@ -425,12 +425,12 @@ fn madsim_tier(_: Plan, _: &Recorder) -> (Outcome, Features) {
 }
 
 #[cfg(feature = "sim")]
-fn switch(mutant: Option<Mutation>) {
+fn set_mutant(mutant: Option<Mutation>) {
     klamm_protocol::probe::activate(mutant);
 }
 
 #[cfg(not(feature = "sim"))]
-fn switch(mutant: Option<Mutation>) {
+fn set_mutant(mutant: Option<Mutation>) {
     if mutant.is_some() {
         eprintln!(
             "this build does not include mutants; use `cargo sim` or build with `--features sim`"
@@ -440,30 +440,30 @@ fn switch(mutant: Option<Mutation>) {
 }
 
 pub fn main() -> ExitCode {
-    // Panics are verdicts here; the report names them.
+    // A panic is caught and reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
     match Cli::parse().command {
-        Command::Run { seed, how, keep, look_at } => {
+        Command::Run { seed, args, output, look_at } => {
             let job = Job::of_seed(
                 seed,
-                How { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..how },
+                RunArgs { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..args },
             );
-            run_and_tell(
-                &if keep.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job },
-                &keep,
+            run_and_print(
+                &if output.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job },
+                &output,
             )
         }
-        Command::Replay { file, clean, tier, keep } => {
-            tapes::replay_and_tell(&file, tier, clean, &keep)
+        Command::Replay { file, clean, tier, output } => {
+            tapes::replay_and_print(&file, tier, clean, &output)
         }
-        Command::Shrink { what, out, tries } => tapes::shrink_and_write(what, &out, tries),
+        Command::Shrink { input, out, tries } => tapes::shrink_and_write(input, &out, tries),
         Command::Sweep(options) => sweep::sweep(&options),
         Command::Merge { files } => merge::merge(&files),
         Command::Large(options) => large::large(&options),
         Command::Damage(options) => damage::damage(&options),
         Command::Conformance(options) => conformance::conformance(&options),
-        Command::Coverage { seeds, how, jobs } => coverage::coverage(seeds, how, jobs),
-        Command::Explore(how) => explore::explore(&how),
+        Command::Coverage { seeds, args, jobs } => coverage::coverage(seeds, args, jobs),
+        Command::Explore(args) => explore::explore(&args),
         Command::Mutants(search) => mutants::mutants(&search),
         Command::Meta { seeds, nodes, against } => meta::meta(seeds, nodes, against),
         Command::Speed => speed::speed(),
@@ -477,24 +477,24 @@ fn failed(why: &str) -> ExitCode {
 }
 
 /// Runs the job, writes the requested files, and prints the result. The last line is the verdict.
-fn run_and_tell(job: &Job, keep: &Keep) -> ExitCode {
-    if keep.tape.is_some() && job.tier != Tier::Mesh {
+fn run_and_print(job: &Job, output: &OutputArgs) -> ExitCode {
+    if output.tape.is_some() && job.tier != Tier::Mesh {
         return failed("tapes can only be recorded on the mesh tier; remove --tier or --tape");
     }
-    let recorder = if keep.report.is_some() { Recorder::on() } else { Recorder::default() };
-    let ran = job.run(&recorder);
-    if let Err(why) = keep.write(job, &ran, &recorder) {
+    let recorder = if output.report.is_some() { Recorder::on() } else { Recorder::default() };
+    let result = job.run(&recorder);
+    if let Err(why) = output.write(job, &result, &recorder) {
         return failed(&why);
     }
-    tell(job, &ran)
+    print_result(job, &result)
 }
 
-impl Keep {
-    fn write(&self, job: &Job, ran: &Ran, recorder: &Recorder) -> Result<(), String> {
+impl OutputArgs {
+    fn write(&self, job: &Job, result: &RunResult, recorder: &Recorder) -> Result<(), String> {
         let cannot = |what: &str, path: &Path, error: std::io::Error| {
             format!("cannot write the {what} to {}: {error}", path.display())
         };
-        if let Ok(outcome) = &ran.outcome {
+        if let Ok(outcome) = &result.outcome {
             if self.notes {
                 println!(
                     "plan: {}",
@@ -509,16 +509,16 @@ impl Keep {
             }
         }
         if let Some(path) = &self.report {
-            report::write(job, ran, recorder, path)
+            report::write(job, result, recorder, path)
                 .map_err(|error| cannot("report", path, error))?;
         }
-        self.tape.as_ref().map_or(Ok(()), |path| tapes::write(&job.written(ran), path))
+        self.tape.as_ref().map_or(Ok(()), |path| tapes::write(&job.recorded_tape(result), path))
     }
 }
 
 /// Prints the result of a run. The last line is the verdict.
-fn tell(job: &Job, ran: &Ran) -> ExitCode {
-    let violations = ran.violations();
+fn print_result(job: &Job, result: &RunResult) -> ExitCode {
+    let violations = result.violations();
     violations.iter().take(VIOLATIONS_MAX).for_each(|violation| println!("violation: {violation}"));
     if violations.len() > VIOLATIONS_MAX {
         println!(
@@ -527,8 +527,8 @@ fn tell(job: &Job, ran: &Ran) -> ExitCode {
         );
     }
     // The speed goes to stderr, separately from the output that must be equal between runs.
-    ran.speed().iter().for_each(|speed| eprintln!("{speed}"));
-    println!("{} wall {:.1}s", job.line(ran), ran.wall.as_secs_f64());
+    result.speed().iter().for_each(|speed| eprintln!("{speed}"));
+    println!("{} wall {:.1}s", job.line(result), result.wall.as_secs_f64());
     ExitCode::from(u8::from(!violations.is_empty()))
 }
 

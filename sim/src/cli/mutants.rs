@@ -1,8 +1,8 @@
 //! Re-enables each historic bug, which must be detected. Measures how many seeds that takes, over
 //! several trials from different first seeds.
 
-use super::sweep::{run_all, run_through};
-use super::{How, Job, Tier, replay_line, word};
+use super::sweep::{run_all, run_to_end};
+use super::{Job, RunArgs, Tier, replay_line, value_name};
 use crate::plan::Traffic;
 use crate::plan::profile::Profile;
 use crate::run::damage::Trial;
@@ -12,11 +12,11 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
 /// The distance between the first seeds of two trials.
-const APART: u64 = 1_000_000;
+const TRIAL_DISTANCE: u64 = 1_000_000;
 
 /// Without a mutant, this many times the median number of seeds must be clean. Otherwise the
 /// violations may not have been caused by the mutants.
-const SILENT_FOR: u64 = 100;
+const CONTROL_FACTOR: u64 = 100;
 
 /// No simulated client sends what these need. The extreme-request property test of the core finds
 /// them.
@@ -61,12 +61,12 @@ struct Found {
 }
 
 #[derive(Clone, Copy)]
-struct Wanted {
+struct MutantChoice {
     mutant: Mutation,
     skipped: u64,
 }
 
-impl Wanted {
+impl MutantChoice {
     fn parse(text: &str) -> Result<Self, String> {
         let (name, skipped) = text.split_once('@').unwrap_or((text, "0"));
         let skipped: u32 = skipped.parse().map_err(|_| "expected a number of seeds after `@`")?;
@@ -74,9 +74,9 @@ impl Wanted {
     }
 }
 
-/// How the mutants are searched for.
+/// The options of the `mutants` command.
 #[derive(clap::Args)]
-pub(super) struct Search {
+pub(super) struct MutantsArgs {
     /// Maximum number of seeds per mutant and trial.
     #[arg(long, default_value_t = 20_000)]
     seeds: u64,
@@ -84,8 +84,8 @@ pub(super) struct Search {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     trials: u64,
     /// Test only these mutants (comma-separated). NAME@N skips the first N seeds of its search.
-    #[arg(long, value_parser = Wanted::parse, value_delimiter = ',')]
-    only: Vec<Wanted>,
+    #[arg(long, value_parser = MutantChoice::parse, value_delimiter = ',')]
+    only: Vec<MutantChoice>,
     /// Use the general profile instead of the profile that targets each mutant.
     #[arg(long)]
     full: bool,
@@ -94,10 +94,10 @@ pub(super) struct Search {
     jobs: Option<usize>,
 }
 
-pub(super) fn mutants(search: &Search) -> ExitCode {
-    let Search { seeds, trials, .. } = search;
+pub(super) fn mutants(search: &MutantsArgs) -> ExitCode {
+    let MutantsArgs { seeds, trials, .. } = search;
     let all = Mutation::ALL.iter().filter(|mutant| !NEED_EXTREME_REQUESTS.contains(mutant));
-    let all: Vec<Wanted> = all.map(|&mutant| Wanted { mutant, skipped: 0 }).collect();
+    let all: Vec<MutantChoice> = all.map(|&mutant| MutantChoice { mutant, skipped: 0 }).collect();
     let chosen = if search.only.is_empty() { &all } else { &search.only };
     let (mut missed, mut took) = (0, Vec::new());
     println!(
@@ -105,7 +105,7 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
         "mutant", "profile"
     );
     search.find_all(chosen, |mutant, found| {
-        let (how, in_matrix) = (search.how(mutant), search.matrix_trials(mutant));
+        let (args, in_matrix) = (search.args(mutant), search.matrix_trials(mutant));
         missed += usize::from((found.len() as u64) < *trials);
         took.extend(found.iter().map(|found| found.seeds));
         let spread = |of: fn(&Found) -> u64| {
@@ -115,29 +115,30 @@ pub(super) fn mutants(search: &Search) -> ExitCode {
             });
             format!("{median} {most:>6}")
         };
-        let profile = if in_matrix.is_some() { "damage".to_owned() } else { word(&how.profile) };
+        let profile =
+            if in_matrix.is_some() { "damage".to_owned() } else { value_name(&args.profile) };
         let (name, seeds, seconds) =
             (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
         println!(
             "{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}",
-            how.nodes,
+            args.nodes,
             found.len(),
             causes(&found)
         );
     });
-    let is_silent = !search.only.is_empty()
-        || is_silent(SILENT_FOR * quantile(took, 50).unwrap_or(1), search.jobs);
+    let is_control_clean = !search.only.is_empty()
+        || is_control_clean(CONTROL_FACTOR * quantile(took, 50).unwrap_or(1), search.jobs);
     println!(
         "{} of {} mutants found in each of {trials} trials of {seeds} seeds",
         chosen.len() - missed,
         chosen.len()
     );
-    ExitCode::from(u8::from(missed > 0 || !is_silent))
+    ExitCode::from(u8::from(missed > 0 || !is_control_clean))
 }
 
 /// Whether this many seeds find no violation without a mutant.
-fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
-    let how = How {
+fn is_control_clean(seeds: u64, jobs: Option<usize>) -> bool {
+    let args = RunArgs {
         tier: Tier::Mesh,
         mutant: None,
         nodes: 0,
@@ -145,16 +146,16 @@ fn is_silent(seeds: u64, jobs: Option<usize>) -> bool {
         traffic: Traffic::Mixed,
         look_at: None,
     };
-    let summary = run_through(0..seeds, how, jobs);
-    summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, how)));
+    let summary = run_to_end(0..seeds, args, jobs);
+    summary.failed.iter().for_each(|(seed, _)| println!("  replay: {}", replay_line(*seed, args)));
     println!("control sweep without a mutant: {} of {seeds} seeds failed", summary.failed.len());
     summary.failed.is_empty()
 }
 
-impl Search {
+impl MutantsArgs {
     /// Searches for several mutants side by side, since most take only one seed. Reports them in
     /// order.
-    fn find_all(&self, mutants: &[Wanted], mut report: impl FnMut(Mutation, Vec<Found>)) {
+    fn find_all(&self, mutants: &[MutantChoice], mut report: impl FnMut(Mutation, Vec<Found>)) {
         let jobs = self
             .jobs
             .unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
@@ -168,27 +169,33 @@ impl Search {
             // Only the workers hold the senders, so the reports end even if all of them panic.
             for queue in std::iter::repeat_n(queue, workers) {
                 scope.spawn(move || {
-                    let next = || queue.lock().expect("nothing panics holding it").next();
-                    while let Some((wanted, sender)) = next() {
-                        sender.send(self.find(*wanted, jobs / workers, controls)).ok();
+                    let next = || queue.lock().expect("the lock is not poisoned").next();
+                    while let Some((choice, sender)) = next() {
+                        sender.send(self.find(*choice, jobs / workers, controls)).ok();
                     }
                 });
             }
-            for (wanted, receiver) in mutants.iter().zip(receivers) {
-                report(wanted.mutant, receiver.recv().unwrap_or_default());
+            for (choice, receiver) in mutants.iter().zip(receivers) {
+                report(choice.mutant, receiver.recv().unwrap_or_default());
             }
         });
     }
 
     fn find(
         &self,
-        Wanted { mutant, skipped }: Wanted,
+        MutantChoice { mutant, skipped }: MutantChoice,
         jobs: usize,
         controls: &Controls,
     ) -> Vec<Found> {
         let find = |trial| match self.matrix_trials(mutant) {
-            Some(name) => try_matrix(mutant, name, trial * APART + skipped, self.seeds),
-            None => try_once(self.how(mutant), trial * APART + skipped, self.seeds, jobs, controls),
+            Some(name) => try_matrix(mutant, name, trial * TRIAL_DISTANCE + skipped, self.seeds),
+            None => try_once(
+                self.args(mutant),
+                trial * TRIAL_DISTANCE + skipped,
+                self.seeds,
+                jobs,
+                controls,
+            ),
         };
         (0..self.trials).filter_map(find).collect()
     }
@@ -197,10 +204,10 @@ impl Search {
         IN_THE_MATRIX.iter().find(|(it, _)| *it == mutant && !self.full).map(|(_, name)| *name)
     }
 
-    fn how(&self, mutant: Mutation) -> How {
+    fn args(&self, mutant: Mutation) -> RunArgs {
         let profile = if self.full { Profile::General } else { profile_of(mutant) };
         let tier = if IN_THE_DRIVER.contains(&mutant) { Tier::Madsim } else { Tier::Mesh };
-        How {
+        RunArgs {
             tier,
             mutant: Some(mutant),
             nodes: nodes_of(mutant),
@@ -273,12 +280,14 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
         M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
         M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
-        M::LostProducersIgnored => Profile::Spoilt,
-        M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => Profile::Spoilt,
+        M::LostProducersIgnored => Profile::CorruptFiles,
+        M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => {
+            Profile::CorruptFiles
+        }
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
         M::RecentCorruptionTruncated | M::ReplacedNotKept | M::ReplacedDeletedEarly => Profile::Rot,
-        M::AbortIndexTrusted => Profile::Spoilt,
+        M::AbortIndexTrusted => Profile::CorruptFiles,
         M::ProduceTimeoutLate => Profile::Timeouts,
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
@@ -384,19 +393,25 @@ fn nodes_of(mutant: Mutation) -> u32 {
     }
 }
 
-fn try_once(how: How, first: u64, seeds: u64, jobs: usize, controls: &Controls) -> Option<Found> {
+fn try_once(
+    args: RunArgs,
+    first: u64,
+    seeds: u64,
+    jobs: usize,
+    controls: &Controls,
+) -> Option<Found> {
     let (mut times, mut from) = (SortedMap::new(), first);
     loop {
         let mut broken = SortedMap::new();
-        run_all(from..first.saturating_add(seeds), how, Some(jobs), |number, ran| {
-            times.insert(number, ran.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
-            broken.extend(ran.broken_rule().map(|rule| (number, rule)));
+        run_all(from..first.saturating_add(seeds), args, Some(jobs), |number, result| {
+            times.insert(number, result.outcome.as_ref().map_or(0, |outcome| outcome.virtual_ns));
+            broken.extend(result.first_rule().map(|rule| (number, rule)));
             broken.is_empty()
         });
         // Runs after the first failing seed do not count, so that the result is the same on any
         // number of cores.
         let (number, rule) = broken.pop_first()?;
-        if controls.is_clean(number, how) {
+        if controls.is_clean(number, args) {
             let virtual_s = times.range(..=number).map(|(_, ns)| ns).sum::<u64>() / 1_000_000_000;
             return Some(Found { seeds: number - first + 1, virtual_s, rule });
         }
@@ -408,9 +423,9 @@ fn try_matrix(mutant: Mutation, name: &str, first: u64, seeds: u64) -> Option<Fo
     let mut virtual_ns = 0;
     for seed in first..first.saturating_add(seeds) {
         for trial in Trial::all(seed).iter().filter(|trial| trial.name().contains(name)) {
-            super::switch(Some(mutant));
+            super::set_mutant(Some(mutant));
             let findings = trial.run();
-            super::switch(None);
+            super::set_mutant(None);
             virtual_ns += findings.virtual_ns;
             if let Some(failure) =
                 findings.failures.last().filter(|_| trial.run().failures.is_empty())
@@ -433,17 +448,13 @@ struct Controls(Mutex<SortedMap<String, Arc<OnceLock<bool>>>>);
 
 impl Controls {
     /// A seed that fails anyway has not found the mutant, but something else.
-    fn is_clean(&self, number: u64, how: How) -> bool {
-        let job = Job::of_seed(number, How { mutant: None, ..how });
+    fn is_clean(&self, number: u64, args: RunArgs) -> bool {
+        let job = Job::of_seed(number, RunArgs { mutant: None, ..args });
         let verdict = Arc::clone(
-            self.0
-                .lock()
-                .expect("nothing panics holding it")
-                .entry(job.replay.clone())
-                .or_default(),
+            self.0.lock().expect("the lock is not poisoned").entry(job.replay.clone()).or_default(),
         );
         *verdict.get_or_init(|| {
-            let broken = job.run_apart().broken_rule();
+            let broken = job.run_in_thread().first_rule();
             broken
                 .iter()
                 .for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
@@ -462,6 +473,6 @@ fn quantile(mut all: Vec<u64>, percent: usize) -> Option<u64> {
 fn causes(all: &[Found]) -> String {
     let mut counts: SortedMap<&str, u64> = SortedMap::new();
     all.iter().for_each(|found| *counts.entry(&found.rule).or_default() += 1);
-    let told = counts.into_iter().map(|(what, count)| format!("{count}x {what}"));
-    told.collect::<Vec<_>>().join("; ")
+    let texts = counts.into_iter().map(|(what, count)| format!("{count}x {what}"));
+    texts.collect::<Vec<_>>().join("; ")
 }

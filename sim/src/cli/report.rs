@@ -1,37 +1,42 @@
 //! The report of one run, for `--report`.
 
-use super::{Job, Ran};
-use crate::report::{self, Recorder, Told};
+use super::{Job, RunResult};
+use crate::report::{self, Recorder, RunInfo};
 use std::path::Path;
 use std::process::Command;
 
 /// Writes the recording of a run and its outcome.
-pub(super) fn write(job: &Job, ran: &Ran, recorder: &Recorder, path: &Path) -> std::io::Result<()> {
+pub(super) fn write(
+    job: &Job,
+    result: &RunResult,
+    recorder: &Recorder,
+    path: &Path,
+) -> std::io::Result<()> {
     let plan = &job.tape.plan;
-    let told = Told {
+    let info = RunInfo {
         seed: job.seed(),
         tier: job.tier.name(),
         nodes: plan.nodes,
         replay: job.replay.clone(),
         commit: commit(),
         plan: serde_json::to_string_pretty(plan).expect("a plan has only string keys"),
-        violations: ran.violations(),
+        violations: result.violations(),
         look_at: plan.look_at,
-        ..Told::default()
+        ..RunInfo::default()
     };
-    let told = match &ran.outcome {
-        Err(_) => told,
-        Ok(outcome) => Told {
+    let info = match &result.outcome {
+        Err(_) => info,
+        Ok(outcome) => RunInfo {
             witness: outcome.witness.clone(),
             trace: (outcome.trace, outcome.events),
             virtual_ns: outcome.virtual_ns,
             faults: outcome.faults.clone(),
             history: outcome.history.clone(),
             notes: outcome.notes.clone(),
-            ..told
+            ..info
         },
     };
-    report::write(&recorder.sheet(told), path)
+    report::write(&recorder.report(info), path)
 }
 
 /// The commit that an installed binary was built from. A development build asks git about its

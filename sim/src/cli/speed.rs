@@ -15,14 +15,14 @@ pub(super) fn speed() -> ExitCode {
     for tier in [Tier::Mesh, Tier::Madsim] {
         for (name, plan) in [("busy", plain.clone()), ("quiet", plain.clone().quiet())] {
             let job = Job::of_plan(plan, tier);
-            let mut runs: Vec<_> = (0..RUNS).map(|_| job.run_apart()).collect();
-            runs.shared_sort_by_key(|ran| ran.cpu);
-            let ran = &runs[RUNS / 2];
-            if let Some(violation) = ran.violations().first() {
+            let mut runs: Vec<_> = (0..RUNS).map(|_| job.run_in_thread()).collect();
+            runs.shared_sort_by_key(|result| result.cpu);
+            let result = &runs[RUNS / 2];
+            if let Some(violation) = result.violations().first() {
                 println!("violation: {violation}");
                 return ExitCode::FAILURE;
             }
-            println!("{:6} {name:5} {}", tier.name(), ran.speed().unwrap_or_default());
+            println!("{:6} {name:5} {}", tier.name(), result.speed().unwrap_or_default());
         }
     }
     ExitCode::SUCCESS

@@ -3,7 +3,7 @@
 use super::journal::Journal;
 use super::shard::Shard;
 use super::summary::Summary;
-use super::{How, Job, Ran, amount, failed, replay_options, seeds};
+use super::{Job, RunArgs, RunResult, amount, failed, replay_options, seeds};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The journal is written after this many seeds.
-const KEPT_EVERY: usize = 20;
+const SAVE_EVERY: usize = 20;
 
 #[derive(clap::Args)]
 pub(super) struct Sweep {
@@ -20,7 +20,7 @@ pub(super) struct Sweep {
     #[arg(long, value_parser = seeds)]
     seeds: Option<Range<u64>>,
     #[command(flatten)]
-    how: How,
+    args: RunArgs,
     /// Number of seeds to run in parallel [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
@@ -39,24 +39,25 @@ pub(super) struct Sweep {
     minutes: Option<f64>,
 }
 
-/// Runs the seeds on `jobs` threads and passes each outcome to `tell`, which returns whether to
+/// Runs the seeds on `jobs` threads and passes each outcome to `on_result`, which returns whether to
 /// continue.
 pub(super) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
-    how: How,
+    args: RunArgs,
     jobs: Option<usize>,
-    tell: impl FnMut(u64, &Ran) -> bool + Send,
+    on_result: impl FnMut(u64, &RunResult) -> bool + Send,
 ) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (seeds, tell, stop) = (Mutex::new(seeds), Mutex::new(tell), AtomicBool::new(false));
-    let next = || seeds.lock().expect("nothing panics holding it").next();
+    let (seeds, on_result, stop) =
+        (Mutex::new(seeds), Mutex::new(on_result), AtomicBool::new(false));
+    let next = || seeds.lock().expect("the lock is not poisoned").next();
     std::thread::scope(|scope| {
         for _ in 0..jobs.unwrap_or(cores).max(1) {
             scope.spawn(|| {
                 while let Some(seed) = (!stop.load(Ordering::Relaxed)).then(next).flatten() {
-                    let ran = Job::of_seed(seed, how).run_apart();
+                    let result = Job::of_seed(seed, args).run_in_thread();
                     // Report before this thread takes another seed, whose run might be wasted.
-                    if !tell.lock().expect("nothing panics holding it")(seed, &ran) {
+                    if !on_result.lock().expect("the lock is not poisoned")(seed, &result) {
                         stop.store(true, Ordering::Relaxed);
                     }
                 }
@@ -67,16 +68,18 @@ pub(super) fn run_all(
 
 pub(super) fn sweep(sweep: &Sweep) -> ExitCode {
     let print = |mut summary: Summary| {
-        ExitCode::from(u8::from(!summary.print(sweep.how.tier.name(), &replay_options(sweep.how))))
+        ExitCode::from(u8::from(
+            !summary.print(sweep.args.tier.name(), &replay_options(sweep.args)),
+        ))
     };
     sweep.run().map_or_else(|why| failed(&why), print)
 }
 
 /// Runs all of the seeds, also after a violation.
-pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>) -> Summary {
+pub(super) fn run_to_end(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) -> Summary {
     let sweep = Sweep {
         seeds: Some(seeds),
-        how,
+        args,
         jobs,
         all: true,
         resume: None,
@@ -89,14 +92,14 @@ pub(super) fn run_through(seeds: Range<u64>, how: How, jobs: Option<usize>) -> S
 impl Sweep {
     /// Runs the seeds that are not in the journal, and shows the progress.
     fn run(&self) -> Result<Summary, String> {
-        let Self { how, jobs, all, shard, minutes, .. } = *self;
+        let Self { args, jobs, all, shard, minutes, .. } = *self;
         let seeds =
             self.seeds.clone().unwrap_or(if minutes.is_some() { 0..u64::MAX } else { 0..1_000 });
         let (journal, summary) =
-            self.resume.as_ref().map(|path| Journal::open(path, how, shard)).transpose()?.unzip();
+            self.resume.as_ref().map(|path| Journal::open(path, args, shard)).transpose()?.unzip();
         let mut summary: Summary = summary.unwrap_or_default();
-        let keep = |summary: &Summary, is_finished| {
-            journal.as_ref().map_or(Ok(()), |journal| journal.keep(summary, is_finished))
+        let save = |summary: &Summary, is_finished| {
+            journal.as_ref().map_or(Ok(()), |journal| journal.save(summary, is_finished))
         };
         let (done, virtual_before) = (summary.seeds.clone(), summary.virtual_ns);
         let left = (shard.count_below(seeds.end) - shard.count_below(seeds.start))
@@ -107,24 +110,24 @@ impl Sweep {
         } else {
             "{bar:40} {pos}/{len} seeds {per_sec} eta {eta} {msg}"
         };
-        bar.set_style(ProgressStyle::with_template(template).expect("a template of ours"));
+        bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
         let has_time =
             |_: &u64| minutes.is_none_or(|minutes| bar.elapsed().as_secs_f64() < 60.0 * minutes);
-        let mut kept = Ok(());
+        let mut saved = Ok(());
         run_all(
             seeds
                 .filter(|number| shard.contains(*number) && !done.contains(number))
                 .take_while(has_time),
-            how,
+            args,
             jobs,
-            |number, ran| {
-                summary.add(number, how, ran);
-                let broken = ran.broken_rule();
+            |number, result| {
+                summary.add(number, args, result);
+                let broken = result.first_rule();
                 if let Some(rule) = broken.as_ref().filter(|_| all) {
-                    bar.suspend(|| eprintln!("seed {} failed: {rule}", how.seed(number)));
+                    bar.suspend(|| eprintln!("seed {} failed: {rule}", args.seed(number)));
                 }
-                if summary.seeds.len().is_multiple_of(KEPT_EVERY) && kept.is_ok() {
-                    kept = keep(&summary, false);
+                if summary.seeds.len().is_multiple_of(SAVE_EVERY) && saved.is_ok() {
+                    saved = save(&summary, false);
                 }
                 bar.inc(1);
                 let hours = (summary.virtual_ns - virtual_before) as f64 / 3.6e12;
@@ -133,13 +136,13 @@ impl Sweep {
                     hours / bar.elapsed().as_secs_f64(),
                     summary.failed.len()
                 ));
-                kept.is_ok() && (all || broken.is_none())
+                saved.is_ok() && (all || broken.is_none())
             },
         );
         bar.finish_and_clear();
         if summary.seeds.is_empty() {
             eprintln!("warning: no seed was run");
         }
-        kept.and_then(|()| keep(&summary, true)).map(|()| summary)
+        saved.and_then(|()| save(&summary, true)).map(|()| summary)
     }
 }

@@ -1,15 +1,15 @@
 //! Writes, replays and shrinks tapes.
 
-use super::{How, Job, Keep, Ran, Tier, failed, mutant, run_and_tell};
-use crate::run::shrink::{Tried, shrink_tape};
+use super::{Job, OutputArgs, RunArgs, RunResult, Tier, failed, mutant, run_and_print};
+use crate::run::shrink::{Attempt, shrink_tape};
 use crate::run::tape::Tape;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// What is to be made smaller.
+/// The failing run to shrink.
 #[derive(clap::Args)]
-pub(super) struct What {
+pub(super) struct ShrinkInput {
     /// The tape of the failing run.
     #[arg(required_unless_present = "seed", conflicts_with = "seed")]
     file: Option<PathBuf>,
@@ -17,21 +17,21 @@ pub(super) struct What {
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
-    how: How,
+    args: RunArgs,
 }
 
-impl What {
+impl ShrinkInput {
     fn tape(self) -> Result<Tape, String> {
         match (self.file, self.seed) {
             (Some(file), _) => {
-                if self.how.mutant.is_some() || self.how.nodes > 0 {
+                if self.args.mutant.is_some() || self.args.nodes > 0 {
                     eprintln!(
                         "warning: --mutant and --nodes are ignored, because the tape has its own"
                     );
                 }
                 read(&file)
             }
-            (None, seed) => Ok(Job::of_seed(seed.unwrap_or_default(), self.how).tape),
+            (None, seed) => Ok(Job::of_seed(seed.unwrap_or_default(), self.args).tape),
         }
     }
 }
@@ -85,15 +85,20 @@ impl Job {
     }
 
     /// The tape with all decisions of the run.
-    pub(super) fn written(&self, ran: &Ran) -> Tape {
+    pub(super) fn recorded_tape(&self, result: &RunResult) -> Tape {
         let mut tape = self.tape.clone().with(self.chance.decisions());
-        tape.breaks = ran.broken_rule();
+        tape.violated_rule = result.first_rule();
         tape
     }
 }
 
 /// Replays a tape, and prints the same output as a run.
-pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep) -> ExitCode {
+pub(super) fn replay_and_print(
+    file: &Path,
+    tier: Tier,
+    clean: bool,
+    output: &OutputArgs,
+) -> ExitCode {
     let job = match read(file).and_then(|tape| Job::of_tape(tape, tier, file)) {
         Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
         Err(why) => return failed(&why),
@@ -104,7 +109,7 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
             "warning: {late} of the faults come after the end of `load`, and are not injected"
         );
     }
-    let ended = run_and_tell(&job, keep);
+    let ended = run_and_print(&job, output);
     match job.chance.missing() {
         _ if matches!(tier, Tier::Madsim) => {
             println!("the madsim tier uses only the tape's plan, not its decisions")
@@ -118,21 +123,26 @@ pub(super) fn replay_and_tell(file: &Path, tier: Tier, clean: bool, keep: &Keep)
 }
 
 /// Runs a tape in a thread of its own.
-fn tried(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Tried {
+fn attempt(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Attempt {
     let job =
         Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
-    let ran = job.run_apart();
-    let (virtual_ns, inputs) = ran
+    let result = job.run_in_thread();
+    let (virtual_ns, inputs) = result
         .outcome
         .as_ref()
         .map_or((u64::MAX, 0), |outcome| (outcome.virtual_ns, outcome.counts.inputs));
-    Tried { breaks: ran.broken_rule(), virtual_ns, inputs, decisions: job.chance.decisions() }
+    Attempt {
+        violated_rule: result.first_rule(),
+        virtual_ns,
+        inputs,
+        decisions: job.chance.decisions(),
+    }
 }
 
 /// Shrinks a failing run, and writes the resulting tape.
-pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
-    let tier = what.how.tier;
-    let job = match what.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
+pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> ExitCode {
+    let tier = input.args.tier;
+    let job = match input.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
         Ok(job) => job,
         Err(why) => return failed(&why),
     };
@@ -142,15 +152,15 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
     bar.set_style(
         ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}")
-            .expect("a template of ours"),
+            .expect("the template is valid"),
     );
     // A tape that fails without its mutant too, as one with too few operations to judge does, could
     // not confirm a fix.
-    let is_clean = |tape: &Tape| tried(tape, tier, None).breaks.is_none();
+    let is_clean = |tape: &Tape| attempt(tape, tier, None).violated_rule.is_none();
     let must_stay_clean = mutant.is_some() && is_clean(&tape);
     let run = |candidate: &Tape| {
-        let mut result = tried(candidate, tier, mutant);
-        result.breaks.take_if(|_| {
+        let mut result = attempt(candidate, tier, mutant);
+        result.violated_rule.take_if(|_| {
             must_stay_clean
                 && *candidate != tape
                 && !is_clean(&candidate.clone().with(result.decisions.clone()))
@@ -176,11 +186,11 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     if let Err(why) = write(&small, out) {
         return failed(&why);
     }
-    println!("violated rule: {}", small.breaks.as_deref().unwrap_or_default());
-    let ran =
+    println!("violated rule: {}", small.violated_rule.as_deref().unwrap_or_default());
+    let result =
         Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }
-            .run_apart();
-    ran.violations().iter().take(1).for_each(|violation| println!("violation: {violation}"));
+            .run_in_thread();
+    result.violations().iter().take(1).for_each(|violation| println!("violation: {violation}"));
     if small.plan.seed != seed {
         println!(
             "the seed changed from {seed} to {}: the smaller plan violates the rule only with \
@@ -190,7 +200,7 @@ pub(super) fn shrink_and_write(what: What, out: &Path, tries: u32) -> ExitCode {
     }
     println!("{} nodes, {} of {faults} faults:", small.plan.nodes, small.plan.faults.len());
     for (at, fault) in &small.plan.faults {
-        println!("{:10.6}s {}", *at as f64 / 1e9, fault.words());
+        println!("{:10.6}s {}", *at as f64 / 1e9, fault.describe());
     }
     println!("replay: {replay}");
     ExitCode::SUCCESS

@@ -1,7 +1,7 @@
 //! Disk latency on the mesh: operations complete through the mesh's event queue.
 
 use crate::world::chance::{Chance, Matter};
-use crate::world::disk::{Cost, Pace};
+use crate::world::disk::{Cost, Latency};
 use rand::RngExt as _;
 
 use std::collections::VecDeque;
@@ -11,39 +11,39 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 #[derive(Debug, Default)]
-struct Pacer {
+struct InFlight {
     next: u64,
     /// Operations started since the mesh last checked, with their durations.
-    begun: Vec<(u64, u64)>,
+    started: Vec<(u64, u64)>,
     /// Operations in progress, ordered by number, each with its waker.
     running: VecDeque<(u64, Option<Waker>)>,
     /// The number of operations left before the one at which the node crashes.
     left: Option<u64>,
 }
 
-impl Pacer {
+impl InFlight {
     /// The index of an operation in `running`.
-    fn place(&self, number: u64) -> Option<usize> {
+    fn index_of(&self, number: u64) -> Option<usize> {
         self.running.binary_search_by_key(&number, |(number, _)| *number).ok()
     }
 }
 
-/// The pace of one node's disk.
+/// The latency of one node's disks.
 #[derive(Clone, Debug)]
-pub struct DiskPace {
-    shared: Arc<Mutex<Pacer>>,
-    speed: Arc<Mutex<Speed>>,
+pub struct MeshLatency {
+    shared: Arc<Mutex<InFlight>>,
+    model: Arc<Mutex<LatencyModel>>,
 }
 
 /// The latency model of a disk.
 #[derive(Debug)]
-pub(crate) struct Speed {
+pub(crate) struct LatencyModel {
     chance: Chance,
     node: u32,
     factor: f64,
 }
 
-impl Speed {
+impl LatencyModel {
     /// The latency model for a node's disks.
     pub(crate) fn new(chance: Chance, node: u32) -> Self {
         Self { chance, node, factor: 1.0 }
@@ -79,16 +79,19 @@ impl Speed {
     }
 }
 
-impl DiskPace {
+impl MeshLatency {
     /// A disk of a node.
     #[must_use]
     pub fn new(chance: Chance, node: u32) -> Self {
-        Self { shared: Arc::default(), speed: Arc::new(Mutex::new(Speed::new(chance, node))) }
+        Self {
+            shared: Arc::default(),
+            model: Arc::new(Mutex::new(LatencyModel::new(chance, node))),
+        }
     }
 
     /// Makes every operation `factor` times as slow as usual.
     pub fn slow_down(&self, factor: f64) {
-        self.speed.lock().expect("nothing panics holding it").slow_down(factor);
+        self.model.lock().expect("the lock is not poisoned").slow_down(factor);
     }
 
     /// Crashes the node at a later operation, after `after` others.
@@ -102,25 +105,25 @@ impl DiskPace {
     }
 
     /// Whether the operation at which the node crashes has begun.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_crash_due(&self) -> bool {
         self.shared().left == Some(0)
     }
 
-    fn shared(&self) -> MutexGuard<'_, Pacer> {
-        self.shared.lock().expect("nothing panics holding it")
+    fn shared(&self) -> MutexGuard<'_, InFlight> {
+        self.shared.lock().expect("the lock is not poisoned")
     }
 
     /// The operations started since the last call: number and duration in ns. Call `finish` for
     /// each when it is due.
-    pub fn begun(&self) -> Vec<(u64, u64)> {
-        std::mem::take(&mut self.shared().begun)
+    pub fn take_started(&self) -> Vec<(u64, u64)> {
+        std::mem::take(&mut self.shared().started)
     }
 
     /// Completes an operation.
     pub fn finish(&self, number: u64) {
         let waker = {
             let mut shared = self.shared();
-            shared.place(number).and_then(|at| shared.running.remove(at)?.1)
+            shared.index_of(number).and_then(|at| shared.running.remove(at)?.1)
         };
         if let Some(waker) = waker {
             waker.wake();
@@ -128,17 +131,17 @@ impl DiskPace {
     }
 }
 
-struct Pass {
-    shared: Arc<Mutex<Pacer>>,
+struct Delay {
+    shared: Arc<Mutex<InFlight>>,
     number: u64,
 }
 
-impl Future for Pass {
+impl Future for Delay {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let mut shared = self.shared.lock().expect("nothing panics holding it");
-        let Some(at) = shared.place(self.number) else { return Poll::Ready(()) };
+        let mut shared = self.shared.lock().expect("the lock is not poisoned");
+        let Some(at) = shared.index_of(self.number) else { return Poll::Ready(()) };
         match &mut shared.running[at].1 {
             Some(waker) => waker.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
@@ -147,9 +150,9 @@ impl Future for Pass {
     }
 }
 
-impl Pace for DiskPace {
-    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let duration = self.speed.lock().expect("nothing panics holding it").duration(cost);
+impl Latency for MeshLatency {
+    fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let duration = self.model.lock().expect("the lock is not poisoned").duration(cost);
         let mut shared = self.shared();
         if let Some(left) = &mut shared.left {
             *left = left.saturating_sub(1);
@@ -164,8 +167,8 @@ impl Pace for DiskPace {
         }
         let number = shared.next;
         shared.next += 1;
-        shared.begun.push((number, duration));
+        shared.started.push((number, duration));
         shared.running.push_back((number, None));
-        Box::pin(Pass { shared: self.shared.clone(), number })
+        Box::pin(Delay { shared: self.shared.clone(), number })
     }
 }

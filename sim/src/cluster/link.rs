@@ -49,7 +49,7 @@ pub(super) struct Link {
     pub(super) local: ConnId,
     pub(super) node: u32,
     /// The index of the node's address that was used, or `None` for its host name.
-    pub(super) home: Option<u32>,
+    pub(super) address_index: Option<u32>,
     /// The lane, if the client is a node.
     pub(super) lane: Option<Lane>,
     /// The listener that accepts it.
@@ -65,7 +65,7 @@ pub(super) struct Link {
     pub(super) outgoing: VecDeque<Outgoing>,
     /// Messages in flight, in send order. A delayed message is never overtaken.
     pub(super) to_node: VecDeque<ToNode>,
-    pub(super) to_client: VecDeque<BackToClient>,
+    pub(super) to_client: VecDeque<ClientMessage>,
 }
 
 /// The existing connections. Ids are sequential and index the vector, because each event needs
@@ -93,10 +93,10 @@ impl Links {
     }
 
     /// The ids of the matching connections, oldest first.
-    pub(super) fn such_as(&self, is_meant: impl Fn(&Link) -> bool) -> Vec<LinkId> {
+    pub(super) fn matching(&self, is_match: impl Fn(&Link) -> bool) -> Vec<LinkId> {
         (0..)
             .zip(&self.0)
-            .filter(|(_, link)| link.as_deref().is_some_and(&is_meant))
+            .filter(|(_, link)| link.as_deref().is_some_and(&is_match))
             .map(|(id, _)| LinkId(id))
             .collect()
     }
@@ -123,17 +123,17 @@ impl ToNode {
 
 /// A message in flight to a client.
 #[derive(Debug)]
-pub(super) enum BackToClient {
+pub(super) enum ClientMessage {
     Connected,
     Response { correlation: CorrelationId, body: Box<Response> },
     Closed,
 }
 
 /// Prepares a request for sending. With `bytes`, it is encoded and decoded again.
-pub(super) fn departing(header: RequestHeader, body: Request, bytes: bool) -> ToNode {
+pub(super) fn prepare_request(header: RequestHeader, body: Request, bytes: bool) -> ToNode {
     let (header, body) = if bytes {
         let frame = encode_request(&header, &body).bytes().expect("clients send no regions");
-        decode_request(frame.slice(4..)).expect("what we encode, we decode")
+        decode_request(frame.slice(4..)).expect("an encoded message can be decoded")
     } else {
         (header, body)
     };
@@ -142,7 +142,7 @@ pub(super) fn departing(header: RequestHeader, body: Request, bytes: bool) -> To
 }
 
 /// Prepares a response without regions for sending, like a request.
-pub(super) fn answering(
+pub(super) fn prepare_response(
     awaited: &Awaited,
     correlation: CorrelationId,
     body: Response,
@@ -155,7 +155,7 @@ pub(super) fn answering(
         .bytes()
         .expect("regions were read before");
     let (read, body) = decode_response(awaited.api, awaited.version, frame.slice(4..))
-        .expect("what we encode, we decode");
+        .expect("an encoded message can be decoded");
     assert_eq!(read, correlation);
     body
 }

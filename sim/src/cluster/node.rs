@@ -4,11 +4,11 @@
 //! results back.
 
 use super::identities;
-use super::latency::DiskPace;
+use super::latency::MeshLatency;
 use super::link::LinkId;
 use crate::plan::Mistake;
 use crate::world::actor::ClientId;
-use crate::world::disk::{Bites, Disk};
+use crate::world::disk::{Disk, FaultCounts};
 use bytes::{Bytes, BytesMut};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode, View};
 use klamm_log::store::StoreOp;
@@ -40,7 +40,7 @@ pub struct Spec {
     pub seed: u64,
 }
 
-enum Life {
+enum Lifecycle {
     Down,
     Recovering(Opening),
     Up(Box<Up>),
@@ -88,33 +88,41 @@ pub struct Node {
     mistake: Option<Mistake>,
     /// One for each log directory.
     disks: Vec<Disk>,
-    pace: DiskPace,
-    life: Life,
-    lives: u64,
+    latency: MeshLatency,
+    state: Lifecycle,
+    incarnations: u64,
     next_read: u64,
 }
 
 impl Node {
     /// A node over formatted disks, not started.
     #[must_use]
-    pub fn new(spec: Spec, disks: Vec<Disk>, pace: DiskPace) -> Self {
-        Self { spec, mistake: None, disks, pace, life: Life::Down, lives: 0, next_read: 0 }
+    pub fn new(spec: Spec, disks: Vec<Disk>, latency: MeshLatency) -> Self {
+        Self {
+            spec,
+            mistake: None,
+            disks,
+            latency,
+            state: Lifecycle::Down,
+            incarnations: 0,
+            next_read: 0,
+        }
     }
 
-    /// Makes the node replace one that has had `lives` incarnations.
+    /// Makes the node replace one that has had `incarnations` incarnations.
     #[must_use]
-    pub fn after(self, lives: u64) -> Self {
-        Self { lives, ..self }
+    pub fn after(self, incarnations: u64) -> Self {
+        Self { incarnations, ..self }
     }
 
-    /// From its next incarnation on, node `id` advertises its address number `home`, or its host
+    /// From its next incarnation on, node `id` advertises its address number `address_index`, or its host
     /// name if that is 0.
-    pub fn advertise(&mut self, id: u32, home: u32) {
+    pub fn advertise(&mut self, id: u32, address_index: u32) {
         let broker = &mut self.spec.config.broker;
         for endpoint in
-            broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| home > 0)
+            broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| address_index > 0)
         {
-            endpoint.host = format!("node-{id}.{home}");
+            endpoint.host = format!("node-{id}.{address_index}");
         }
     }
 
@@ -146,29 +154,29 @@ impl Node {
 
     /// How often faults took effect on its disks.
     #[must_use]
-    pub fn bites(&self) -> Bites {
-        self.disks.iter().map(Disk::bites).fold(Bites::default(), Bites::and)
+    pub fn fault_counts(&self) -> FaultCounts {
+        self.disks.iter().map(Disk::fault_counts).fold(FaultCounts::default(), FaultCounts::plus)
     }
 
-    /// Its disk's pace.
+    /// The latency of its disks.
     #[must_use]
-    pub fn pace(&self) -> &DiskPace {
-        &self.pace
+    pub fn latency(&self) -> &MeshLatency {
+        &self.latency
     }
 
     /// Its broker, while it is up.
     #[must_use]
     pub fn broker(&self) -> Option<&Broker> {
-        match &self.life {
-            Life::Up(up) => Some(&up.broker),
-            Life::Down | Life::Recovering(_) | Life::Closing(_) => None,
+        match &self.state {
+            Lifecycle::Up(up) => Some(&up.broker),
+            Lifecycle::Down | Lifecycle::Recovering(_) | Lifecycle::Closing(_) => None,
         }
     }
 
     /// Passes the broker's view to `with`: what may have changed since the last inspection, or
     /// everything with `all`.
-    pub fn look(&mut self, all: bool, mut with: impl FnMut(View<'_>)) {
-        if let Life::Up(up) = &mut self.life {
+    pub fn inspect(&mut self, all: bool, mut with: impl FnMut(View<'_>)) {
+        if let Lifecycle::Up(up) = &mut self.state {
             if all {
                 up.broker.touch_all();
                 up.broker.check();
@@ -182,7 +190,7 @@ impl Node {
     /// Makes the broker share the topics that are equal in `newest`, instead of keeping its own
     /// copies.
     pub(super) fn share_metadata(&mut self, newest: &Image) {
-        if let Life::Up(up) = &mut self.life {
+        if let Lifecycle::Up(up) = &mut self.state {
             up.broker.share_metadata(newest);
         }
     }
@@ -190,17 +198,17 @@ impl Node {
     /// Whether it is neither running nor starting.
     #[must_use]
     pub(crate) fn is_down(&self) -> bool {
-        matches!(self.life, Life::Down)
+        matches!(self.state, Lifecycle::Down)
     }
 
     /// What it is doing, for a report.
     #[must_use]
     pub fn describe(&self) -> String {
-        match &self.life {
-            Life::Down => "the node is down".to_owned(),
-            Life::Recovering(_) => "the node is recovering".to_owned(),
-            Life::Closing(_) => "the node is shutting down".to_owned(),
-            Life::Up(up) => format!(
+        match &self.state {
+            Lifecycle::Down => "the node is down".to_owned(),
+            Lifecycle::Recovering(_) => "the node is recovering".to_owned(),
+            Lifecycle::Closing(_) => "the node is shutting down".to_owned(),
+            Lifecycle::Up(up) => format!(
                 "the node is up with {} storage operations pending",
                 up.store.outstanding().ops
             ),
@@ -209,30 +217,32 @@ impl Node {
 
     /// The number of incarnations so far.
     #[must_use]
-    pub fn lives(&self) -> u64 {
-        self.lives
+    pub fn incarnations(&self) -> u64 {
+        self.incarnations
     }
 
     /// Starts an incarnation, beginning with recovery.
     pub fn start(&mut self) {
-        assert!(self.is_down(), "a node is started once a life");
-        self.lives += 1;
+        assert!(self.is_down(), "only a node that is down can start");
+        self.incarnations += 1;
         let disks = (0..).map(DirId).zip(self.disks.iter().cloned()).collect();
         let (identity, options) = (self.spec.identity.clone(), self.spec.options);
-        self.life =
-            Life::Recovering(Box::pin(async move { store::open(disks, &identity, options).await }));
+        self.state =
+            Lifecycle::Recovering(Box::pin(
+                async move { store::open(disks, &identity, options).await },
+            ));
     }
 
     /// Kills the process. With `power`, the machine also loses power.
     pub fn crash(&mut self, power: bool) {
-        self.life = Life::Down;
+        self.state = Lifecycle::Down;
         self.disks = self.disks.iter().map(|disk| disk.crash(power)).collect();
     }
 
     /// Closes the store after a clean stop, and marks it as clean; the process then ends.
     pub fn close(&mut self) {
-        let Life::Up(up) = std::mem::replace(&mut self.life, Life::Down) else { return };
-        self.life = Life::Closing(Box::pin(async move {
+        let Lifecycle::Up(up) = std::mem::replace(&mut self.state, Lifecycle::Down) else { return };
+        self.state = Lifecycle::Closing(Box::pin(async move {
             let outcomes = up.store.close(Bytes::new()).await;
             // Another directory may have gone offline.
             outcomes
@@ -245,7 +255,7 @@ impl Node {
 
     /// Passes an input to the broker.
     pub(crate) fn handle_input(&mut self, now: Now, input: Input) {
-        if let Life::Up(up) = &mut self.life {
+        if let Lifecycle::Up(up) = &mut self.state {
             up.broker.handle_input(now, input);
         }
     }
@@ -261,16 +271,16 @@ impl Node {
     /// The broker's next effect. Those that only concern a node's driver are dropped here, so that
     /// they do not count towards a planned crash.
     pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
-        match &mut self.life {
-            Life::Up(up) => std::iter::from_fn(|| up.broker.poll_effect())
+        match &mut self.state {
+            Lifecycle::Up(up) => std::iter::from_fn(|| up.broker.poll_effect())
                 .find(|effect| !matches!(effect, Effect::Security(_) | Effect::SetLogLevel { .. })),
-            Life::Down | Life::Recovering(_) | Life::Closing(_) => None,
+            Lifecycle::Down | Lifecycle::Recovering(_) | Lifecycle::Closing(_) => None,
         }
     }
 
     /// Submits an operation to the store.
     pub(crate) fn start_operation(&mut self, ticket: Ticket, op: StoreOp) {
-        if let Life::Up(up) = &mut self.life {
+        if let Lifecycle::Up(up) = &mut self.state {
             up.store.start(ticket, op);
         }
     }
@@ -280,7 +290,7 @@ impl Node {
     pub fn read(&mut self, link: LinkId, regions: Vec<Region>) -> u64 {
         let number = self.next_read;
         self.next_read += 1;
-        if let Life::Up(up) = &mut self.life {
+        if let Lifecycle::Up(up) = &mut self.state {
             let files = up.store.files();
             let reading = Box::pin(async move {
                 let mut all = BytesMut::new();
@@ -311,26 +321,27 @@ impl Node {
     /// Advances recovery, the store and reads as far as possible without time passing, and returns
     /// one completion at a time. `observe` gets each result of the store before the broker does:
     /// other nodes may learn state that a log no longer shows once it is closed.
-    pub(crate) fn turn_observed(
+    pub(crate) fn poll_completion(
         &mut self,
         now: Now,
         observe: &mut dyn FnMut(View<'_>, &[Disk], Activity<'_>),
     ) -> Option<Done> {
         let mut cx = Context::from_waker(Waker::noop());
-        match &mut self.life {
-            Life::Down => None,
-            Life::Recovering(opening) => match opening.as_mut().poll(&mut cx) {
+        match &mut self.state {
+            Lifecycle::Down => None,
+            Lifecycle::Recovering(opening) => match opening.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(mut opened) => {
-                    opened
-                        .store
-                        .use_journal(self.spec.config.broker.journal_bytes(), self.lives << 32);
+                    opened.store.use_journal(
+                        self.spec.config.broker.journal_bytes(),
+                        self.incarnations << 32,
+                    );
                     let mut recovered = RecoveredNode::default();
                     for (dir, found) in opened.dirs {
                         match found {
                             Ok(found) => recovered.dirs.push(found),
                             Err(error) if dir == DirId(0) => {
-                                self.life = Life::Down;
+                                self.state = Lifecycle::Down;
                                 return Some(Done::Failed(error.to_string()));
                             }
                             Err(error) => recovered.offline.push((dir, error.to_string())),
@@ -343,11 +354,11 @@ impl Node {
                     });
                     let broker = Broker::new(
                         config,
-                        self.spec.seed.wrapping_add(self.lives),
+                        self.spec.seed.wrapping_add(self.incarnations),
                         recovered.clone(),
                     );
                     observe(broker.view(), &self.disks, Activity::Recovered(&recovered));
-                    self.life = Life::Up(Box::new(Up {
+                    self.state = Lifecycle::Up(Box::new(Up {
                         broker,
                         store: opened.store,
                         reads: SortedMap::new(),
@@ -355,10 +366,10 @@ impl Node {
                     Some(Done::Opened)
                 }
             },
-            Life::Up(up) => {
-                up.turn(now, &mut cx, |view, activity| observe(view, &self.disks, activity))
-            }
-            Life::Closing(closing) => match closing.as_mut().poll(&mut cx) {
+            Lifecycle::Up(up) => up.poll_completion(now, &mut cx, |view, activity| {
+                observe(view, &self.disks, activity)
+            }),
+            Lifecycle::Closing(closing) => match closing.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
                 Poll::Ready(outcome) => {
                     self.crash(false);
@@ -376,7 +387,7 @@ impl Node {
 }
 
 impl Up {
-    fn turn(
+    fn poll_completion(
         &mut self,
         now: Now,
         cx: &mut Context<'_>,

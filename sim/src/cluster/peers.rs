@@ -2,7 +2,7 @@
 //! driver. The network treats them like client connections, so the same partitions, delays and
 //! resets apply.
 
-use super::link::{BackToClient, LinkId, ToNode};
+use super::link::{ClientMessage, LinkId, ToNode};
 use super::mesh::{Mesh, Step, kafka_dialect};
 use crate::world::actor::as_client;
 use klamm_core::broker::io::{Lane, Peer, Unreachable};
@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 struct Connection {
     peer: Peer,
     link: LinkId,
-    is_made: bool,
+    is_connected: bool,
     /// Calls in send order, which is also response order. A call that was withheld from the peer
     /// already has its response.
     outstanding: VecDeque<(CallId, Option<Box<Response>>)>,
@@ -34,9 +34,9 @@ pub(super) struct Peers {
 impl Peers {
     /// The connection to a peer on that lane.
     pub(super) fn link_to(&self, peer: BrokerId, lane: Lane) -> Option<LinkId> {
-        let is_meant =
+        let is_match =
             |connection: &&Connection| connection.peer.id == peer && connection.peer.lane == lane;
-        self.connections.values().find(is_meant).map(|connection| connection.link)
+        self.connections.values().find(is_match).map(|connection| connection.link)
     }
 
     /// Removes all connections when the process exits.
@@ -68,7 +68,7 @@ impl Mesh {
                     (withheld, version, body) =
                         (Some(response), 0, ApiVersionsRequest::default().into())
                 }
-                None => return self.lose_later(node, vec![call]),
+                None => return self.fail_calls_later(node, vec![call]),
             }
         }
         let conn = self.connection_to(node, to);
@@ -89,7 +89,8 @@ impl Mesh {
         let conn = ConnId(peers.next);
         peers.next += 1;
         let link = self.make_link(as_client(node), conn, &peer.address, Some(peer.lane));
-        let connection = Connection { peer, link, is_made: false, outstanding: VecDeque::new() };
+        let connection =
+            Connection { peer, link, is_connected: false, outstanding: VecDeque::new() };
         self.peers_of(node).connections.insert(conn, connection);
         conn
     }
@@ -97,11 +98,10 @@ impl Mesh {
     /// Closes the connection on which a call is outstanding.
     pub(super) fn hang_up(&mut self, node: u32, call: CallId) {
         let peers = self.peers_of(node);
-        let carries_it = |connection: &Connection| {
+        let has_call = |connection: &Connection| {
             connection.outstanding.iter().any(|(other, _)| *other == call)
         };
-        let Some((conn, _)) =
-            peers.connections.iter().find(|(_, connection)| carries_it(connection))
+        let Some((conn, _)) = peers.connections.iter().find(|(_, connection)| has_call(connection))
         else {
             return;
         };
@@ -114,19 +114,24 @@ impl Mesh {
             .map(|(other, _)| other)
             .filter(|other| *other != call)
             .collect();
-        self.lose_later(node, lost);
+        self.fail_calls_later(node, lost);
     }
 
     /// Delivers a message to a node on its connection to a peer.
-    pub(super) fn back_to_node(&mut self, node: u32, conn: ConnId, what: BackToClient) -> Step {
+    pub(super) fn deliver_peer_message(
+        &mut self,
+        node: u32,
+        conn: ConnId,
+        what: ClientMessage,
+    ) -> Step {
         match what {
-            BackToClient::Connected => {
+            ClientMessage::Connected => {
                 if let Some(connection) = self.peers_of(node).connections.get_mut(&conn) {
-                    connection.is_made = true;
+                    connection.is_connected = true;
                 }
                 Step::Event
             }
-            BackToClient::Response { body, .. } => {
+            ClientMessage::Response { body, .. } => {
                 let Some(connection) = self.peers_of(node).connections.get_mut(&conn) else {
                     return Step::Event;
                 };
@@ -134,13 +139,13 @@ impl Mesh {
                     return Step::Event;
                 };
                 let mut body = withheld.unwrap_or(body);
-                self.look_for_garble(node, &mut body);
+                self.apply_garble(node, &mut body);
                 if self.kafka_dialect().is_some() {
                     kafka_dialect::rewrite_response(&mut body);
                 }
-                self.answer_node(node, call, Ok(*body))
+                self.complete_call(node, call, Ok(*body))
             }
-            BackToClient::Closed => self.lost(node, conn),
+            ClientMessage::Closed => self.lost(node, conn),
         }
     }
 
@@ -148,10 +153,10 @@ impl Mesh {
         let Some(connection) = self.peers_of(node).connections.remove(&conn) else {
             return Step::Event;
         };
-        let why = if connection.is_made { Unreachable::Lost } else { Unreachable::Refused };
+        let why = if connection.is_connected { Unreachable::Lost } else { Unreachable::Refused };
         let mut step = Step::Event;
         for (call, _) in connection.outstanding {
-            match self.answer_node(node, call, Err(why)) {
+            match self.complete_call(node, call, Err(why)) {
                 halted @ Step::Halted(..) => step = halted,
                 Step::Event | Step::Due(_) | Step::Opened(_) | Step::Idle => {}
             }
@@ -159,7 +164,7 @@ impl Mesh {
         step
     }
 
-    pub(super) fn answer_node(
+    pub(super) fn complete_call(
         &mut self,
         node: u32,
         call: CallId,

@@ -7,7 +7,7 @@ use std::collections::BinaryHeap;
 #[derive(Debug)]
 pub struct Timeline<E> {
     now: u64,
-    made: u64,
+    scheduled: u64,
     /// The time, sequence number and slot of each event.
     order: BinaryHeap<Reverse<(u64, u64, usize)>>,
     events: Vec<Option<E>>,
@@ -16,7 +16,13 @@ pub struct Timeline<E> {
 
 impl<E> Default for Timeline<E> {
     fn default() -> Self {
-        Self { now: 0, made: 0, order: BinaryHeap::new(), events: Vec::new(), free: Vec::new() }
+        Self {
+            now: 0,
+            scheduled: 0,
+            order: BinaryHeap::new(),
+            events: Vec::new(),
+            free: Vec::new(),
+        }
     }
 }
 
@@ -29,13 +35,13 @@ impl<E> Timeline<E> {
 
     /// Schedules `event` for `at`, or for now if that has passed.
     pub fn at(&mut self, at: u64, event: E) {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
         });
-        self.events[place] = Some(event);
-        self.order.push(Reverse((at.max(self.now), self.made, place)));
-        self.made += 1;
+        self.events[slot] = Some(event);
+        self.order.push(Reverse((at.max(self.now), self.scheduled, slot)));
+        self.scheduled += 1;
     }
 
     /// Schedules `event` in `delay` nanoseconds.
@@ -51,13 +57,13 @@ impl<E> Timeline<E> {
 
     /// Advances to the next event that is due no later than `until`.
     pub fn next(&mut self, until: u64) -> Option<E> {
-        let Reverse((at, _, place)) = *self.order.peek()?;
+        let Reverse((at, _, slot)) = *self.order.peek()?;
         if at > until {
             return None;
         }
         self.order.pop();
         self.now = at;
-        self.free.push(place);
-        Some(self.events[place].take().expect("an event that is to come has its place to itself"))
+        self.free.push(slot);
+        Some(self.events[slot].take().expect("a scheduled event has its own slot"))
     }
 }

@@ -42,7 +42,7 @@ impl Plan {
             self.fetchers.filter(|knobs| knobs.min_bytes > 1).map_or(0, |knobs| knobs.wait_ms);
         let request = 4 * round_trip + SYNCS + 2 * ms(fetch_wait);
         let (election, backoff, fetch, timeout) =
-            self.patience.map_or((1_000, 1_000, 2_000, 2_000), |knobs| {
+            self.quorum_timeouts.map_or((1_000, 1_000, 2_000, 2_000), |knobs| {
                 (knobs.election_ms, knobs.backoff_ms, knobs.fetch_ms, knobs.request_ms)
             });
         Bounds {

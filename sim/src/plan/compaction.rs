@@ -31,8 +31,8 @@ pub struct CompactionKnobs {
     /// A producer's longest pause between two batches.
     pub think_ms: u64,
     /// Whether nodes crash while a cleaned segment is swapped in.
-    #[serde(default)]
-    pub deadly: bool,
+    #[serde(default, rename = "deadly")]
+    pub crashes_in_swap: bool,
 }
 
 /// A third of the clusters remove tombstones and markers after this time, so that replicas catch up
@@ -68,8 +68,8 @@ pub(super) fn compaction(rng: &mut Rng) -> Option<CompactionKnobs> {
         backoff_ms: *pick(rng, &[100, 500, 2_000]),
         key_bytes: *pick(rng, &[140, 1 << 20, 1 << 20]),
         think_ms: *pick(rng, &[20, 100, 300]),
-        deadly: false,
+        crashes_in_swap: false,
     };
     let is_enabled = rng.random_ratio(2, 5);
-    is_enabled.then_some(CompactionKnobs { deadly: rng.random_bool(0.5), ..knobs })
+    is_enabled.then_some(CompactionKnobs { crashes_in_swap: rng.random_bool(0.5), ..knobs })
 }

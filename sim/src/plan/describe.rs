@@ -1,13 +1,13 @@
 //! Describes faults for reports and logs.
 
 use super::SECOND;
-use super::{Fault, Spoilt};
+use super::{CorruptFile, Fault};
 use klamm_protocol::ApiKey;
 
 impl Fault {
     /// Its name and a description, for reports and logs.
     #[must_use]
-    pub fn words(self) -> String {
+    pub fn describe(self) -> String {
         let mut text = format!("{}: {}", self.name(), self.effect());
         text.extend(self.downtime().map(|down| format!(", downtime {}", seconds(down))));
         text.extend(self.lasts().map(|lasts| format!(" for {}", seconds(lasts))));
@@ -131,13 +131,13 @@ fn seconds(ns: u64) -> String {
     format!("{:.3} s", ns as f64 / SECOND as f64)
 }
 
-fn files(what: Spoilt) -> &'static str {
+fn files(what: CorruptFile) -> &'static str {
     match what {
-        Spoilt::Index => "segment indexes",
-        Spoilt::Producers => "producer snapshots",
-        Spoilt::Epochs => "leader epoch checkpoints",
-        Spoilt::Points => "recovery point checkpoints",
-        Spoilt::Highs => "high watermark checkpoints",
-        Spoilt::Metadata => "metadata snapshots",
+        CorruptFile::Index => "segment indexes",
+        CorruptFile::Producers => "producer snapshots",
+        CorruptFile::Epochs => "leader epoch checkpoints",
+        CorruptFile::RecoveryPoints => "recovery point checkpoints",
+        CorruptFile::HighWatermarks => "high watermark checkpoints",
+        CorruptFile::Metadata => "metadata snapshots",
     }
 }

@@ -176,7 +176,7 @@ pub enum Fault {
     /// The next node to start finds auxiliary files of its logs corrupt or missing.
     Spoil {
         /// The kind of file.
-        what: Spoilt,
+        what: CorruptFile,
         /// A random number that selects the damage.
         pick: u64,
     },
@@ -284,7 +284,7 @@ impl FileKind {
 /// Files whose loss or corruption a node must tolerate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Spoilt {
+pub enum CorruptFile {
     /// Segment indexes.
     Index,
     /// Producer snapshots.
@@ -292,9 +292,11 @@ pub enum Spoilt {
     /// Leader epoch checkpoints.
     Epochs,
     /// Recovery point checkpoints.
-    Points,
+    #[serde(rename = "points")]
+    RecoveryPoints,
     /// High watermark checkpoints.
-    Highs,
+    #[serde(rename = "highs")]
+    HighWatermarks,
     /// Metadata snapshots, except the one at the log start offset.
     Metadata,
 }
@@ -423,7 +425,7 @@ impl Fault {
     }
 
     /// Whether the fault permanently destroys replicas.
-    pub(crate) fn takes_a_disk(self) -> bool {
+    pub(crate) fn destroys_disk(self) -> bool {
         matches!(
             self,
             Self::Wipe { .. }

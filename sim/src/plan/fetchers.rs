@@ -30,12 +30,16 @@ impl FetcherKnobs {
 /// one-way network delay, in ns.
 pub(super) fn fetchers(delay: u64, rng: &mut Rng) -> Option<FetcherKnobs> {
     // With one batch per round trip, a follower keeps up only if the latency is low.
-    let is_near = delay < MS;
+    let has_low_latency = delay < MS;
     let (min_bytes, wait_ms) = *pick(rng, &[(1, 500), (1, 100), (4_096, 50)]);
-    let partition_bytes = *pick(rng, if is_near { &[0, 500, 16_384] } else { &[16_384, 1 << 20] });
+    let partition_bytes =
+        *pick(rng, if has_low_latency { &[0, 500, 16_384] } else { &[16_384, 1 << 20] });
     let knobs = FetcherKnobs {
         partition_bytes,
-        response_bytes: *pick(rng, if is_near { &[0, 2_000, 10 << 20] } else { &[10 << 20] }),
+        response_bytes: *pick(
+            rng,
+            if has_low_latency { &[0, 2_000, 10 << 20] } else { &[10 << 20] },
+        ),
         min_bytes,
         wait_ms,
     };

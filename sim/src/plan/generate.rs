@@ -3,7 +3,7 @@
 use super::compaction::{self, CompactionKnobs};
 use super::{Fault, LOAD, PARTITIONS, Plan, ProducerKnobs, SECOND, TopicKnobs, Traffic};
 use super::{clocks, fetchers, group, quorum, schedule, tiering, topics, triggered_crash};
-use super::{controllers_of, metadata, operator, pick, producer, refine, some_nodes, trim};
+use super::{controllers_of, metadata, node_count, operator, pick, producer, refine, trim};
 use super::{delays, mistakes};
 use crate::random::Random as _;
 use klamm_config::Durability;
@@ -58,7 +58,7 @@ impl Plan {
             min_isr: 1,
             topics: Vec::new(),
             quorum: None,
-            patience: None,
+            quorum_timeouts: None,
             reassign: None,
             minimum: None,
             racks: 0,
@@ -123,7 +123,7 @@ impl Plan {
     pub fn on(self, nodes: u32) -> Self {
         let seed = self.seed;
         let stream = |name| rng::stream(seed, name);
-        let nodes = if nodes == 0 { some_nodes(&mut stream("nodes")) } else { nodes };
+        let nodes = if nodes == 0 { node_count(&mut stream("nodes")) } else { nodes };
         if nodes == 1 {
             return self;
         }
@@ -142,7 +142,7 @@ impl Plan {
             fetchers: fetchers::fetchers(self.delay.1, &mut stream("fetchers")),
             topics: topics::topics(self.topics.len(), brokers, &mut stream("topics")),
             racks: *pick(&mut stream("near"), &[2, 3, 0, 0]),
-            patience: quorum::patience(self.delay.1, &mut stream("patience")),
+            quorum_timeouts: quorum::quorum_timeouts(self.delay.1, &mut stream("patience")),
             reassign: *pick(&mut stream("reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]),
             minimum: *pick(&mut stream("minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
             idles: false,
@@ -159,7 +159,7 @@ impl Plan {
             .with_transient_faults();
         // In runs that lose disks, this can briefly leave only an empty replica online.
         let loses_disks = plan.durability == Durability::Fsync
-            && plan.faults.iter().any(|(_, fault)| fault.takes_a_disk());
+            && plan.faults.iter().any(|(_, fault)| fault.destroys_disk());
         plan.relay = *pick(&mut rng, if loses_disks { &[0, 60, 60] } else { &[0, 0, 60] });
         plan.with_old_disks()
     }
@@ -246,9 +246,10 @@ impl Plan {
 }
 
 fn producers(seed: u64, rng: &mut Rng) -> Vec<ProducerKnobs> {
-    let mut more = rng::stream(seed, "producers");
-    let mut producers: Vec<ProducerKnobs> =
-        (0..rng.random_range(1..=3)).map(|at| refine(producer(at == 0, rng), &mut more)).collect();
+    let mut refinements = rng::stream(seed, "producers");
+    let mut producers: Vec<ProducerKnobs> = (0..rng.random_range(1..=3))
+        .map(|at| refine(producer(at == 0, rng), &mut refinements))
+        .collect();
     let mut doubts = rng::stream(seed, "doubts");
     for knobs in producers.iter_mut().filter(|knobs| knobs.idempotent) {
         knobs.doubts = *pick(&mut doubts, &[0, 0, 0, 30]);

@@ -64,7 +64,7 @@ impl Mistake {
 
 /// Whether another broker has registered the correct settings. Otherwise a different value cannot
 /// be told from an intended change.
-pub(crate) fn can_be_noticed(image: &Image, node: u32) -> bool {
+pub(crate) fn is_detectable(image: &Image, node: u32) -> bool {
     image
         .brokers()
         .iter()

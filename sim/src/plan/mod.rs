@@ -39,13 +39,13 @@ use std::time::Duration;
 
 pub use compaction::CompactionKnobs;
 pub(crate) use fault::DRIFT_MAX;
-pub use fault::{Fault, FileKind, Spoilt};
+pub use fault::{CorruptFile, Fault, FileKind};
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub use mistakes::Mistake;
 pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
-pub use quorum::{PatienceKnobs, QuorumKnobs};
+pub use quorum::{QuorumKnobs, QuorumTimeouts};
 pub(crate) use schedule::STALL_BEYOND_LOAD;
 pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
@@ -95,8 +95,8 @@ pub struct Plan {
     /// Set if the voters of the metadata quorum change during the run.
     pub quorum: Option<QuorumKnobs>,
     /// The quorum's timeouts, if they are not the defaults.
-    #[serde(default)]
-    pub patience: Option<PatienceKnobs>,
+    #[serde(default, rename = "patience")]
+    pub quorum_timeouts: Option<QuorumTimeouts>,
     /// The approximate interval between partition reassignments, in ns.
     pub reassign: Option<u64>,
     /// The approximate interval between changes of a topic's `min.insync.replicas`, in ns.
@@ -238,7 +238,7 @@ pub struct ProducerKnobs {
 
 /// Picks a cluster size, usually a small one: few bugs need many nodes, and small clusters expose
 /// them sooner. One run in sixteen has up to nine brokers and five controllers.
-fn some_nodes(rng: &mut Rng) -> u32 {
+fn node_count(rng: &mut Rng) -> u32 {
     let few = *pick(rng, &[1, 2, 3, 3, 3, 4, 5]);
     if rng.random_ratio(1, 16) { rng.random_range(6..=14) } else { few }
 }
@@ -266,11 +266,14 @@ pub struct MetadataKnobs {
     /// `internal.metadata.log.segment.bytes`
     pub segment_bytes: u64,
     /// `controller.quorum.fetch.snapshot.max.bytes`
-    pub piece_bytes: u64,
+    #[serde(rename = "piece_bytes")]
+    pub chunk_bytes: u64,
     /// A node to which these settings do not apply, so that it keeps its whole log.
-    pub spared: Option<u32>,
+    #[serde(rename = "spared")]
+    pub exempt_node: Option<u32>,
     /// Whether nodes crash while a snapshot is written or replaces a log.
-    pub deadly: bool,
+    #[serde(rename = "deadly")]
+    pub crashes_in_swap: bool,
 }
 
 /// Half of the runs have frequent snapshots and short metadata logs.
@@ -280,9 +283,9 @@ fn metadata(rng: &mut Rng) -> Option<MetadataKnobs> {
         snapshot_ms: *pick(rng, &[0, 500, 5_000]),
         retention_bytes: *pick(rng, &[0, 0, 2_000, 1 << 20]),
         segment_bytes: *pick(rng, &[200, 1_000, 1 << 20]),
-        piece_bytes: *pick(rng, &[50, 500, 1 << 20]),
-        spared: *pick(rng, &[None, Some(1), Some(2)]),
-        deadly: rng.random_bool(0.5),
+        chunk_bytes: *pick(rng, &[50, 500, 1 << 20]),
+        exempt_node: *pick(rng, &[None, Some(1), Some(2)]),
+        crashes_in_swap: rng.random_bool(0.5),
     };
     rng.random_bool(0.5).then_some(knobs)
 }

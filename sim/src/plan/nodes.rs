@@ -97,7 +97,7 @@ fn base_properties(plan: &Plan) -> Properties {
 fn add_metadata_log_properties(plan: &Plan, node: u32, all: &mut Properties) {
     // A single node is never exempt, or the settings would apply to no node.
     if let Some(metadata) =
-        plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.spared != Some(node))
+        plan.metadata.filter(|metadata| plan.nodes == 1 || metadata.exempt_node != Some(node))
     {
         all.push((
             "metadata.log.max.record.bytes.between.snapshots",
@@ -106,7 +106,7 @@ fn add_metadata_log_properties(plan: &Plan, node: u32, all: &mut Properties) {
         all.push(("metadata.log.max.snapshot.interval.ms", metadata.snapshot_ms.to_string()));
         all.push(("metadata.max.retention.bytes", metadata.retention_bytes.to_string()));
         all.push(("internal.metadata.log.segment.bytes", metadata.segment_bytes.to_string()));
-        all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.piece_bytes.to_string()));
+        all.push(("controller.quorum.fetch.snapshot.max.bytes", metadata.chunk_bytes.to_string()));
     }
 }
 
@@ -116,14 +116,14 @@ fn add_consumer_group_properties(plan: &Plan, all: &mut Properties) {
         ["group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"]
             .map(|key| (key, session.to_string())),
     );
-    let beats =
+    let heartbeat_keys =
         ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
-    all.extend(beats.map(|key| (key, (session / 4).to_string())));
+    all.extend(heartbeat_keys.map(|key| (key, (session / 4).to_string())));
     all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
 }
 
 fn add_timeouts_and_fetch_sizes(plan: &Plan, all: &mut Properties) {
-    if let Some(knobs) = plan.patience {
+    if let Some(knobs) = plan.quorum_timeouts {
         all.push(("controller.quorum.election.timeout.ms", knobs.election_ms.to_string()));
         all.push(("controller.quorum.election.backoff.max.ms", knobs.backoff_ms.to_string()));
         all.push(("controller.quorum.fetch.timeout.ms", knobs.fetch_ms.to_string()));

@@ -13,7 +13,7 @@ impl Plan {
     pub(super) fn with_old_disks(mut self) -> Self {
         let mut rng = rng::stream(self.seed, "old disks");
         let destroys = |fault: &Fault| {
-            fault.takes_a_disk()
+            fault.destroys_disk()
                 || matches!(
                     fault,
                     Fault::Rot { .. }

@@ -53,7 +53,8 @@ pub(crate) enum Profile {
     /// Power loss just before a broker rejoins the ISR.
     Rejoins,
     /// Corrupt or missing indexes, snapshots and checkpoints at startup.
-    Spoilt,
+    #[value(name = "spoilt")]
+    CorruptFiles,
     /// Log directory moves during compaction, retention and transactions.
     Copies,
     /// Restarts and leader changes while a broker slowly re-replicates compacted logs.
@@ -93,7 +94,7 @@ impl Profile {
         let seeds = (first..first.saturating_add(block)).rev();
         seeds
             .max_by_key(|seed| self.weight(&Plan::general(*seed).on(nodes)))
-            .expect("there are some")
+            .expect("a block is not empty")
     }
 
     /// Scores how much a plan exercises the profile's area.
@@ -147,7 +148,11 @@ impl Profile {
                 faults * plan.topics.iter().filter(|topic| topic.replication > 2).count()
             }
             Self::General | Self::Elections | Self::Restarts | Self::Clocks | Self::Network => 0,
-            Self::Unclean | Self::PageCache | Self::Rejoins | Self::Returns | Self::Spoilt => 0,
+            Self::Unclean
+            | Self::PageCache
+            | Self::Rejoins
+            | Self::Returns
+            | Self::CorruptFiles => 0,
         };
         faults + others
     }
@@ -184,7 +189,7 @@ impl Profile {
                     fault,
                     F::Restart { .. } | F::Rolling { .. } | F::RebootInProposal { .. }
                 );
-                stops || fault.takes_a_disk()
+                stops || fault.destroys_disk()
             }
             Self::Clocks => matches!(fault, F::ClockJump(_) | F::WrongClock { .. } | F::Drift(_)),
             Self::Metadata => matches!(fault, F::Laggards { .. }),
@@ -207,7 +212,7 @@ impl Profile {
             Self::PageCache => {
                 matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. })
             }
-            Self::Spoilt => matches!(fault, F::Spoil { .. }),
+            Self::CorruptFiles => matches!(fault, F::Spoil { .. }),
             Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
             Self::Unclean => matches!(
                 fault,

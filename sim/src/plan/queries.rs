@@ -21,7 +21,7 @@ impl Plan {
     /// replica's data, which Kafka does not survive in the same way (docs/guide/migrate.md).
     pub(crate) fn has_kafka_without_extensions(&self) -> bool {
         let loses_data = |fault: &Fault| {
-            matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.takes_a_disk()
+            matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.destroys_disk()
         };
         self.has_kafka_dialect()
             && self.durability == Durability::Fsync
@@ -30,10 +30,10 @@ impl Plan {
 
     /// Whether replicas may be lost or corrupted, and then re-replicated.
     #[must_use]
-    pub(crate) fn fills_anew(&self) -> bool {
+    pub(crate) fn may_re_replicate(&self) -> bool {
         let takes = |fault: &Fault| {
             matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. })
-                || fault.takes_a_disk()
+                || fault.destroys_disk()
         };
         self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
     }
@@ -42,22 +42,22 @@ impl Plan {
     #[must_use]
     pub(crate) fn loses_a_copy(&self) -> bool {
         let is_cached = self.durability == Durability::PageCache;
-        let takes = |fault: &Fault| fault.takes_a_disk() || (is_cached && fault.takes_power());
+        let takes = |fault: &Fault| fault.destroys_disk() || (is_cached && fault.takes_power());
         self.faults.iter().any(|(_, fault)| takes(fault))
     }
 
     /// Whether a partition may be left without an electable replica: a second disk may break just
     /// after another node has lost a disk.
     #[must_use]
-    pub(crate) fn may_strand(&self) -> bool {
+    pub(crate) fn may_lose_all_leaders(&self) -> bool {
         let faults = || self.faults.iter().map(|(_, fault)| *fault);
-        faults().any(Fault::takes_a_disk)
+        faults().any(Fault::destroys_disk)
             && faults().any(|fault| matches!(fault, Fault::BreakDisk { .. }))
     }
 
     /// Restricts the plan to the faults that the madsim tier supports.
     #[must_use]
-    pub fn of_whole_nodes(mut self) -> Self {
+    pub fn for_madsim(mut self) -> Self {
         self.faults.retain(|(_, fault)| !matches!(fault, Fault::Garble { .. } | Fault::Relocate));
         for (_, fault) in &mut self.faults {
             // That tier cannot observe a leader's ISR proposals.

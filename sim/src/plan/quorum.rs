@@ -42,7 +42,7 @@ pub(super) fn quorum(controllers: u32, rng: &mut Rng) -> Option<QuorumKnobs> {
 /// The quorum's timeouts and fetch size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PatienceKnobs {
+pub struct QuorumTimeouts {
     /// `controller.quorum.election.timeout.ms`
     pub election_ms: u64,
     /// `controller.quorum.election.backoff.max.ms`
@@ -58,17 +58,17 @@ pub struct PatienceKnobs {
 /// A quarter of the clusters have short timeouts, so that small faults cause elections. Each
 /// timeout exceeds a round trip at the maximum one-way `delay` in ns, so the same liveness bounds
 /// hold for all plans.
-pub(super) fn patience(delay: u64, rng: &mut Rng) -> Option<PatienceKnobs> {
-    let is_far = delay > 5 * MS;
-    let knobs = PatienceKnobs {
-        election_ms: *pick(rng, if is_far { &[200, 1_000] } else { &[50, 200, 1_000] }),
+pub(super) fn quorum_timeouts(delay: u64, rng: &mut Rng) -> Option<QuorumTimeouts> {
+    let has_high_latency = delay > 5 * MS;
+    let knobs = QuorumTimeouts {
+        election_ms: *pick(rng, if has_high_latency { &[200, 1_000] } else { &[50, 200, 1_000] }),
         backoff_ms: *pick(rng, &[100, 1_000]),
         // A healed network still retransmits an occasional packet after 200 ms. That must not cause
         // a leader change.
-        fetch_ms: *pick(rng, if is_far { &[400, 2_000] } else { &[300, 400, 2_000] }),
+        fetch_ms: *pick(rng, if has_high_latency { &[400, 2_000] } else { &[300, 400, 2_000] }),
         request_ms: *pick(rng, &[300, 2_000]),
         // With one batch per fetch and a high latency, filling a new disk would take minutes.
-        fetch_bytes: *pick(rng, if is_far { &[1 << 20] } else { &[0, 500, 1 << 20] }),
+        fetch_bytes: *pick(rng, if has_high_latency { &[1 << 20] } else { &[0, 500, 1 << 20] }),
     };
     rng.random_ratio(1, 4).then_some(knobs)
 }

@@ -1,6 +1,6 @@
 //! Draws the faults of a run and their times.
 
-use super::{DRIFT_MAX, Fault, FileKind, LOAD, MS, SECOND, Spoilt, pick};
+use super::{CorruptFile, DRIFT_MAX, Fault, FileKind, LOAD, MS, SECOND, pick};
 use crate::random::Random as _;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
@@ -272,8 +272,9 @@ pub(super) fn with_corrupt_files(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
-    use Spoilt as S;
-    let kinds = [S::Producers, S::Index, S::Epochs, S::Points, S::Highs, S::Metadata];
+    use CorruptFile as S;
+    let kinds =
+        [S::Producers, S::Index, S::Epochs, S::RecoveryPoints, S::HighWatermarks, S::Metadata];
     if rng.random_ratio(1, 4) {
         at_starts(&mut faults, 6, rng, |rng| Fault::Spoil {
             what: *pick(rng, &kinds),
@@ -347,7 +348,7 @@ pub(super) fn with_read_errors_at_losses(
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
     let is_loss = |fault: Fault| {
-        fault.takes_a_disk() || (durability == Durability::PageCache && fault.takes_power())
+        fault.destroys_disk() || (durability == Durability::PageCache && fault.takes_power())
     };
     let losses: Vec<u64> =
         faults.iter().filter(|(_, fault)| is_loss(*fault)).map(|(at, _)| *at).collect();

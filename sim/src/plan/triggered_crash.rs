@@ -39,7 +39,7 @@ pub(super) fn with_one_power_loss(
     mut faults: Vec<(u64, Fault)>,
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
-    faults.retain(|(_, fault)| !fault.takes_a_disk());
+    faults.retain(|(_, fault)| !fault.destroys_disk());
     let (at, after, down) = (
         rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
         rng.random_range(0..200),
@@ -67,8 +67,12 @@ pub(super) fn with_reboot_in_proposal(
     topics: &[TopicKnobs],
     rng: &mut Rng,
 ) {
-    let is_spared = |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
-    if loses_power_after_kills(faults) || !topics.iter().any(is_spared) || rng.random_ratio(1, 4) {
+    let has_spare_replica =
+        |topic: &TopicKnobs| i32::from(topic.replication) > i32::from(topic.min_isr);
+    if loses_power_after_kills(faults)
+        || !topics.iter().any(has_spare_replica)
+        || rng.random_ratio(1, 4)
+    {
         return;
     }
     for (_, fault) in faults {
@@ -94,16 +98,16 @@ mod tests {
 
     #[test]
     fn a_reboot_in_a_proposal_is_the_only_loss_of_data() {
-        let is_meant = |fault: &Fault| matches!(fault, Fault::RebootInProposal { .. });
+        let is_match = |fault: &Fault| matches!(fault, Fault::RebootInProposal { .. });
         let plans = (0..400).map(|seed| Plan::general(seed).on(3));
-        let meant: Vec<Plan> =
-            plans.filter(|plan| plan.faults.iter().any(|(_, fault)| is_meant(fault))).collect();
-        assert!(meant.len() > 5, "{} of them", meant.len());
-        for plan in meant {
+        let matching: Vec<Plan> =
+            plans.filter(|plan| plan.faults.iter().any(|(_, fault)| is_match(fault))).collect();
+        assert!(matching.len() > 5, "{} of them", matching.len());
+        for plan in matching {
             let losses = plan
                 .faults
                 .iter()
-                .filter(|(_, fault)| fault.takes_power() || fault.takes_a_disk())
+                .filter(|(_, fault)| fault.takes_power() || fault.destroys_disk())
                 .count();
             assert_eq!((losses, plan.durability), (1, Durability::PageCache), "seed {}", plan.seed);
             assert!(plan.loses_a_copy() && plan.topics.iter().all(|topic| topic.min_isr > 1));

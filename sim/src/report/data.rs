@@ -4,7 +4,7 @@
 use super::finding::{Finding, Witness, track_of_key};
 use super::messages::{End, Message, Messages};
 use super::operations::{Operation, Operations};
-use super::recording::{Band, Part, Point, Recording, State, Track};
+use super::recording::{Band, Point, Recording, ReplicaRole, State, Track};
 use super::story::{Line, story};
 use super::thin;
 use klamm_checker::history::{History, Key, Mop, Stage};
@@ -29,7 +29,7 @@ const NEAR: u64 = 2_000_000_000;
 
 /// The facts about a run that are not in the recording.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub struct RunInfo {
     /// The seed.
     pub seed: u64,
     /// The simulation tier.
@@ -78,7 +78,7 @@ type MessageLine = (u64, i64, i64, i64, usize, u8, Vec<(u16, String)>, String);
 
 /// A report.
 #[derive(Debug, Serialize)]
-pub struct Sheet {
+pub struct Report {
     pub(super) seed: u64,
     pub(super) tier: &'static str,
     pub(super) replay: String,
@@ -89,29 +89,29 @@ pub struct Sheet {
     pub(super) virtual_ns: u64,
     pub(super) faults: BTreeMap<&'static str, (u64, u64)>,
     pub(super) violations: Vec<String>,
-    pub(super) found: Option<FoundSheet>,
+    pub(super) found: Option<ViolationData>,
     pub(super) story: Vec<StoryLine>,
     pub(super) nodes: Vec<u32>,
     /// Time, node, state, reason.
-    pub(super) turns: Vec<(u64, u32, &'static str, String)>,
+    pub(super) state_changes: Vec<(u64, u32, &'static str, String)>,
     pub(super) bands: Vec<Band>,
     /// Time, node, level, text.
     pub(super) notes: Vec<(u64, u32, &'static str, String)>,
-    pub(super) partitions: Vec<PartitionSheet>,
+    pub(super) partitions: Vec<PartitionData>,
     /// The partition index of each key in the history.
     pub(super) keys: BTreeMap<u32, usize>,
     /// Names of the clients' lanes.
     pub(super) lanes: Vec<String>,
-    pub(super) deeds: Vec<OperationLine>,
+    pub(super) operations: Vec<OperationLine>,
     pub(super) apis: Vec<&'static str>,
     pub(super) messages: Vec<MessageLine>,
     /// Descriptions of what was omitted.
-    pub(super) left_out: Vec<String>,
+    pub(super) omitted: Vec<String>,
 }
 
 /// The first violation.
 #[derive(Debug, Serialize)]
-pub(super) struct FoundSheet {
+pub(super) struct ViolationData {
     pub(super) at: u64,
     pub(super) what: String,
     pub(super) partition: Option<usize>,
@@ -122,58 +122,58 @@ pub(super) struct FoundSheet {
 
 /// A partition.
 #[derive(Debug, Serialize)]
-pub(super) struct PartitionSheet {
+pub(super) struct PartitionData {
     pub(super) name: String,
     pub(super) replicas: BTreeMap<u32, Vec<PointLine>>,
     pub(super) decided: Vec<DecidedLine>,
     pub(super) in_sync: Vec<InSyncLine>,
 }
 
-impl Sheet {
-    pub(super) fn of(recording: Recording, told: Told) -> Self {
-        let mut left_out = Vec::new();
-        let found = Finding::of(&recording, &told);
+impl Report {
+    pub(super) fn of(recording: Recording, info: RunInfo) -> Self {
+        let mut omitted = Vec::new();
+        let found = Finding::of(&recording, &info);
         let histories = if recording.histories.is_empty() {
-            vec![told.history.clone()]
+            vec![info.history.clone()]
         } else {
             recording.histories.clone()
         };
-        let deeds = Operations::of(&histories, &recording.members);
+        let operations = Operations::of(&histories, &recording.members);
         let story = found
             .as_ref()
-            .map(|found| story(&recording, found, told.witness.as_ref()))
+            .map(|found| story(&recording, found, info.witness.as_ref()))
             .unwrap_or_default();
-        let focus = found.as_ref().map_or(told.virtual_ns, |found| found.at);
+        let focus = found.as_ref().map_or(info.virtual_ns, |found| found.at);
         let affected = found.as_ref().and_then(|found| found.partition);
-        let partitions = partition_sheets(&recording, affected, focus, &mut left_out);
+        let partitions = all_partition_data(&recording, affected, focus, &mut omitted);
         let keys = partitions_of_keys(&recording, &histories);
-        let operation_lines = operation_lines(&deeds.all, focus, &mut left_out);
-        let moments: Vec<u64> = [Some(focus), told.look_at].into_iter().flatten().collect();
-        let (apis, messages) = message_lines(&recording.messages, &moments, &mut left_out);
-        let notes = log_lines(&recording, &told, &mut left_out);
-        let mut violations = told.violations;
+        let operation_lines = operation_lines(&operations.all, focus, &mut omitted);
+        let moments: Vec<u64> = [Some(focus), info.look_at].into_iter().flatten().collect();
+        let (apis, messages) = message_lines(&recording.messages, &moments, &mut omitted);
+        let notes = log_lines(&recording, &info, &mut omitted);
+        let mut violations = info.violations;
         note_omitted(
-            &mut left_out,
+            &mut omitted,
             violations.len().saturating_sub(VIOLATIONS_MAX),
             "later violations",
         );
         violations.truncate(VIOLATIONS_MAX);
         Self {
-            seed: told.seed,
-            tier: told.tier,
-            replay: told.replay,
-            commit: told.commit,
-            plan: told.plan,
-            trace: format!("{:016x}", told.trace.0),
-            events: told.trace.1,
-            virtual_ns: told.virtual_ns.max(recording.now),
-            faults: told.faults,
-            found: found.map(|found| FoundSheet::new(found, told.witness.as_ref())),
+            seed: info.seed,
+            tier: info.tier,
+            replay: info.replay,
+            commit: info.commit,
+            plan: info.plan,
+            trace: format!("{:016x}", info.trace.0),
+            events: info.trace.1,
+            virtual_ns: info.virtual_ns.max(recording.now),
+            faults: info.faults,
+            found: found.map(|found| ViolationData::new(found, info.witness.as_ref())),
             violations,
             story: story.into_iter().map(story_line).collect(),
-            nodes: (1..=told.nodes).collect(),
-            turns: recording
-                .turns
+            nodes: (1..=info.nodes).collect(),
+            state_changes: recording
+                .state_changes
                 .into_iter()
                 .map(|turn| (turn.at, turn.node, state_name(turn.state), turn.why))
                 .collect(),
@@ -181,16 +181,16 @@ impl Sheet {
             notes,
             partitions,
             keys,
-            lanes: deeds.lanes,
-            deeds: operation_lines,
+            lanes: operations.lanes,
+            operations: operation_lines,
             apis,
             messages,
-            left_out,
+            omitted,
         }
     }
 }
 
-impl FoundSheet {
+impl ViolationData {
     fn new(finding: Finding, witness: Option<&Witness>) -> Self {
         let Finding { at, what, partition, node } = finding;
         let offsets = witness.iter().flat_map(|witness| &witness.offsets).map(|offset| offset.0);
@@ -203,23 +203,23 @@ fn story_line(Line { at, node, kind, text, .. }: Line) -> StoryLine {
 }
 
 /// The `affected` partition keeps more points, and all keep more of those just before `focus`.
-fn partition_sheets(
+fn all_partition_data(
     recording: &Recording,
     affected: Option<usize>,
     focus: u64,
-    left_out: &mut Vec<String>,
-) -> Vec<PartitionSheet> {
-    let mut sheets = Vec::new();
+    omitted: &mut Vec<String>,
+) -> Vec<PartitionData> {
+    let mut all = Vec::new();
     let mut omitted_points = 0;
     for (number, track) in recording.tracks.iter().enumerate() {
         let max = if Some(number) == affected { POINTS_MAX.0 } else { POINTS_MAX.1 };
-        let (sheet, omitted) = partition_sheet(track, max, (focus.saturating_sub(NEAR), focus));
-        sheets.push(sheet);
-        omitted_points += omitted;
+        let (data, count) = partition_data(track, max, (focus.saturating_sub(NEAR), focus));
+        all.push(data);
+        omitted_points += count;
     }
-    note_omitted(left_out, omitted_points, "intermediate points of the offset curves");
-    note_omitted(left_out, recording.tracks_left_out.len(), "topics over the report's limit");
-    sheets
+    note_omitted(omitted, omitted_points, "intermediate points of the offset curves");
+    note_omitted(omitted, recording.omitted_topics.len(), "topics over the report's limit");
+    all
 }
 
 /// The partition index of each key that was sent to.
@@ -233,11 +233,11 @@ fn partitions_of_keys(recording: &Recording, histories: &[History]) -> BTreeMap<
 
 fn log_lines(
     recording: &Recording,
-    told: &Told,
-    left_out: &mut Vec<String>,
+    info: &RunInfo,
+    omitted: &mut Vec<String>,
 ) -> Vec<(u64, u32, &'static str, String)> {
     let mut notes: Vec<_> = if recording.notes.is_empty() {
-        told.notes
+        info.notes
             .iter()
             .map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone()))
             .collect()
@@ -250,13 +250,13 @@ fn log_lines(
     };
     let without = notes.len().saturating_sub(NOTES_MAX);
     notes.drain(..without);
-    note_omitted(left_out, without, "oldest log lines");
+    note_omitted(omitted, without, "oldest log lines");
     notes
 }
 
-fn note_omitted(left_out: &mut Vec<String>, count: usize, what: &str) {
+fn note_omitted(omitted: &mut Vec<String>, count: usize, what: &str) {
     if count > 0 {
-        left_out.push(format!("{count} {what}"));
+        omitted.push(format!("{count} {what}"));
     }
 }
 
@@ -277,12 +277,12 @@ fn level_name(level: Level) -> &'static str {
     }
 }
 
-fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionSheet, usize) {
+fn partition_data(track: &Track, max: usize, near: (u64, u64)) -> (PartitionData, usize) {
     let numbers =
         |ids: &mut dyn Iterator<Item = &BrokerId>| ids.map(|id| id.0).collect::<Vec<i32>>();
     let mut without = 0;
     let replicas = track.replicas.iter().map(|(node, points)| {
-        let kept = downsample::thinned(points, max, near);
+        let kept = downsample::downsampled(points, max, near);
         without += points.len() - kept.len();
         (*node, kept.iter().map(point_line).collect())
     });
@@ -298,7 +298,7 @@ fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionShe
         (known.at, known.node, numbers(&mut known.confirmed.iter()), proposed)
     });
     (
-        PartitionSheet {
+        PartitionData {
             name: track.name.clone(),
             replicas,
             decided: decided.collect(),
@@ -309,22 +309,22 @@ fn partition_sheet(track: &Track, max: usize, near: (u64, u64)) -> (PartitionShe
 }
 
 fn point_line(point: &Point) -> PointLine {
-    let part = match point.part {
-        Part::Absent => 0,
-        Part::Closed => 1,
-        Part::Follows => 2,
-        Part::Leads => 3,
+    let role = match point.role {
+        ReplicaRole::Absent => 0,
+        ReplicaRole::Closed => 1,
+        ReplicaRole::Follower => 2,
+        ReplicaRole::Leader => 3,
     };
-    (point.at, part, point.epoch, point.leader, point.start, point.end, point.durable, point.high)
+    (point.at, role, point.epoch, point.leader, point.start, point.end, point.durable, point.high)
 }
 
 fn operation_lines(
-    deeds: &[Operation],
+    operations: &[Operation],
     focus: u64,
-    left_out: &mut Vec<String>,
+    omitted: &mut Vec<String>,
 ) -> Vec<OperationLine> {
     let mut kept: Vec<&Operation> =
-        deeds.iter().filter(|operation| !operation.is_empty()).collect();
+        operations.iter().filter(|operation| !operation.is_empty()).collect();
     if kept.len() > OPERATIONS_MAX {
         kept.shared_sort_by_key(|operation| {
             (operation.stage == Some(Stage::Ok), operation.from.abs_diff(focus))
@@ -352,7 +352,7 @@ fn operation_lines(
         )
     };
     let what = "client operations: empty polls and those furthest from the violation";
-    note_omitted(left_out, deeds.len() - kept.len(), what);
+    note_omitted(omitted, operations.len() - kept.len(), what);
     kept.iter().map(line).collect()
 }
 
@@ -361,7 +361,7 @@ fn operation_lines(
 fn message_lines(
     messages: &Messages,
     moments: &[u64],
-    left_out: &mut Vec<String>,
+    omitted: &mut Vec<String>,
 ) -> (Vec<&'static str>, Vec<MessageLine>) {
     let mut kept: Vec<&Message> = messages.kept.iter().collect();
     if kept.len() > MESSAGES_MAX {
@@ -396,23 +396,23 @@ fn message_lines(
     };
     let line = |message: &&Message| -> MessageLine {
         let api = names.iter().position(|name| *name == message.api).expect("all names are listed");
-        let came = message.came.map_or(-1, |came| came as i64);
+        let received = message.received.map_or(-1, |received| received as i64);
         let (from, to) = (end(message.from), end(message.to));
         (
             message.sent,
-            came,
+            received,
             from,
             to,
             api,
-            u8::from(message.is_answer),
+            u8::from(message.is_response),
             message.parts.clone(),
             message.text.clone(),
         )
     };
     let lines = kept.iter().map(line).collect();
     note_omitted(
-        left_out,
-        messages.kept.len() - kept.len() + messages.forgotten as usize,
+        omitted,
+        messages.kept.len() - kept.len() + messages.dropped as usize,
         "messages: the most frequent types furthest from the violation; use `--look-at SECONDS` \
          to keep those around another time",
     );

@@ -1,6 +1,6 @@
 //! The first violation of a run: its time, partition, node and evidence.
 
-use super::data::Told;
+use super::data::RunInfo;
 use super::recording::Recording;
 use crate::workload::partition_name;
 use klamm_checker::history::{Key, Offset, Op, Value};
@@ -30,7 +30,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) fn of(recording: &Recording, told: &Told) -> Option<Self> {
+    pub(super) fn of(recording: &Recording, info: &RunInfo) -> Option<Self> {
         // A violation that the runner or the oracle detects ends the run, but a client may have
         // detected one earlier.
         if let Some((at, what)) = recording.client_violation.clone() {
@@ -41,15 +41,15 @@ impl Finding {
                 what,
             });
         }
-        let what = told.violations.first()?.clone();
+        let what = info.violations.first()?.clone();
         let shown =
-            told.witness.as_ref().and_then(|witness| witness.ops.iter().map(|op| op.time).max());
-        let key = told.witness.as_ref().and_then(|witness| witness.key);
+            info.witness.as_ref().and_then(|witness| witness.ops.iter().map(|op| op.time).max());
+        let key = info.witness.as_ref().and_then(|witness| witness.key);
         let partition =
             key.and_then(|key| track_of_key(recording, key)).or_else(|| track_in(recording, &what));
         // A violation ends its run, unless only the complete history reveals it.
         Some(Self {
-            at: shown.unwrap_or(recording.now.max(told.virtual_ns)),
+            at: shown.unwrap_or(recording.now.max(info.virtual_ns)),
             partition,
             node: number_after(&what, "node "),
             what,
@@ -66,37 +66,37 @@ pub(super) fn track_of_key(recording: &Recording, key: Key) -> Option<usize> {
 /// The first partition that a text mentions, by name or by keyword.
 fn track_in(recording: &Recording, text: &str) -> Option<usize> {
     let named = |number: &usize| {
-        place_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default())
+        position_of(text, recording.tracks[*number].name.split(' ').next().unwrap_or_default())
     };
     let first = (0..recording.tracks.len())
         .filter(|number| named(number).is_some())
         .min_by_key(|number| (named(number), usize::MAX - number));
     let by_word = || {
-        let words = [
+        let description = [
             ("idempotent producer", "sequences-0"),
             ("metadata", "__cluster_metadata-0"),
             ("quorum", "__cluster_metadata-0"),
         ];
-        let (_, name) = words.iter().find(|(word, _)| text.contains(word))?;
+        let (_, name) = description.iter().find(|(word, _)| text.contains(word))?;
         recording.tracks.iter().rposition(|track| track.name == *name)
     };
     first.or_else(by_word)
 }
 
 /// The position of `name` in `text` as a whole word.
-fn place_of(text: &str, name: &str) -> Option<usize> {
+fn position_of(text: &str, name: &str) -> Option<usize> {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
-    let stands_alone = |at: &usize| {
+    let is_whole_word = |at: &usize| {
         let (before, behind) =
             (text[..*at].chars().next_back(), text[at + name.len()..].chars().next());
         !before.is_some_and(is_part) && !behind.is_some_and(is_part)
     };
-    text.match_indices(name).map(|(at, _)| at).find(stands_alone)
+    text.match_indices(name).map(|(at, _)| at).find(is_whole_word)
 }
 
 /// Whether `text` mentions the partition `name`.
 pub(super) fn names(text: &str, name: &str) -> bool {
-    place_of(text, name).is_some()
+    position_of(text, name).is_some()
 }
 
 fn number_after(text: &str, word: &str) -> Option<u32> {
@@ -110,7 +110,7 @@ mod tests {
     use super::{names, number_after};
 
     #[test]
-    fn a_name_is_a_word_of_its_own() {
+    fn names_match_only_whole_words() {
         assert!(names("invariant: node 2: t1-0: the high watermark goes back", "t1-0"));
         assert!(!names("t1-01 and at1-0 and t1-0-x", "t1-0"));
         assert_eq!(number_after("invariant: node 12: t1-0", "node "), Some(12));

@@ -17,14 +17,14 @@ use klamm_protocol::{Request, Response};
 
 impl Recording {
     /// Describes a group request. Empty for other requests.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only group APIs are described")]
     pub(super) fn describe_group_request(&self, body: &Request) -> String {
         match body {
             Request::JoinGroup(join) => describe_join(join),
             Request::SyncGroup(sync) => describe_sync(sync),
-            Request::Heartbeat(beat) => format!(
+            Request::Heartbeat(heartbeat) => format!(
                 "{}: heartbeat from {}, generation {}",
-                beat.group_id, beat.member_id, beat.generation_id
+                heartbeat.group_id, heartbeat.member_id, heartbeat.generation_id
             ),
             Request::LeaveGroup(leave) => {
                 let members = leave
@@ -35,14 +35,14 @@ impl Recording {
                     Some(&*leave.member_id).filter(|id| !id.is_empty()).into_iter().chain(members);
                 format!("{}: {} leaving", leave.group_id, named.collect::<Vec<_>>().join(" "))
             }
-            Request::ConsumerGroupHeartbeat(beat) => self.describe_heartbeat(beat),
+            Request::ConsumerGroupHeartbeat(heartbeat) => self.describe_heartbeat(heartbeat),
             Request::OffsetCommit(commit) => describe_commit(commit),
             _ => String::new(),
         }
     }
 
     /// Describes a group response. Empty for other responses.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "of all APIs, those of groups")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only group APIs are described")]
     pub(super) fn describe_group_response(&self, body: &Response) -> String {
         match body {
             Response::JoinGroup(joined) => describe_join_response(joined),
@@ -57,19 +57,19 @@ impl Recording {
         }
     }
 
-    fn describe_heartbeat(&self, beat: &ConsumerGroupHeartbeatRequest) -> String {
-        let who = beat.instance_id.as_deref().unwrap_or(&beat.member_id);
-        let does = match beat.member_epoch {
+    fn describe_heartbeat(&self, heartbeat: &ConsumerGroupHeartbeatRequest) -> String {
+        let who = heartbeat.instance_id.as_deref().unwrap_or(&heartbeat.member_id);
+        let does = match heartbeat.member_epoch {
             0 => "joins".to_owned(),
             ..0 => "leaves".to_owned(),
             epoch => format!("sends a heartbeat in epoch {epoch}"),
         };
-        let has = beat
+        let has = heartbeat
             .topic_partitions
             .as_deref()
             .map(|parts| format!(", owns {}", self.named(parts)))
             .unwrap_or_default();
-        format!("{}: {who} {does}{has}", beat.group_id)
+        format!("{}: {who} {does}{has}", heartbeat.group_id)
     }
 
     fn heartbeat_response(&self, heartbeat_response: &ConsumerGroupHeartbeatResponse) -> String {
@@ -106,13 +106,17 @@ fn describe_join(join: &JoinGroupRequest) -> String {
         .chain([&join.member_id])
         .find(|name| !name.is_empty())
         .map_or("a new member", |name| &**name);
-    let said = join
+    let subscription = join
         .protocols
         .iter()
         .find_map(|protocol| ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok());
-    let has = said.filter(|said| !said.owned_partitions.is_empty());
-    let has = has.map(|said| {
-        format!(", owns {} since generation {}", flat(&said.owned_partitions), said.generation_id)
+    let has = subscription.filter(|subscription| !subscription.owned_partitions.is_empty());
+    let has = has.map(|subscription| {
+        format!(
+            ", owns {} since generation {}",
+            flat(&subscription.owned_partitions),
+            subscription.generation_id
+        )
     });
     format!("{}: {who} joins{}", join.group_id, has.unwrap_or_default())
 }

@@ -29,12 +29,12 @@ pub(crate) enum End {
 pub(super) struct Message {
     pub(super) sent: u64,
     /// When it was received, if it was.
-    pub(super) came: Option<u64>,
+    pub(super) received: Option<u64>,
     pub(super) from: End,
     pub(super) to: End,
     /// Kafka's name of the API.
     pub(super) api: &'static str,
-    pub(super) is_answer: bool,
+    pub(super) is_response: bool,
     /// The indexes of its partitions, each with a description.
     pub(super) parts: Vec<(u16, String)>,
     /// A description of the rest.
@@ -46,32 +46,32 @@ pub(super) struct Message {
 pub(super) struct Messages {
     pub(super) kept: VecDeque<Message>,
     /// The number of dropped messages.
-    pub(super) forgotten: u64,
+    pub(super) dropped: u64,
     /// The numbers of the messages in flight, in order, by connection and direction.
     in_flight: SortedMap<(LinkId, bool), VecDeque<u64>>,
 }
 
 impl Messages {
-    fn send(&mut self, way: (LinkId, bool), message: Message) {
+    fn send(&mut self, direction: (LinkId, bool), message: Message) {
         if self.kept.len() == KEPT_MAX {
             self.kept.pop_front();
-            self.forgotten += 1;
+            self.dropped += 1;
         }
         self.kept.push_back(message);
-        let number = self.forgotten + self.kept.len() as u64 - 1;
-        self.in_flight.entry(way).or_default().push_back(number);
+        let number = self.dropped + self.kept.len() as u64 - 1;
+        self.in_flight.entry(direction).or_default().push_back(number);
     }
 
-    fn come(&mut self, at: u64, way: (LinkId, bool)) {
-        let number = self.in_flight.get_mut(&way).and_then(VecDeque::pop_front);
-        let place = number.and_then(|number| number.checked_sub(self.forgotten));
+    fn receive(&mut self, at: u64, direction: (LinkId, bool)) {
+        let number = self.in_flight.get_mut(&direction).and_then(VecDeque::pop_front);
+        let place = number.and_then(|number| number.checked_sub(self.dropped));
         if let Some(message) = place.and_then(|place| self.kept.get_mut(place as usize)) {
-            message.came = Some(at);
+            message.received = Some(at);
         }
     }
 
     /// Discards the messages in flight on a closed connection.
-    fn lose(&mut self, link: LinkId) {
+    fn close(&mut self, link: LinkId) {
         self.in_flight.remove(&(link, true));
         self.in_flight.remove(&(link, false));
     }
@@ -79,7 +79,7 @@ impl Messages {
 
 impl Recording {
     /// Records that a request is sent to a node.
-    pub(crate) fn asks(
+    pub(crate) fn on_request(
         &mut self,
         at: u64,
         link: LinkId,
@@ -91,12 +91,12 @@ impl Recording {
         let api = header.api.name();
         self.messages.send(
             (link, true),
-            Message { sent: at, came: None, from, to, api, is_answer: false, parts, text },
+            Message { sent: at, received: None, from, to, api, is_response: false, parts, text },
         );
     }
 
     /// Records that a node sends a response.
-    pub(crate) fn answers(
+    pub(crate) fn on_response(
         &mut self,
         at: u64,
         link: LinkId,
@@ -108,39 +108,36 @@ impl Recording {
         let api = body.api().name();
         self.messages.send(
             (link, false),
-            Message { sent: at, came: None, from, to, api, is_answer: true, parts, text },
+            Message { sent: at, received: None, from, to, api, is_response: true, parts, text },
         );
     }
 
     /// Records the arrival of the oldest message in that direction.
-    pub(crate) fn comes(&mut self, at: u64, link: LinkId, to_node: bool) {
-        self.messages.come(at, (link, to_node));
+    pub(crate) fn on_arrival(&mut self, at: u64, link: LinkId, to_node: bool) {
+        self.messages.receive(at, (link, to_node));
     }
 
     /// Records that a connection is closed.
-    pub(crate) fn loses(&mut self, link: LinkId) {
-        self.messages.lose(link);
+    pub(crate) fn on_close(&mut self, link: LinkId) {
+        self.messages.close(link);
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "of all APIs, those that say something of replication"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only replication APIs are described")]
     fn describe_request(&self, body: &Request) -> (Vec<(u16, String)>, String) {
         match body {
             Request::Fetch(fetch) => (self.fetch(fetch), String::new()),
             Request::Produce(produce) => (self.produce(produce), format!("acks={}", produce.acks)),
-            Request::AlterPartition(asked) => (self.alter_partition(asked), String::new()),
+            Request::AlterPartition(requested) => (self.alter_partition(requested), String::new()),
             Request::Vote(vote) => {
-                let asked = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
-                let words = asked.map(|asked| {
-                    let pre = if asked.pre_vote { "pre-vote" } else { "vote" };
+                let requested = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
+                let description = requested.map(|requested| {
+                    let pre = if requested.pre_vote { "pre-vote" } else { "vote" };
                     format!(
                         "{pre} for node {} in epoch {}, log end offset {}",
-                        asked.replica_id, asked.replica_epoch, asked.last_offset
+                        requested.replica_id, requested.replica_epoch, requested.last_offset
                     )
                 });
-                (Vec::new(), words.unwrap_or_default())
+                (Vec::new(), description.unwrap_or_default())
             }
             Request::BeginQuorumEpoch(begin) => {
                 let begun = begin.topics.iter().flat_map(|topic| &topic.partitions).next();
@@ -156,43 +153,45 @@ impl Recording {
                         .unwrap_or_default(),
                 )
             }
-            Request::BrokerHeartbeat(beat) => {
-                let wants = if beat.want_fence { ", asks to be fenced" } else { "" };
-                (Vec::new(), format!("metadata offset {}{wants}", beat.current_metadata_offset))
+            Request::BrokerHeartbeat(heartbeat) => {
+                let wants = if heartbeat.want_fence { ", asks to be fenced" } else { "" };
+                (
+                    Vec::new(),
+                    format!("metadata offset {}{wants}", heartbeat.current_metadata_offset),
+                )
             }
             other => (Vec::new(), self.describe_group_request(other)),
         }
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "of all APIs, those that say something of replication"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only replication APIs are described")]
     fn describe_response(
         &self,
         version: Option<i16>,
         body: &Response,
     ) -> (Vec<(u16, String)>, String) {
         match body {
-            Response::Fetch(fetch) => (self.fetched(fetch), of_code(fetch.error_code)),
+            Response::Fetch(fetch) => (self.fetched(fetch), describe_code(fetch.error_code)),
             Response::Produce(produce) => (self.produced(produce), String::new()),
             Response::AlterPartition(altered) => {
-                (self.partition_altered(altered), of_code(altered.error_code))
+                (self.partition_altered(altered), describe_code(altered.error_code))
             }
             Response::Vote(vote) => {
-                let answered = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
-                let words = answered.map(|answer| {
+                let result = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
+                let description = result.map(|result| {
                     format!(
                         "{}, epoch {}",
-                        if answer.vote_granted { "granted" } else { "refused" },
-                        answer.leader_epoch
+                        if result.vote_granted { "granted" } else { "refused" },
+                        result.leader_epoch
                     )
                 });
-                (Vec::new(), words.unwrap_or_else(|| of_code(vote.error_code)))
+                (Vec::new(), description.unwrap_or_else(|| describe_code(vote.error_code)))
             }
-            Response::BrokerHeartbeat(beat) => (Vec::new(), of_code(beat.error_code)),
+            Response::BrokerHeartbeat(heartbeat) => {
+                (Vec::new(), describe_code(heartbeat.error_code))
+            }
             other => {
-                let error = || version.map(|version| of_code(first_error(version, other)));
+                let error = || version.map(|version| describe_code(first_error(version, other)));
                 (
                     Vec::new(),
                     Some(self.describe_group_response(other))
@@ -208,29 +207,32 @@ impl Recording {
         let all = fetch
             .topics
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
-        let words = all.filter_map(|(topic, asked)| {
-            let number = self.number_of(topic.topic_id, &topic.topic, asked.partition)?;
+            .flat_map(|topic| topic.partitions.iter().map(move |requested| (topic, requested)));
+        let description = all.filter_map(|(topic, requested)| {
+            let number = self.number_of(topic.topic_id, &topic.topic, requested.partition)?;
             Some((
                 number,
-                format!("from offset {}, epoch {}", asked.fetch_offset, asked.current_leader_epoch),
+                format!(
+                    "from offset {}, epoch {}",
+                    requested.fetch_offset, requested.current_leader_epoch
+                ),
             ))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 
     fn fetched(&self, fetch: &FetchResponse) -> Vec<(u16, String)> {
         let all = fetch
             .responses
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
-        let words = all.filter_map(|(topic, answer)| {
+            .flat_map(|topic| topic.partitions.iter().map(move |result| (topic, result)));
+        let description = all.filter_map(|(topic, result)| {
             Some((
-                self.number_of(topic.topic_id, &topic.topic, answer.partition_index)?,
-                of_fetched(answer),
+                self.number_of(topic.topic_id, &topic.topic, result.partition_index)?,
+                describe_fetched(result),
             ))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 
     fn produce(&self, produce: &ProduceRequest) -> Vec<(u16, String)> {
@@ -238,85 +240,88 @@ impl Recording {
             .topic_data
             .iter()
             .flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data)));
-        let words = all.filter_map(|(topic, data)| {
+        let description = all.filter_map(|(topic, data)| {
             let bytes = data.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
             Some((
                 self.number_of(topic.topic_id, &topic.name, data.index)?,
                 format!("{bytes} bytes"),
             ))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 
     fn produced(&self, produce: &ProduceResponse) -> Vec<(u16, String)> {
         let all = produce
             .responses
             .iter()
-            .flat_map(|topic| topic.partition_responses.iter().map(move |answer| (topic, answer)));
-        let words = all.filter_map(|(topic, answer)| {
-            let text = if answer.error_code.is_none() {
-                format!("at offset {}", answer.base_offset)
+            .flat_map(|topic| topic.partition_responses.iter().map(move |result| (topic, result)));
+        let description = all.filter_map(|(topic, result)| {
+            let text = if result.error_code.is_none() {
+                format!("at offset {}", result.base_offset)
             } else {
-                of_code(answer.error_code)
+                describe_code(result.error_code)
             };
-            Some((self.number_of(topic.topic_id, &topic.name, answer.index)?, text))
+            Some((self.number_of(topic.topic_id, &topic.name, result.index)?, text))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 
-    fn alter_partition(&self, asked: &AlterPartitionRequest) -> Vec<(u16, String)> {
-        let all = asked
+    fn alter_partition(&self, requested: &AlterPartitionRequest) -> Vec<(u16, String)> {
+        let all = requested
             .topics
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |asked| (topic, asked)));
-        let words = all.filter_map(|(topic, asked)| {
-            let new: Vec<i32> = match asked.new_isr_with_epochs.as_slice() {
-                [] => asked.new_isr.iter().map(|id| id.0).collect(),
+            .flat_map(|topic| topic.partitions.iter().map(move |requested| (topic, requested)));
+        let description = all.filter_map(|(topic, requested)| {
+            let new: Vec<i32> = match requested.new_isr_with_epochs.as_slice() {
+                [] => requested.new_isr.iter().map(|id| id.0).collect(),
                 named => named.iter().map(|state| state.broker_id.0).collect(),
             };
             let text = format!(
                 "proposes ISR {}, leader epoch {}, partition epoch {}",
                 show::list(new),
-                asked.leader_epoch,
-                asked.partition_epoch
+                requested.leader_epoch,
+                requested.partition_epoch
             );
-            Some((self.number_of(topic.topic_id, "", asked.partition_index)?, text))
+            Some((self.number_of(topic.topic_id, "", requested.partition_index)?, text))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 
     fn partition_altered(&self, altered: &AlterPartitionResponse) -> Vec<(u16, String)> {
         let all = altered
             .topics
             .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |answer| (topic, answer)));
-        let words = all.filter_map(|(topic, answer)| {
-            let isr: Vec<i32> = answer.isr.iter().map(|id| id.0).collect();
+            .flat_map(|topic| topic.partitions.iter().map(move |result| (topic, result)));
+        let description = all.filter_map(|(topic, result)| {
+            let isr: Vec<i32> = result.isr.iter().map(|id| id.0).collect();
             let granted =
-                format!("ISR {}, partition epoch {}", show::list(isr), answer.partition_epoch);
-            let text =
-                if answer.error_code.is_none() { granted } else { of_code(answer.error_code) };
-            Some((self.number_of(topic.topic_id, "", answer.partition_index)?, text))
+                format!("ISR {}, partition epoch {}", show::list(isr), result.partition_epoch);
+            let text = if result.error_code.is_none() {
+                granted
+            } else {
+                describe_code(result.error_code)
+            };
+            Some((self.number_of(topic.topic_id, "", result.partition_index)?, text))
         });
-        words.take(NAMED_MAX).collect()
+        description.take(NAMED_MAX).collect()
     }
 }
 
-fn of_code(code: ErrorCode) -> String {
+fn describe_code(code: ErrorCode) -> String {
     if code.is_none() { String::new() } else { code.name().to_owned() }
 }
 
-fn of_fetched(answer: &PartitionData) -> String {
-    if !answer.error_code.is_none() {
-        return of_code(answer.error_code);
+fn describe_fetched(result: &PartitionData) -> String {
+    if !result.error_code.is_none() {
+        return describe_code(result.error_code);
     }
-    let bytes = answer.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
-    let diverging = &answer.diverging_epoch;
+    let bytes = result.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
+    let diverging = &result.diverging_epoch;
     if diverging.epoch.0 >= 0 {
         return format!(
             "diverging epoch {} ends at offset {}",
             diverging.epoch, diverging.end_offset
         );
     }
-    format!("{bytes} bytes, high watermark {}", answer.high_watermark)
+    format!("{bytes} bytes, high watermark {}", result.high_watermark)
 }

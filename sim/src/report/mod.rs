@@ -1,7 +1,7 @@
 //! The report of one run, as a self-contained HTML file or as text.
 //!
 //! A [`Recorder`] records events during the run, without affecting it. The recording is reduced to
-//! a [`Sheet`] that is small enough for a page, which is then written to a file.
+//! a [`Report`] that is small enough for a page, which is then written to a file.
 
 mod data;
 mod downsample;
@@ -15,7 +15,7 @@ mod recording;
 mod story;
 mod text;
 
-pub use data::{Sheet, Told};
+pub use data::{Report, RunInfo};
 pub use finding::Witness;
 pub use page::page;
 pub use text::text;
@@ -39,23 +39,23 @@ impl Recorder {
         Self(Some(Rc::default()))
     }
 
-    /// Calls `keep` with the recording, if the recorder is enabled.
-    pub(crate) fn keep(&self, keep: impl FnOnce(&mut Recording)) {
+    /// Calls `record` with the recording, if the recorder is enabled.
+    pub(crate) fn record(&self, record: impl FnOnce(&mut Recording)) {
         if let Some(recording) = &self.0 {
-            keep(&mut recording.borrow_mut());
+            record(&mut recording.borrow_mut());
         }
     }
 
     /// Builds the report from everything recorded, even if the run ended in a panic.
     #[must_use]
-    pub fn sheet(&self, told: Told) -> Sheet {
+    pub fn report(&self, info: RunInfo) -> Report {
         let mut recording = self
             .0
             .as_ref()
             .map(|recording| std::mem::take(&mut *recording.borrow_mut()))
             .unwrap_or_default();
-        recording.keep_histories();
-        Sheet::of(recording, told)
+        recording.copy_histories();
+        Report::of(recording, info)
     }
 }
 
@@ -63,7 +63,7 @@ impl Recorder {
 ///
 /// # Errors
 /// If the file cannot be written.
-pub fn write(sheet: &Sheet, path: &Path) -> std::io::Result<()> {
+pub fn write(report: &Report, path: &Path) -> std::io::Result<()> {
     let is_text = path.extension().is_some_and(|extension| extension == "txt");
-    std::fs::write(path, if is_text { text(sheet) } else { page(sheet) })
+    std::fs::write(path, if is_text { text(report) } else { page(report) })
 }

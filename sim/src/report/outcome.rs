@@ -23,11 +23,11 @@ pub struct Counts {
     /// Connections reset by the network.
     pub resets: u64,
     /// Triggered crashes whose trigger occurred.
-    pub ambushes: u64,
+    pub triggered_crashes: u64,
     /// Crashes while a snapshot or a cleaned segment was being swapped in.
     pub swaps: u64,
     /// Snapshot chunks requested.
-    pub pieces: u64,
+    pub snapshot_chunks: u64,
     /// Responses in which a bit flipped.
     pub garbled: u64,
 }
@@ -65,7 +65,7 @@ pub struct Outcome {
 }
 
 /// The state at the end of a run.
-pub(crate) struct Ending {
+pub(crate) struct RunEnd {
     /// The seed.
     pub(crate) seed: u64,
     /// The violations that the runner found.
@@ -89,8 +89,8 @@ pub(crate) struct Ending {
 
 impl Outcome {
     /// Checks the clients' history, unless a violation was already found.
-    pub(crate) fn of(ending: Ending) -> Self {
-        let Ending {
+    pub(crate) fn of(ending: RunEnd) -> Self {
+        let RunEnd {
             seed,
             mut violations,
             book,
@@ -147,15 +147,15 @@ impl Outcome {
 
     /// The number of faults that took effect.
     #[must_use]
-    pub fn bites(&self) -> u64 {
-        self.faults.values().map(|(_, bit)| bit).sum()
+    pub fn effective_faults(&self) -> u64 {
+        self.faults.values().map(|(_, effective)| effective).sum()
     }
 
     /// Whether the run has the required size: 30 simulated seconds under load, 200 acknowledged
     /// records and two faults that took effect.
     #[must_use]
     pub fn is_full_size(&self) -> bool {
-        self.virtual_ns >= 30 * SECOND && self.acknowledged >= 200 && self.bites() >= 2
+        self.virtual_ns >= 30 * SECOND && self.acknowledged >= 200 && self.effective_faults() >= 2
     }
 }
 
@@ -217,7 +217,7 @@ fn without_deleted(history: &History, gone: &Gone) -> History {
         }
         ops.push(Op { stage, process, ..op.clone() });
     }
-    History::new(ops).expect("what is left of a history is one")
+    History::new(ops).expect("the edited history is valid")
 }
 
 fn number(process: Process) -> Option<u32> {
@@ -241,7 +241,7 @@ fn check_history(
     let ops = history.ops();
     let is_member = |op: &&Op| members.contains(&op.process);
     if !ops.iter().any(|op| is_member(&op)) {
-        return words(history, &check::check(history, &options));
+        return anomalies(history, &check::check(history, &options));
     }
     let others = ops
         .iter()
@@ -249,10 +249,10 @@ fn check_history(
         .zip(0..)
         .map(|(op, index)| Op { index, ..op.clone() })
         .collect();
-    let others = History::new(others).expect("what is left of a history is one");
-    let mut found = words(&others, &check::check(&others, &options));
+    let others = History::new(others).expect("the edited history is valid");
+    let mut found = anomalies(&others, &check::check(&others, &options));
     let options = check::Options { rebalances_logged: true, ..options };
-    found.extend(words(history, &check::check(history, &options)));
+    found.extend(anomalies(history, &check::check(history, &options)));
     found
 }
 
@@ -285,7 +285,7 @@ fn without_offsets(history: &History) -> History {
             }
         }
     }
-    History::new(ops).expect("what is left of a history is one")
+    History::new(ops).expect("the edited history is valid")
 }
 
 /// The first case of an anomaly, with the entries of the history that show it.
@@ -303,7 +303,7 @@ fn first_of(history: &History, report: &Report, kind: check::Kind) -> Found {
     )
 }
 
-fn words(history: &History, report: &Report) -> Vec<Found> {
+fn anomalies(history: &History, report: &Report) -> Vec<Found> {
     if report.verdict == Judgement::Undecided {
         return vec![("undecided: no send or poll succeeded".to_owned(), Witness::default())];
     }

@@ -1,6 +1,6 @@
 //! The report as a self-contained HTML page.
 
-use super::data::Sheet;
+use super::data::Report;
 
 const FRAME: &str = include_str!("page/frame.html");
 const STYLES: &str = include_str!("page/style.css");
@@ -14,32 +14,31 @@ const SCRIPTS: [&str; 4] = [
 
 /// Renders the page.
 #[must_use]
-pub fn page(sheet: &Sheet) -> String {
-    let data = serde_json::to_string(sheet).expect("plain data has a JSON form");
+pub fn page(report: &Report) -> String {
+    let data = serde_json::to_string(report).expect("plain data has a JSON form");
     // The data is inserted last, so that no text of a run is mistaken for a placeholder.
-    let (before, behind) =
-        FRAME.split_once("/*DATA*/").expect("the frame has a place for the data");
-    let title = format!("seed {}", sheet.seed);
-    let before = before.replace("/*LOOKS*/", STYLES).replace("/*TITLE*/", &title);
-    format!("{before}{}{}", safe(&data), behind.replace("/*DRAWS*/", &SCRIPTS.concat()))
+    let (before, after) = FRAME.split_once("/*DATA*/").expect("the frame has a data placeholder");
+    let title = format!("seed {}", report.seed);
+    let before = before.replace("/*STYLE*/", STYLES).replace("/*TITLE*/", &title);
+    format!("{before}{}{}", escape(&data), after.replace("/*SCRIPTS*/", &SCRIPTS.concat()))
 }
 
 /// Escapes JSON for a script element, so that it cannot end the element or begin a comment.
-fn safe(json: &str) -> String {
+fn escape(json: &str) -> String {
     json.replace('<', "\\u003c")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::safe;
+    use super::escape;
 
     #[test]
-    fn no_text_of_a_run_ends_the_script() {
+    fn embedded_data_cannot_close_the_script_element() {
         let json = serde_json::to_string("a </script> b <!-- c").expect("a string");
-        let safe = safe(&json);
-        assert!(!safe.contains('<'));
+        let escaped = escape(&json);
+        assert!(!escaped.contains('<'));
         assert_eq!(
-            serde_json::from_str::<String>(&safe).expect("still JSON"),
+            serde_json::from_str::<String>(&escaped).expect("still JSON"),
             "a </script> b <!-- c"
         );
     }

@@ -64,21 +64,21 @@ pub(super) struct Note {
 
 /// The role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum ReplicaRole {
     /// Its node is not running.
     #[default]
     Absent,
     /// Its log is being opened, or is offline.
     Closed,
-    Follows,
-    Leads,
+    Follower,
+    Leader,
 }
 
 /// The state of a replica from time `at` on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Point {
     pub(super) at: u64,
-    pub(super) part: Part,
+    pub(super) role: ReplicaRole,
     /// The leader epoch, or −1.
     pub(super) epoch: i32,
     /// The leader's id, or −1.
@@ -114,7 +114,7 @@ pub(super) struct Track {
 pub(crate) struct Recording {
     /// The time of the latest event.
     pub(super) now: u64,
-    pub(super) turns: Vec<StateChange>,
+    pub(super) state_changes: Vec<StateChange>,
     pub(super) bands: Vec<Band>,
     pub(super) notes: Vec<Note>,
     pub(super) tracks: Vec<Track>,
@@ -129,17 +129,17 @@ pub(crate) struct Recording {
     pub(super) client_violation: Option<(u64, String)>,
     pub(super) members: BTreeSet<Process>,
     /// The topics with partitions beyond `TRACKS_MAX`.
-    pub(super) tracks_left_out: SortedSet<Uuid>,
+    pub(super) omitted_topics: SortedSet<Uuid>,
 }
 
 impl Recording {
     /// Registers the state in which the clients record their history.
-    pub(crate) fn open_books(&mut self, books: [&Book; 2]) {
+    pub(crate) fn register_books(&mut self, books: [&Book; 2]) {
         self.books = books.into_iter().cloned().collect();
     }
 
     /// Called after each event, to record when a client first reports a violation.
-    pub(crate) fn hear(&mut self, at: u64) {
+    pub(crate) fn check_client_violations(&mut self, at: u64) {
         if self.client_violation.is_none() {
             let first =
                 self.books.iter().find_map(|book| book.borrow().violations.first().cloned());
@@ -148,20 +148,26 @@ impl Recording {
     }
 
     /// Copies the clients' current histories.
-    pub(crate) fn keep_histories(&mut self) {
+    pub(crate) fn copy_histories(&mut self) {
         let books = std::mem::take(&mut self.books);
         self.histories.extend(books.iter().map(|book| book.borrow().recorder.history().clone()));
         self.members.extend(books.iter().flat_map(|book| book.borrow().group_processes.clone()));
     }
 
     /// Records a change of a node's state.
-    pub(crate) fn turn(&mut self, at: u64, node: u32, state: State, why: impl Into<String>) {
+    pub(crate) fn on_state_change(
+        &mut self,
+        at: u64,
+        node: u32,
+        state: State,
+        why: impl Into<String>,
+    ) {
         self.now = self.now.max(at);
-        self.turns.push(StateChange { at, node, state, why: why.into() });
+        self.state_changes.push(StateChange { at, node, state, why: why.into() });
         if matches!(state, State::Down | State::Closing) {
             let known = self.tracks.iter_mut().filter_map(|track| track.replicas.get_mut(&node));
-            for points in
-                known.filter(|points| points.last().is_some_and(|last| last.part != Part::Absent))
+            for points in known
+                .filter(|points| points.last().is_some_and(|last| last.role != ReplicaRole::Absent))
             {
                 points.push(Point { at, epoch: -1, leader: -1, ..Point::default() });
             }
@@ -169,7 +175,7 @@ impl Recording {
     }
 
     /// Records a fault on a node, or between two nodes.
-    pub(crate) fn band(
+    pub(crate) fn on_fault(
         &mut self,
         (from, until): (u64, u64),
         (node, other): (u32, Option<u32>),
@@ -181,13 +187,13 @@ impl Recording {
     }
 
     /// Records a log line for a node.
-    pub(crate) fn note(&mut self, at: u64, node: u32, level: Level, text: &str) {
+    pub(crate) fn on_log_line(&mut self, at: u64, node: u32, level: Level, text: &str) {
         self.now = self.now.max(at);
         self.notes.push(Note { at, node, level, text: text.to_owned() });
     }
 
     /// Records what an event has changed on a node, after the oracle has seen it.
-    pub(crate) fn look(&mut self, at: u64, node: u32, view: View<'_>, oracle: &Oracle) {
+    pub(crate) fn on_view(&mut self, at: u64, node: u32, view: View<'_>, oracle: &Oracle) {
         self.now = self.now.max(at);
         for partition in view.touched() {
             let Some(track) = self.track(partition.id, || partition.folder()) else { continue };
@@ -239,7 +245,7 @@ impl Recording {
             return Some(&mut self.tracks[*known]);
         }
         if self.tracks.len() == TRACKS_MAX {
-            self.tracks_left_out.insert(id.topic);
+            self.omitted_topics.insert(id.topic);
             return None;
         }
         let name = name();
@@ -265,11 +271,11 @@ impl Recording {
 }
 
 fn point_of(at: u64, view: View<'_>, partition: &Partition) -> Point {
-    let (part, epoch, leader) = match &partition.role {
-        Role::Opening | Role::Offline { .. } => (Part::Closed, -1, -1),
-        Role::Leader(leader) => (Part::Leads, leader.epoch.0, view.id().0),
+    let (role, epoch, leader) = match &partition.role {
+        Role::Opening | Role::Offline { .. } => (ReplicaRole::Closed, -1, -1),
+        Role::Leader(leader) => (ReplicaRole::Leader, leader.epoch.0, view.id().0),
         Role::Follower(follower) => {
-            (Part::Follows, follower.epoch.0, follower.leader.map_or(-1, |leader| leader.0))
+            (ReplicaRole::Follower, follower.epoch.0, follower.leader.map_or(-1, |leader| leader.0))
         }
     };
     let log = partition.open_log();
@@ -277,7 +283,7 @@ fn point_of(at: u64, view: View<'_>, partition: &Partition) -> Point {
     let (start, end, durable) = (of(Log::start), of(Log::end), of(Log::durable));
     Point {
         at,
-        part,
+        role,
         epoch,
         leader,
         start,

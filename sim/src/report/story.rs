@@ -3,7 +3,7 @@
 
 use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
-use super::recording::{Band, Part, Point, Recording, State, Track};
+use super::recording::{Band, Point, Recording, ReplicaRole, State, Track};
 use super::thin;
 use klamm_checker::history::Stage;
 use klamm_metadata::controller::image::Partition as Decided;
@@ -69,8 +69,8 @@ pub(super) fn story(
     let nodes: BTreeSet<u32> =
         track.map(|track| track.replicas.keys().copied().collect()).unwrap_or_default();
     let concerns = |node: u32| nodes.is_empty() || nodes.contains(&node);
-    let turns = recording.turns.iter().filter(|turn| concerns(turn.node));
-    lines.extend(turns.map(|turn| {
+    let state_changes = recording.state_changes.iter().filter(|turn| concerns(turn.node));
+    lines.extend(state_changes.map(|turn| {
         Line::new(
             turn.at,
             Some(turn.node),
@@ -134,12 +134,12 @@ fn fault_text(band: &Band) -> String {
 /// The candidates and winners in the metadata quorum. Each is listed once, although it sends a
 /// request to every voter.
 fn elections(recording: &Recording) -> Vec<Line> {
-    let mut told = SortedSet::new();
+    let mut listed = SortedSet::new();
     let asked = recording
         .messages
         .kept
         .iter()
-        .filter(|message| !message.is_answer && !message.text.starts_with("pre-vote"));
+        .filter(|message| !message.is_response && !message.text.starts_with("pre-vote"));
     let line = |message: &Message| {
         let text = match message.api {
             "Vote" => format!("asks the other controllers to {}", message.text),
@@ -148,7 +148,8 @@ fn elections(recording: &Recording) -> Vec<Line> {
             }
             _ => return None,
         };
-        told.insert(text.clone())
+        listed
+            .insert(text.clone())
             .then(|| Line::new(message.sent, Some(number_of(message.from)), "quorum", text))
     };
     let mut lines: Vec<Line> = asked.filter_map(line).collect();
@@ -214,7 +215,7 @@ fn replica_transitions(node: u32, points: &[Point]) -> Vec<Line> {
         }
         if downsample::is_transition(&before, &now) {
             lines.extend(
-                turn(last.as_ref(), &before, &now)
+                describe_transition(last.as_ref(), &before, &now)
                     .map(|(kind, text)| Line::new(now.at, Some(node), kind, text)),
             );
         }
@@ -223,7 +224,7 @@ fn replica_transitions(node: u32, points: &[Point]) -> Vec<Line> {
 }
 
 fn is_open(point: &Point) -> bool {
-    matches!(point.part, Part::Follows | Part::Leads)
+    matches!(point.role, ReplicaRole::Follower | ReplicaRole::Leader)
 }
 
 fn bounds(point: &Point) -> String {
@@ -231,25 +232,31 @@ fn bounds(point: &Point) -> String {
 }
 
 fn describe_role(point: &Point) -> String {
-    match point.part {
-        Part::Absent | Part::Closed => "log not open".to_owned(),
-        Part::Leads => format!("leader in epoch {}", point.epoch),
-        Part::Follows if point.leader < 0 => format!("no leader in epoch {}", point.epoch),
-        Part::Follows => format!("follower of node {} in epoch {}", point.leader, point.epoch),
+    match point.role {
+        ReplicaRole::Absent | ReplicaRole::Closed => "log not open".to_owned(),
+        ReplicaRole::Leader => format!("leader in epoch {}", point.epoch),
+        ReplicaRole::Follower if point.leader < 0 => format!("no leader in epoch {}", point.epoch),
+        ReplicaRole::Follower => {
+            format!("follower of node {} in epoch {}", point.leader, point.epoch)
+        }
     }
 }
 
 /// Describes a transition, if it is worth showing. `last` is the last state in which the replica's
 /// log was open.
-fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static str, String)> {
-    let is_same = (before.part, before.epoch, before.leader) == (now.part, now.epoch, now.leader);
-    match now.part {
-        Part::Absent if is_open(before) => Some((
+fn describe_transition(
+    last: Option<&Point>,
+    before: &Point,
+    now: &Point,
+) -> Option<(&'static str, String)> {
+    let is_same = (before.role, before.epoch, before.leader) == (now.role, now.epoch, now.leader);
+    match now.role {
+        ReplicaRole::Absent if is_open(before) => Some((
             "replica",
             format!("replica stopped; last state: {}, {}", describe_role(before), bounds(before)),
         )),
-        Part::Absent | Part::Closed => None,
-        Part::Follows | Part::Leads => {
+        ReplicaRole::Absent | ReplicaRole::Closed => None,
+        ReplicaRole::Follower | ReplicaRole::Leader => {
             let text = match last.filter(|last| now.end < last.end) {
                 Some(last) => format!("log end offset fell to {} from {}", now.end, last.end),
                 None if now.high < before.high && is_same => {
@@ -269,10 +276,10 @@ fn turn(last: Option<&Point>, before: &Point, now: &Point) -> Option<(&'static s
 fn replica_states(track: &Track, at: u64) -> Vec<Line> {
     let of = |(node, points): (&u32, &Vec<Point>)| {
         let point = points[..points.partition_point(|point| point.at <= at)].last()?;
-        let text = match point.part {
-            Part::Absent => "is down".to_owned(),
-            Part::Closed => describe_role(point),
-            Part::Follows | Part::Leads => {
+        let text = match point.role {
+            ReplicaRole::Absent => "is down".to_owned(),
+            ReplicaRole::Closed => describe_role(point),
+            ReplicaRole::Follower | ReplicaRole::Leader => {
                 format!(
                     "{}: {}, durable up to {}",
                     describe_role(point),
@@ -281,7 +288,7 @@ fn replica_states(track: &Track, at: u64) -> Vec<Line> {
                 )
             }
         };
-        Some(Line::new(at, Some(*node), "stands", text))
+        Some(Line::new(at, Some(*node), "state", text))
     };
     track.replicas.iter().filter_map(of).map(Line::pinned).collect()
 }
@@ -295,7 +302,8 @@ fn witness_lines(witness: &Witness) -> Vec<Line> {
             Stage::Fail => "failed",
             Stage::Info => "has an unknown outcome",
         };
-        let mops: Vec<String> = op.action.mops().iter().map(|mop| shown(mop, witness)).collect();
+        let mops: Vec<String> =
+            op.action.mops().iter().map(|mop| describe_mop(mop, witness)).collect();
         let why = op.error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
         let text = format!(
             "operation {} of {}: {} {}{stage}{why}",
@@ -310,7 +318,7 @@ fn witness_lines(witness: &Witness) -> Vec<Line> {
 }
 
 /// Describes an operation. For a poll, lists only the affected records.
-fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
+fn describe_mop(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
     use klamm_checker::history::Mop;
     match mop {
         Mop::Send { key, offset, value } => {
@@ -320,15 +328,16 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
         Mop::Poll(None) => String::new(),
         Mop::Poll(Some(polled)) => {
             let mut text = String::new();
-            for (key, records) in
-                polled.iter().filter(|(key, _)| witness.key.is_none_or(|meant| meant == **key))
+            for (key, records) in polled
+                .iter()
+                .filter(|(key, _)| witness.key.is_none_or(|matching| matching == **key))
             {
-                let is_meant = |record: &&klamm_checker::history::Record| {
+                let is_match = |record: &&klamm_checker::history::Record| {
                     witness.values.contains(&record.value)
                         || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
                 };
-                let meant: Vec<String> =
-                    records.iter().filter(is_meant).take(8).map(describe_record).collect();
+                let matching: Vec<String> =
+                    records.iter().filter(is_match).take(8).map(describe_record).collect();
                 let ends = [records.first(), records.last()]
                     .map(|record| record.map(describe_record).unwrap_or_default());
                 let _ = write!(
@@ -342,10 +351,10 @@ fn shown(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
                 let _ = write!(
                     text,
                     "{}; ",
-                    if meant.is_empty() {
+                    if matching.is_empty() {
                         String::new()
                     } else {
-                        format!(", including {}", meant.join(", "))
+                        format!(", including {}", matching.join(", "))
                     }
                 );
             }
@@ -374,7 +383,7 @@ fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
     let mut all: Vec<(i64, Line)> = Vec::new();
     for message in
         recording.messages.kept.iter().filter(|message| {
-            message.is_answer && message.api == "Produce" && message.sent <= until
+            message.is_response && message.api == "Produce" && message.sent <= until
         })
     {
         let part = message.parts.iter().find(|(part, _)| usize::from(*part) == number);

@@ -1,6 +1,6 @@
 //! The report as text: the same timeline, with one line per event.
 
-use super::data::Sheet;
+use super::data::Report;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::fmt::Write as _;
 
@@ -9,43 +9,43 @@ const GROUP_MESSAGES_MAX: usize = 80;
 
 /// Renders the report.
 #[must_use]
-pub fn text(sheet: &Sheet) -> String {
+pub fn text(report: &Report) -> String {
     let mut text = String::new();
-    head(sheet, &mut text);
-    if !sheet.story.is_empty() {
+    write_header(report, &mut text);
+    if !report.story.is_empty() {
         text.push_str("\nEvents leading to the violation\n");
-        for (at, node, kind, what) in &sheet.story {
+        for (at, node, kind, what) in &report.story {
             line(&mut text, *at, *node, kind, what);
         }
     }
-    if let Some(found) = &sheet.found {
+    if let Some(found) = &report.found {
         for group in groups_in(&found.what) {
             let _ =
                 writeln!(text, "\nRequests and responses of group {group} before the violation");
-            write_group_messages(sheet, group, found.at, &mut text);
+            write_group_messages(report, group, found.at, &mut text);
         }
     }
     text.push_str("\nTimeline\n");
     let mut all: Vec<(u64, i64, &str, &str)> = Vec::new();
     all.extend(
-        sheet
-            .turns
+        report
+            .state_changes
             .iter()
             .map(|(at, node, state, why)| (*at, i64::from(*node), *state, why.as_str())),
     );
     // Faults have log lines. These bands add what only the network knows.
-    let between = sheet.bands.iter().filter(|band| band.other.is_some());
+    let between = report.bands.iter().filter(|band| band.other.is_some());
     all.extend(
         between.map(|band| (band.from, i64::from(band.node), band.name, band.text.as_str())),
     );
     all.extend(
-        sheet
+        report
             .notes
             .iter()
             .map(|(at, node, level, what)| (*at, i64::from(*node), *level, what.as_str())),
     );
-    let ends = sheet
-        .deeds
+    let ends = report
+        .operations
         .iter()
         .filter(|operation| operation.5 != "ok")
         .map(|operation| (operation.2, -1, operation.5, operation.7.as_str()));
@@ -54,7 +54,7 @@ pub fn text(sheet: &Sheet) -> String {
     for (at, node, kind, what) in all {
         line(&mut text, at, node, kind, what);
     }
-    for what in &sheet.left_out {
+    for what in &report.omitted {
         let _ = writeln!(text, "omitted: {what}");
     }
     text
@@ -76,30 +76,34 @@ fn groups_in(what: &str) -> Vec<&str> {
 
 /// Writes a group's last messages before the violation, with the client of each. Repeated messages
 /// are shown once.
-fn write_group_messages(sheet: &Sheet, group: &str, until: u64, text: &mut String) {
+fn write_group_messages(report: &Report, group: &str, until: u64, text: &mut String) {
     let prefix = format!("{group}: ");
     let apis = ["JoinGroup", "SyncGroup", "LeaveGroup", "ConsumerGroupHeartbeat"];
-    let is_meant = |api: usize| apis.contains(&sheet.apis[api]);
+    let is_match = |api: usize| apis.contains(&report.apis[api]);
     let mut members: Vec<i64> = Vec::new();
     let (mut lines, mut last) = (Vec::new(), SortedMap::new());
-    for (sent, came, from, to, _, is_answer, _, words) in
-        sheet.messages.iter().filter(|message| message.0 <= until && is_meant(message.4))
+    for (sent, received, from, to, _, is_response, _, description) in
+        report.messages.iter().filter(|message| message.0 <= until && is_match(message.4))
     {
-        let client = if *is_answer == 1 { *to } else { *from };
-        if *is_answer == 0 && words.starts_with(&prefix) && !members.contains(&client) {
+        let client = if *is_response == 1 { *to } else { *from };
+        if *is_response == 0 && description.starts_with(&prefix) && !members.contains(&client) {
             members.push(client);
         }
-        let is_new = *came < 0 || last.insert((client, *is_answer), words) != Some(words);
+        let is_new =
+            *received < 0 || last.insert((client, *is_response), description) != Some(description);
         if members.contains(&client) && is_new {
-            let came =
-                if *came < 0 { "lost".to_owned() } else { format!("{:.6}s", *came as f64 / 1e9) };
-            let way = if *is_answer == 1 { "receives" } else { "sends" };
+            let received = if *received < 0 {
+                "lost".to_owned()
+            } else {
+                format!("{:.6}s", *received as f64 / 1e9)
+            };
+            let way = if *is_response == 1 { "receives" } else { "sends" };
             lines.push((
                 *sent,
                 format!(
-                    "client {} {way} ({came}) {}",
+                    "client {} {way} ({received}) {}",
                     -client,
-                    words.strip_prefix(&prefix).unwrap_or(words)
+                    description.strip_prefix(&prefix).unwrap_or(description)
                 ),
             ));
         }
@@ -109,28 +113,28 @@ fn write_group_messages(sheet: &Sheet, group: &str, until: u64, text: &mut Strin
     }
 }
 
-fn head(sheet: &Sheet, text: &mut String) {
-    let verdict = if sheet.violations.is_empty() { "clean" } else { "violation" };
+fn write_header(report: &Report, text: &mut String) {
+    let verdict = if report.violations.is_empty() { "clean" } else { "violation" };
     let _ = writeln!(
         text,
         "seed {} tier {} verdict {verdict} trace {} events {}",
-        sheet.seed, sheet.tier, sheet.trace, sheet.events
+        report.seed, report.tier, report.trace, report.events
     );
     let _ = writeln!(
         text,
         "{:.3} virtual seconds on {} nodes",
-        sheet.virtual_ns as f64 / 1e9,
-        sheet.nodes.len()
+        report.virtual_ns as f64 / 1e9,
+        report.nodes.len()
     );
-    let _ = writeln!(text, "replay: {}   (commit {})", sheet.replay, sheet.commit);
-    for violation in &sheet.violations {
+    let _ = writeln!(text, "replay: {}   (commit {})", report.replay, report.commit);
+    for violation in &report.violations {
         let _ = writeln!(text, "violation: {violation}");
     }
-    if let Some(name) = sheet
+    if let Some(name) = report
         .found
         .as_ref()
         .and_then(|found| found.partition)
-        .map(|number| &sheet.partitions[number].name)
+        .map(|number| &report.partitions[number].name)
     {
         let _ = writeln!(text, "affected partition: {name}");
     }
@@ -145,7 +149,6 @@ fn line(text: &mut String, at: u64, node: i64, kind: &str, what: &str) {
     let kind = match kind {
         "found" => "violation",
         "decided" => "metadata",
-        "stands" => "state",
         "note" => "log",
         other => other,
     };

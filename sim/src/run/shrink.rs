@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 
 /// The result of one attempt.
 #[derive(Clone, Debug)]
-pub struct Tried {
+pub struct Attempt {
     /// The first rule that was violated.
-    pub breaks: Option<String>,
+    pub violated_rule: Option<String>,
     /// When the run ended, in virtual ns.
     pub virtual_ns: u64,
     /// The number of inputs that the cores handled.
@@ -44,7 +44,7 @@ const MORE_SEEDS: u32 = 6;
 const GAP_MIN: u64 = 500_000_000;
 
 /// The default for each kind of decision: nothing is delayed, and no disk is slow.
-const USUAL: &[(&str, u64)] = &[
+const DEFAULT_DECISIONS: &[(&str, u64)] = &[
     ("delay", 200_000),
     ("pace", 1_000_000),
     ("slow", 0),
@@ -54,11 +54,11 @@ const USUAL: &[(&str, u64)] = &[
 ];
 
 /// Runs a tape.
-pub type RunTape<'a> = &'a (dyn Fn(&Tape) -> Tried + Sync);
+pub type RunTape<'a> = &'a (dyn Fn(&Tape) -> Attempt + Sync);
 
 struct Shrinker<'a> {
     best: Tape,
-    tried: Tried,
+    attempt: Attempt,
     rule: String,
     left: u32,
     tries: u32,
@@ -68,23 +68,23 @@ struct Shrinker<'a> {
     /// The number of parallel runs.
     jobs: usize,
     run: RunTape<'a>,
-    tell: &'a mut dyn FnMut(Progress, Option<&Tape>),
+    on_progress: &'a mut dyn FnMut(Progress, Option<&Tape>),
 }
 
 /// The smallest tape found within the run limit that violates the same rule as `tape`, with all of
-/// its decisions recorded. `None` if `tape` violates no rule. `tell` is called after each step,
+/// its decisions recorded. `None` if `tape` violates no rule. `on_progress` is called after each step,
 /// with the smallest tape if there is a new one.
 pub(crate) fn shrink_tape(
     tape: Tape,
     tries_max: u32,
     run: RunTape<'_>,
-    tell: &mut dyn FnMut(Progress, Option<&Tape>),
+    on_progress: &mut dyn FnMut(Progress, Option<&Tape>),
 ) -> Option<Tape> {
-    let tried = run(&tape);
-    let rule = tried.breaks.clone()?;
+    let attempt = run(&tape);
+    let rule = attempt.violated_rule.clone()?;
     let mut shrinker = Shrinker {
         best: tape,
-        tried,
+        attempt,
         rule,
         left: tries_max,
         tries: 1,
@@ -92,7 +92,7 @@ pub(crate) fn shrink_tape(
         seeds: 0,
         jobs: 1,
         run,
-        tell,
+        on_progress,
     };
     shrinker.jobs = std::thread::available_parallelism().map_or(1, usize::from);
     for more_seeds in [0, MORE_SEEDS] {
@@ -110,18 +110,18 @@ pub(crate) fn shrink_tape(
 
 impl Shrinker<'_> {
     fn round(&mut self) {
-        self.drop_what_comes_later();
+        self.drop_after_violation();
         self.drop_faults();
         self.drop_knobs();
         self.drop_clients();
         self.drop_records();
-        self.make_usual();
+        self.use_default_decisions();
         self.drop_nodes();
         self.drop_time();
     }
 
     /// Keeps the candidate if it violates the same rule, with its own seed or another one.
-    fn keeps(&mut self, mut candidate: Tape) -> bool {
+    fn try_candidate(&mut self, mut candidate: Tape) -> bool {
         if candidate == self.best {
             return false;
         }
@@ -131,14 +131,14 @@ impl Shrinker<'_> {
             candidate.plan.seed = candidate.plan.seed.wrapping_add(self.seeds);
             candidates.push(candidate.clone());
         }
-        candidates.chunks(self.jobs).any(|some| self.keeps_one_of(some))
+        candidates.chunks(self.jobs).any(|some| self.try_candidates(some))
     }
 
     /// Keeps the first candidate that violates the same rule. The candidates run in parallel.
-    fn keeps_one_of(&mut self, candidates: &[Tape]) -> bool {
+    fn try_candidates(&mut self, candidates: &[Tape]) -> bool {
         let candidates = &candidates[..candidates.len().min(self.left as usize)];
         let run = self.run;
-        let tried: Vec<Tried> = std::thread::scope(|scope| {
+        let attempt: Vec<Attempt> = std::thread::scope(|scope| {
             let running: Vec<_> =
                 candidates.iter().map(|candidate| scope.spawn(move || run(candidate))).collect();
             running
@@ -146,45 +146,47 @@ impl Shrinker<'_> {
                 .map(|one| one.join().expect("a run's panic is caught inside"))
                 .collect()
         });
-        let first = tried.iter().position(|tried| tried.breaks.as_ref() == Some(&self.rule));
+        let first =
+            attempt.iter().position(|attempt| attempt.violated_rule.as_ref() == Some(&self.rule));
         // Runs after the first match do not count, so that the result is the same on any number of
         // cores.
-        let count = u32::try_from(first.map_or(tried.len(), |first| first + 1)).expect("a few");
+        let count = u32::try_from(first.map_or(attempt.len(), |first| first + 1))
+            .expect("the count is small");
         (self.left, self.tries) = (self.left - count, self.tries + count);
         let holds = first.is_some();
-        if let Some((candidate, tried)) =
-            first.and_then(|first| candidates.iter().zip(tried).nth(first))
+        if let Some((candidate, attempt)) =
+            first.and_then(|first| candidates.iter().zip(attempt).nth(first))
         {
-            (self.best, self.tried) = (candidate.clone(), tried);
+            (self.best, self.attempt) = (candidate.clone(), attempt);
         }
         let progress = Progress {
             tries: self.tries,
             faults: self.best.plan.faults.len(),
-            inputs: self.tried.inputs,
+            inputs: self.attempt.inputs,
         };
         let smallest = holds.then(|| self.smallest());
-        (self.tell)(progress, smallest.as_ref());
+        (self.on_progress)(progress, smallest.as_ref());
         holds
     }
 
     fn smallest(&self) -> Tape {
         Tape {
-            breaks: Some(self.rule.clone()),
-            ..self.best.clone().with(self.tried.decisions.clone())
+            violated_rule: Some(self.rule.clone()),
+            ..self.best.clone().with(self.attempt.decisions.clone())
         }
     }
 
-    fn keeps_plan(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
+    fn try_plan(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
         let mut candidate = self.best.clone();
         change(&mut candidate.plan);
-        self.keeps(candidate)
+        self.try_candidate(candidate)
     }
 
     /// The run ends at the violation, so later faults are irrelevant and clients need not run
     /// longer.
-    fn drop_what_comes_later(&mut self) {
-        let end = self.tried.virtual_ns;
-        self.keeps_plan(|plan| {
+    fn drop_after_violation(&mut self) {
+        let end = self.attempt.virtual_ns;
+        self.try_plan(|plan| {
             plan.faults.retain(|(at, _)| *at <= end);
             plan.load = plan.load.min(end);
         });
@@ -193,7 +195,7 @@ impl Shrinker<'_> {
     fn drop_faults(&mut self) {
         let all = self.best.plan.faults.clone();
         minimal(all, &mut |faults: &[(u64, Fault)]| {
-            self.keeps_plan(|plan| plan.faults = faults.to_vec())
+            self.try_plan(|plan| plan.faults = faults.to_vec())
         });
     }
 
@@ -201,18 +203,18 @@ impl Shrinker<'_> {
     fn drop_clients(&mut self) {
         let all: Vec<u32> =
             clients::ids(&self.best.plan).into_iter().filter(|client| *client != ADMIN).collect();
-        let everybody: BTreeSet<u32> =
+        let all_clients: BTreeSet<u32> =
             all.iter().copied().chain(self.best.plan.absent.iter().copied()).collect();
-        minimal(all, &mut |there: &[u32]| {
+        minimal(all, &mut |present: &[u32]| {
             let absent =
-                everybody.iter().copied().filter(|client| !there.contains(client)).collect();
-            self.keeps_plan(|plan| plan.absent = absent)
+                all_clients.iter().copied().filter(|client| !present.contains(client)).collect();
+            self.try_plan(|plan| plan.absent = absent)
         });
     }
 
     fn drop_knobs(&mut self) {
         for change in SIMPLER {
-            self.keeps_plan(change);
+            self.try_plan(change);
         }
     }
 
@@ -226,7 +228,7 @@ impl Shrinker<'_> {
                 .iter()
                 .all(|knobs| knobs.records.is_some_and(|records| records <= most));
             if is_less
-                || self.keeps_plan(|plan| {
+                || self.try_plan(|plan| {
                     plan.producers.iter_mut().for_each(|knobs| knobs.records = Some(most))
                 })
             {
@@ -235,44 +237,45 @@ impl Shrinker<'_> {
         }
     }
 
-    fn make_usual(&mut self) {
-        for (kind, value) in USUAL {
-            self.keeps(self.best.clone().with_usual(kind, *value));
+    fn use_default_decisions(&mut self) {
+        for (kind, value) in DEFAULT_DECISIONS {
+            self.try_candidate(self.best.clone().with_default(kind, *value));
         }
     }
 
     /// Halves the time before each fault, and after the last one, as often as possible.
     fn drop_time(&mut self) {
         for next in 0..=self.best.plan.faults.len() {
-            while self.sooner(next).is_some_and(|candidate| self.keeps(candidate)) {}
+            while self.earlier(next).is_some_and(|candidate| self.try_candidate(candidate)) {}
         }
     }
 
     /// The best tape with half of the time before the fault `next`, or before the end of the load.
     /// `None` if that time is already short.
-    fn sooner(&self, next: usize) -> Option<Tape> {
+    fn earlier(&self, next: usize) -> Option<Tape> {
         let Plan { faults, load, .. } = &self.best.plan;
         let from = next.checked_sub(1).map_or(0, |before| faults[before].0);
         let until = faults.get(next).map_or(*load, |(at, _)| *at);
         let saved = Some(until.saturating_sub(from) / 2).filter(|half| *half >= GAP_MIN)?;
-        let sooner = |at: u64| if at >= until { at - saved } else { at };
+        let earlier = |at: u64| if at >= until { at - saved } else { at };
         let mut tape = self.best.clone();
-        tape.plan.load = sooner(*load);
+        tape.plan.load = earlier(*load);
         tape.plan
             .quorum
             .iter_mut()
-            .for_each(|quorum| quorum.wipes_until = sooner(quorum.wipes_until));
+            .for_each(|quorum| quorum.wipes_until = earlier(quorum.wipes_until));
         for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
             // A fault's target and parameters are keyed by its time.
-            let matters = |at| {
-                [Matter::Victim { at }, Matter::Strike { at }].map(|matter| matter.to_string())
+            let subjects = |at| {
+                [Matter::Victim { at }, Matter::FaultParameters { at }]
+                    .map(|subject| subject.to_string())
             };
-            for (was, is) in matters(*at).into_iter().zip(matters(sooner(*at))) {
+            for (was, is) in subjects(*at).into_iter().zip(subjects(earlier(*at))) {
                 tape.decisions.remove(&was);
                 tape.decisions
-                    .extend(self.tried.decisions.get(&was).map(|made| (is, made.clone())));
+                    .extend(self.attempt.decisions.get(&was).map(|made| (is, made.clone())));
             }
-            *at = sooner(*at);
+            *at = earlier(*at);
         }
         // Healing does not end stalls. One that lasts into the calm phase would violate a liveness
         // bound without any bug.
@@ -286,7 +289,7 @@ impl Shrinker<'_> {
 
     fn drop_nodes(&mut self) {
         while self.best.plan.brokers().count() > 1
-            && self.keeps_plan(|plan| {
+            && self.try_plan(|plan| {
                 plan.nodes -= 1;
                 let most = i16::try_from(plan.brokers().count()).expect("few nodes");
                 plan.replication = plan.replication.min(most);
@@ -327,9 +330,9 @@ fn minimal<T: Clone>(mut all: Vec<T>, is_enough: &mut dyn FnMut(&[T]) -> bool) {
 mod tests {
     use super::*;
 
-    fn tried(breaks: bool) -> Tried {
-        Tried {
-            breaks: breaks.then(|| "a rule".to_owned()),
+    fn attempt(violated_rule: bool) -> Attempt {
+        Attempt {
+            violated_rule: violated_rule.then(|| "a rule".to_owned()),
             virtual_ns: 40_000_000_000,
             inputs: 1,
             decisions: Decisions::new(),
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_needed_goes_and_what_is_needed_stays() {
+    fn delta_debugging_keeps_only_needed_elements() {
         let mut found = Vec::new();
         minimal((0..20).collect(), &mut |part: &[u32]| {
             let is_enough = [3, 11].iter().all(|needed| part.contains(needed));
@@ -350,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_made_as_small_as_its_bug_allows() {
+    fn a_run_shrinks_to_what_its_bug_needs() {
         let tape = Tape::of(
             (0..)
                 .map(|seed| Plan::general(seed).on(3))
@@ -362,18 +365,21 @@ mod tests {
         let needs = |tape: &Tape| {
             needed.iter().all(|fault| tape.plan.faults.contains(fault)) && tape.plan.nodes >= 2
         };
-        let small = shrink_tape(tape, 500, &|tape| tried(needs(tape)), &mut |_, _| {})
-            .expect("it breaks a rule");
+        let small = shrink_tape(tape, 500, &|tape| attempt(needs(tape)), &mut |_, _| {})
+            .expect("it violates a rule");
         assert_eq!(
             (&small.plan.faults[..], small.plan.nodes, small.plan.groups.len()),
             (&needed[..], 2, 0)
         );
-        assert_eq!((small.breaks.as_deref(), small.usual.len()), (Some("a rule"), USUAL.len()));
+        assert_eq!(
+            (small.violated_rule.as_deref(), small.defaults.len()),
+            (Some("a rule"), DEFAULT_DECISIONS.len())
+        );
         assert_eq!(clients::ids(&small.plan), BTreeSet::from([ADMIN]));
     }
 
     #[test]
-    fn what_another_chance_does_without_goes_too() {
+    fn faults_that_another_seed_does_not_need_are_removed() {
         let tape = Tape::of(
             (0..)
                 .map(|seed| Plan::general(3 * seed).on(3))
@@ -382,28 +388,28 @@ mod tests {
             None,
         );
         let (first, needed) = (tape.plan.seed, tape.plan.faults[2]);
-        let breaks = |tape: &Tape| {
+        let violated_rule = |tape: &Tape| {
             tape.plan.faults.contains(&needed)
                 && (tape.plan.seed == first) == (tape.plan.faults.len() > 8)
         };
-        let small = shrink_tape(tape, 2000, &|tape| tried(breaks(tape)), &mut |_, _| {})
-            .expect("it breaks a rule");
+        let small = shrink_tape(tape, 2000, &|tape| attempt(violated_rule(tape)), &mut |_, _| {})
+            .expect("it violates a rule");
         assert_eq!(small.plan.faults, [needed]);
     }
 
     #[test]
-    fn time_goes_but_for_what_the_bug_needs_and_a_fault_keeps_its_victim() {
+    fn idle_time_is_removed_and_a_fault_keeps_its_victim() {
         const SECOND: u64 = 1_000_000_000;
         let faults = vec![(16 * SECOND, Fault::Pause(1)), (24 * SECOND, Fault::Pause(2))];
         let mut tape = Tape::of(Plan { load: 32 * SECOND, faults, ..Plan::plain(0, 1) }, None);
         let victim = |at| Matter::Victim { at }.to_string();
         tape.decisions.insert(victim(24 * SECOND), vec![Some(2)]);
         let run = |tape: &Tape| {
-            let breaks =
+            let violated_rule =
                 matches!(tape.plan.faults[..], [(one, _), (other, _)] if other - one >= 3 * SECOND);
-            Tried { decisions: tape.decisions.clone(), ..tried(breaks) }
+            Attempt { decisions: tape.decisions.clone(), ..attempt(violated_rule) }
         };
-        let small = shrink_tape(tape, 500, &run, &mut |_, _| {}).expect("it breaks a rule");
+        let small = shrink_tape(tape, 500, &run, &mut |_, _| {}).expect("it violates a rule");
         assert_eq!(
             small.plan.faults,
             [(SECOND / 2, Fault::Pause(1)), (9 * SECOND / 2, Fault::Pause(2))]
@@ -415,9 +421,9 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_breaks_nothing_is_not_made_smaller() {
+    fn a_clean_run_is_not_shrunk() {
         assert_eq!(
-            shrink_tape(Tape::of(Plan::general(1), None), 9, &|_| tried(false), &mut |_, _| {}),
+            shrink_tape(Tape::of(Plan::general(1), None), 9, &|_| attempt(false), &mut |_, _| {}),
             None
         );
     }
@@ -431,7 +437,7 @@ mod tests {
             7,
             &|_| {
                 tries.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                tried(true)
+                attempt(true)
             },
             &mut |_, _| {},
         );

@@ -12,20 +12,20 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tape {
-    /// Why it is kept.
+    /// A description of the bug that it reproduces.
     #[serde(default)]
     pub about: String,
-    /// The guard that was disabled, if any.
+    /// The mutant that was enabled, if any.
     #[serde(default)]
     pub mutant: Option<String>,
     /// The rule that it violated, without the details that differ between runs.
-    #[serde(default)]
-    pub breaks: Option<String>,
+    #[serde(default, rename = "breaks")]
+    pub violated_rule: Option<String>,
     /// Knobs, clients and faults.
     pub plan: Plan,
     /// The default for decisions that are not recorded, by the first word of the stream's name.
-    #[serde(default)]
-    pub usual: BTreeMap<String, u64>,
+    #[serde(default, rename = "usual")]
+    pub defaults: BTreeMap<String, u64>,
     /// The recorded decisions of each stream, in order.
     #[serde(default)]
     pub decisions: Decisions,
@@ -38,9 +38,9 @@ impl Tape {
         Self {
             about: String::new(),
             mutant,
-            breaks: None,
+            violated_rule: None,
             plan,
-            usual: BTreeMap::new(),
+            defaults: BTreeMap::new(),
             decisions: Decisions::new(),
         }
     }
@@ -49,36 +49,36 @@ impl Tape {
     /// afterwards.
     #[must_use]
     pub fn chance(&self) -> Chance {
-        Chance::of_tape(self.plan.seed, self.decisions.clone(), self.usual.clone())
+        Chance::of_tape(self.plan.seed, self.decisions.clone(), self.defaults.clone())
     }
 
     /// Records all decisions of a replay, except those that equal the default.
     #[must_use]
     pub fn with(self, decisions: Decisions) -> Self {
-        let is_usual = |name: &str, made: &[Option<u64>]| {
-            self.usual
+        let is_default = |name: &str, made: &[Option<u64>]| {
+            self.defaults
                 .get(kind_of(name))
-                .is_some_and(|usual| made.iter().all(|decided| *decided == Some(*usual)))
+                .is_some_and(|defaults| made.iter().all(|decided| *decided == Some(*defaults)))
         };
         let decisions =
-            decisions.into_iter().filter(|(name, made)| !is_usual(name, made)).collect();
+            decisions.into_iter().filter(|(name, made)| !is_default(name, made)).collect();
         Self { decisions, ..self }
     }
 
     /// Sets all decisions of a kind to `value`, replacing the recorded ones.
     #[must_use]
-    pub(crate) fn with_usual(mut self, kind: &str, value: u64) -> Self {
+    pub(crate) fn with_default(mut self, kind: &str, value: u64) -> Self {
         self.decisions.retain(|name, _| kind_of(name) != kind);
-        self.usual.insert(kind.to_owned(), value);
+        self.defaults.insert(kind.to_owned(), value);
         self
     }
 
-    /// The entries of `usual` and `decisions` that name no kind of decision, and therefore have no
+    /// The entries of `defaults` and `decisions` that name no kind of decision, and therefore have no
     /// effect.
     #[must_use]
     pub(crate) fn unknown_entries(&self) -> Vec<&str> {
-        let usual = self.usual.keys().filter(|kind| !KINDS.contains(&kind.as_str()));
-        usual
+        let defaults = self.defaults.keys().filter(|kind| !KINDS.contains(&kind.as_str()));
+        defaults
             .chain(self.decisions.keys().filter(|name| !KINDS.contains(&kind_of(name))))
             .map(String::as_str)
             .collect()
@@ -148,37 +148,37 @@ mod tests {
     use crate::run;
 
     #[test]
-    fn a_tape_is_read_as_it_was_written() {
+    fn a_tape_round_trips() {
         for seed in 0..200 {
             let mut tape = Tape::of(
                 Plan::general(seed).on(seed as u32 % 5),
                 Some("vote-forgotten".to_owned()),
             );
-            tape.usual.insert("delay".to_owned(), 1_000);
+            tape.defaults.insert("delay".to_owned(), 1_000);
             tape.decisions.insert("door node-1".to_owned(), vec![Some(3), None]);
             let text = tape.encode();
             assert_eq!(Tape::decode(&text).as_ref(), Ok(&tape), "{text}");
             let faults = text.lines().filter(|line| line.trim_start().starts_with('[')).count();
-            assert!(faults >= tape.plan.faults.len(), "one a line:\n{text}");
+            assert!(faults >= tape.plan.faults.len(), "one fault per line:\n{text}");
         }
     }
 
     #[test]
-    fn what_is_not_as_usual_stays_written() {
+    fn only_decisions_that_differ_from_the_default_are_stored() {
         let made = |values: [u64; 2]| values.map(Some).to_vec();
         let decisions = Decisions::from([
             ("door node-1".to_owned(), made([0, 0])),
             ("door node-2".to_owned(), made([0, 7])),
         ]);
-        let tape = Tape::of(Plan::general(1), None).with_usual("door", 0).with(decisions);
+        let tape = Tape::of(Plan::general(1), None).with_default("door", 0).with(decisions);
         assert_eq!(tape.decisions.keys().collect::<Vec<_>>(), ["door node-2"]);
-        assert_eq!(tape.with_usual("door", 0).decisions, Decisions::new());
+        assert_eq!(tape.with_default("door", 0).decisions, Decisions::new());
     }
 
     #[test]
     fn misspelled_kinds_are_unknown() {
         let mut tape =
-            Tape::of(Plan::general(1), None).with_usual("door", 0).with_usual("dealy", 1);
+            Tape::of(Plan::general(1), None).with_default("door", 0).with_default("dealy", 1);
         tape.decisions.extend(["victim 5", "victm 5"].map(|name| (name.to_owned(), vec![Some(1)])));
         assert_eq!(tape.unknown_entries(), ["dealy", "victm 5"]);
     }
@@ -195,16 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn a_decode_error_names_the_field_and_line() {
         let text = Tape::of(Plan::general(1), None)
             .encode()
             .replace("\"segment_bytes\"", "\"segment_byte\"");
-        let error = Tape::decode(&text).expect_err("a field of no plan");
+        let error = Tape::decode(&text).expect_err("the field is unknown");
         assert!(error.contains("segment_byte") && error.contains("line"), "{error}");
     }
 
     #[test]
-    fn whom_a_fault_strikes_can_be_edited() {
+    fn the_victim_of_a_fault_can_be_edited() {
         let plan = Plan {
             load: 1_000_000_000,
             faults: vec![(500_000_000, crate::plan::Fault::Pause(1_000_000))],
@@ -214,18 +214,18 @@ mod tests {
             let mut tape = Tape::of(plan.clone().with_one_sender(1), None);
             tape.decisions.insert("victim 500000000".to_owned(), vec![Some(victim)]);
             let outcome = run::run_plan(tape.plan.clone(), &tape.chance(), &Recorder::default());
-            let struck: Vec<u64> = outcome
+            let targets: Vec<u64> = outcome
                 .notes
                 .iter()
                 .filter(|note| note.3.contains("fault pause:"))
                 .map(|note| note.1.into())
                 .collect();
-            assert_eq!(struck, [victim]);
+            assert_eq!(targets, [victim]);
         }
     }
 
     #[test]
-    fn a_replay_decides_the_same() {
+    fn a_replay_makes_the_same_decisions() {
         let plan = Plan { load: 3_000_000_000, ..Plan::general(5) };
         let replay = |tape: &Tape| {
             let chance = tape.chance();

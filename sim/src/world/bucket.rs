@@ -381,7 +381,7 @@ impl Bucket {
         let fault = (!kinds.is_empty())
             .then(|| kinds[rng.random_range(0..kinds.len())])
             .filter(|it| may_garble || *it != Fault::Garbled);
-        let took = rng.random_range(
+        let duration = rng.random_range(
             1..=if matches!(fault, Some(Fault::TimesOut | Fault::Slow)) {
                 TIMEOUT
             } else {
@@ -389,7 +389,7 @@ impl Bucket {
             },
         );
         let is_late = fault == Some(Fault::TimesOut) && rng.random_bool(0.5);
-        let lands = now + rng.random_range(1..=if is_late { LATE } else { took });
+        let applied_at = now + rng.random_range(1..=if is_late { LATE } else { duration });
         state.started += 1;
         if let RemoteOp::Put { key, is_exclusive: true, .. } = &op {
             let refusals = state
@@ -401,11 +401,11 @@ impl Bucket {
         }
         if fault != Some(Fault::Refused) {
             state.in_transit.insert(
-                (lands, state.started),
+                (applied_at, state.started),
                 Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong },
             );
         }
-        Pending { number: state.started, ends: now + took, fault }
+        Pending { number: state.started, ends: now + duration, fault }
     }
 
     /// Call it no earlier than `pending.ends`.

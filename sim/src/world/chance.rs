@@ -61,32 +61,32 @@ pub enum Matter {
         at: u64,
     },
     /// The remaining parameters of a fault.
-    Strike {
+    FaultParameters {
         /// The fault's planned time, in ns.
         at: u64,
     },
     /// For how many ns a crashing process still accepts connections.
-    Door {
+    Teardown {
         /// The node's id.
         node: u32,
     },
     /// Whether messages that a process sent are delivered after its crash: 1 if so.
-    LastWords {
+    FinalDelivery {
         /// The node's id.
         node: u32,
     },
     /// Which node crashes soon after a restart, and when.
-    Relay {
+    FollowUpCrash {
         /// The node that restarted.
         node: u32,
     },
     /// Whether a node is shut down soon after its restart, and when.
-    Recall {
+    EarlyShutdown {
         /// The node that restarted.
         node: u32,
     },
     /// How the time of a crash is counted: 1 for disk operations, 0 for the broker's effects.
-    Moment {
+    CrashUnit {
         /// The node's id.
         node: u32,
     },
@@ -130,9 +130,9 @@ impl Message {
 }
 
 /// Displays a client, or a node that acts as one.
-struct Party(ClientId);
+struct Endpoint(ClientId);
 
-impl fmt::Display for Party {
+impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match actor::node_of(self.0) {
             Some(node) => write!(f, "node-{node}"),
@@ -156,20 +156,20 @@ impl fmt::Display for Matter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Delay { from, to, what } => {
-                write!(f, "delay {} {} {what}", Party(from), Party(to))
+                write!(f, "delay {} {} {what}", Endpoint(from), Endpoint(to))
             }
-            Self::Slow { from, to } => write!(f, "slow {} {}", Party(from), Party(to)),
+            Self::Slow { from, to } => write!(f, "slow {} {}", Endpoint(from), Endpoint(to)),
             Self::Pace { node, operation } => write!(f, "pace node-{node} {operation}"),
             Self::Loss { node, disk } => write!(f, "loss node-{node} disk-{disk}"),
             Self::Torn { node, disk } => write!(f, "torn node-{node} disk-{disk}"),
             Self::Victim { at } => write!(f, "victim {at}"),
-            Self::Strike { at } => write!(f, "strike {at}"),
-            Self::Door { node } => write!(f, "door node-{node}"),
-            Self::LastWords { node } => write!(f, "last-words node-{node}"),
-            Self::Relay { node } => write!(f, "relay node-{node}"),
-            Self::Recall { node } => write!(f, "recall node-{node}"),
+            Self::FaultParameters { at } => write!(f, "strike {at}"),
+            Self::Teardown { node } => write!(f, "door node-{node}"),
+            Self::FinalDelivery { node } => write!(f, "last-words node-{node}"),
+            Self::FollowUpCrash { node } => write!(f, "relay node-{node}"),
+            Self::EarlyShutdown { node } => write!(f, "recall node-{node}"),
             Self::Swap { node } => write!(f, "swap node-{node}"),
-            Self::Moment { node } => write!(f, "moment node-{node}"),
+            Self::CrashUnit { node } => write!(f, "moment node-{node}"),
             Self::Cleaning { node } => write!(f, "cleaning node-{node}"),
             Self::Reader { number } => write!(f, "reader {number}"),
             Self::FailOver => f.write_str("fail-over"),
@@ -192,9 +192,9 @@ pub(crate) fn kind_of(name: &str) -> &str {
 /// The decisions of each subject in order, by name. `None` is drawn at random.
 pub type Decisions = BTreeMap<String, Vec<Option<u64>>>;
 
-struct Track {
+struct Stream {
     rng: Rng,
-    usual: Option<u64>,
+    defaults: Option<u64>,
     /// The number of decisions so far.
     count: usize,
     given: Vec<Option<u64>>,
@@ -205,11 +205,11 @@ struct State {
     seed: u64,
     /// A hash map, because it is used for each message and disk operation. Its order affects
     /// nothing.
-    tracks: HashMap<Matter, Box<Track>, BuildHasherDefault<Trace>>,
+    streams: HashMap<Matter, Box<Stream>, BuildHasherDefault<Trace>>,
     given: Option<Decisions>,
     /// The default for decisions that the tape lacks, by the first word of the subject's name.
-    usual: BTreeMap<String, u64>,
-    records: bool,
+    defaults: BTreeMap<String, u64>,
+    is_recording: bool,
     missing: u64,
 }
 
@@ -227,15 +227,15 @@ impl Chance {
     fn new(
         seed: u64,
         given: Option<Decisions>,
-        usual: BTreeMap<String, u64>,
-        records: bool,
+        defaults: BTreeMap<String, u64>,
+        is_recording: bool,
     ) -> Self {
         Self(Arc::new(Mutex::new(State {
             seed,
-            tracks: HashMap::default(),
+            streams: HashMap::default(),
             given,
-            usual,
-            records,
+            defaults,
+            is_recording,
             missing: 0,
         })))
     }
@@ -246,15 +246,15 @@ impl Chance {
         Self::new(seed, None, BTreeMap::new(), false)
     }
 
-    /// Replays the `given` decisions. A missing one is taken from `usual`, by the first word of the
+    /// Replays the `given` decisions. A missing one is taken from `defaults`, by the first word of the
     /// subject's name, or drawn from the seed. Records all decisions for [`Self::decisions`].
     #[must_use]
-    pub(crate) fn of_tape(seed: u64, given: Decisions, usual: BTreeMap<String, u64>) -> Self {
-        Self::new(seed, Some(given), usual, true)
+    pub(crate) fn of_tape(seed: u64, given: Decisions, defaults: BTreeMap<String, u64>) -> Self {
+        Self::new(seed, Some(given), defaults, true)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while it decides")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// The next decision on `matter`: from the tape, or else from `draw`.
@@ -269,7 +269,7 @@ impl Chance {
 
     /// A handle to the decisions of one subject.
     #[must_use]
-    pub fn about(&self, matter: Matter) -> DecisionStream {
+    pub fn stream_of(&self, matter: Matter) -> DecisionStream {
         DecisionStream { chance: self.clone(), matter }
     }
 
@@ -277,9 +277,9 @@ impl Chance {
     #[must_use]
     pub fn decisions(&self) -> Decisions {
         self.state()
-            .tracks
+            .streams
             .iter()
-            .map(|(matter, track)| (matter.to_string(), track.made.clone()))
+            .map(|(matter, stream)| (matter.to_string(), stream.made.clone()))
             .collect()
     }
 
@@ -292,15 +292,15 @@ impl Chance {
 
 impl State {
     fn decide(&mut self, matter: Matter, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
-        let (seed, given, usual) = (self.seed, &mut self.given, &self.usual);
-        let track = self.tracks.entry(matter).or_insert_with(|| {
+        let (seed, given, defaults) = (self.seed, &mut self.given, &self.defaults);
+        let stream = self.streams.entry(matter).or_insert_with(|| {
             let name = matter.to_string();
             let given = given.as_mut().and_then(|given| given.remove(&name)).unwrap_or_default();
             assert!(KINDS.contains(&kind_of(&name)), "KINDS lacks the kind of `{name}`");
-            let usual = usual.get(kind_of(&name)).copied();
-            Box::new(Track {
+            let defaults = defaults.get(kind_of(&name)).copied();
+            Box::new(Stream {
                 rng: rng::stream(seed, &name),
-                usual,
+                defaults,
                 count: 0,
                 given,
                 made: Vec::new(),
@@ -308,13 +308,13 @@ impl State {
         });
         // Draw even if the tape has a value, so that the missing decisions do not depend on the
         // given ones.
-        let drawn = draw(&mut track.rng);
-        let written = track.given.get(track.count).copied().flatten().or(track.usual);
-        track.count += 1;
+        let drawn = draw(&mut stream.rng);
+        let written = stream.given.get(stream.count).copied().flatten().or(stream.defaults);
+        stream.count += 1;
         self.missing += u64::from(given.is_some() && written.is_none());
         let decided = written.unwrap_or(drawn);
-        if self.records {
-            track.made.push(Some(decided));
+        if self.is_recording {
+            stream.made.push(Some(decided));
         }
         decided
     }
@@ -334,10 +334,10 @@ impl DecisionStream {
     }
 
     /// A fraction of `all`, given in millionths by the next decision.
-    pub(crate) fn part_of(&self, all: usize) -> usize {
+    pub(crate) fn fraction_of(&self, all: usize) -> usize {
         let millionths = self.chance.decide(self.matter, |rng| rng.random_range(0..=1_000_000));
         usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000)
-            .expect("a part of them")
+            .expect("a fraction fits its whole")
     }
 }
 
@@ -345,15 +345,15 @@ impl DecisionStream {
 mod tests {
     use super::*;
 
-    const ONE: Matter = Matter::Door { node: 1 };
-    const OTHER: Matter = Matter::Door { node: 2 };
+    const ONE: Matter = Matter::Teardown { node: 1 };
+    const OTHER: Matter = Matter::Teardown { node: 2 };
 
     fn draws(chance: &Chance, matter: Matter, count: usize) -> Vec<u64> {
         (0..count).map(|_| chance.decide(matter, |rng| rng.random_range(0..1000))).collect()
     }
 
     #[test]
-    fn one_matter_does_not_shift_another() {
+    fn subjects_have_independent_streams() {
         let (alone, beside) = (Chance::of_seed(7), Chance::of_seed(7));
         draws(&beside, OTHER, 3);
         assert_eq!(draws(&alone, ONE, 5), draws(&beside, ONE, 5));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tape_is_followed_and_what_it_lacks_is_drawn_and_counted() {
+    fn a_tape_is_replayed_and_missing_decisions_are_drawn_and_counted() {
         let first = Chance::of_tape(7, Decisions::new(), BTreeMap::new());
         let (made, of_other) = (draws(&first, ONE, 4), draws(&first, OTHER, 2));
         let mut tape = first.decisions();
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(
             (draws(&edited, ONE, 5)[..4].to_vec(), edited.missing()),
             (made, 2),
-            "drawn from the same seed it is the same"
+            "the same seed draws the same values"
         );
     }
 }

@@ -18,7 +18,7 @@ impl Default for Trace {
 
 impl Trace {
     /// Adds an event with its time, recipient, kind and content.
-    pub fn note(&mut self, at: u64, who: u32, kind: &str, what: &impl Hash) {
+    pub fn record(&mut self, at: u64, who: u32, kind: &str, what: &impl Hash) {
         self.write_u64(at);
         self.write_u32(who);
         self.write(kind.as_bytes());
@@ -89,10 +89,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_and_content_count() {
+    fn the_hash_depends_on_order_and_content() {
         let of = |events: &[(u64, &str)]| {
             let mut trace = Trace::default();
-            events.iter().for_each(|(at, what)| trace.note(*at, 1, "x", what));
+            events.iter().for_each(|(at, what)| trace.record(*at, 1, "x", what));
             trace.digest()
         };
         assert_eq!(of(&[(1, "a"), (2, "b")]), of(&[(1, "a"), (2, "b")]));

@@ -19,24 +19,24 @@ type Table<T> = Rc<RefCell<T>>;
 
 /// Publishes rows 0 to `COUNT`, and records its progress in the database. After a crash it sends
 /// the last row again.
-async fn publish(it: Process, topic: &'static str, next: Rc<Cell<u32>>) {
-    let producer = it.producer();
+async fn publish(process: Process, topic: &'static str, next: Rc<Cell<u32>>) {
+    let producer = process.producer();
     while next.get() < COUNT {
         let row = next.get().to_string();
         if producer.send(topic, Some(&row), &row).await.is_ok() {
-            it.sleep(PAUSE).await;
+            process.sleep(PAUSE).await;
             next.set(next.get() + 1);
         }
     }
 }
 
 /// Commits what it has shipped.
-async fn ship_and_commit(it: Process, shipped: Table<BTreeSet<String>>) {
-    let mut consumer = it.consumer("shipping");
+async fn ship_and_commit(process: Process, shipped: Table<BTreeSet<String>>) {
+    let mut consumer = process.consumer("shipping");
     consumer.subscribe(&["orders"]);
     loop {
         for order in consumer.poll().await.expect("the orders can be read") {
-            it.sleep(Duration::from_millis(20)).await;
+            process.sleep(Duration::from_millis(20)).await;
             shipped.borrow_mut().insert(order.text());
         }
         // A consumer that is removed from the group meanwhile ships some orders again.
@@ -45,14 +45,14 @@ async fn ship_and_commit(it: Process, shipped: Table<BTreeSet<String>>) {
 }
 
 /// Commits before it ships. After a crash in between, the order is never shipped.
-async fn commit_and_ship(it: Process, shipped: Table<BTreeSet<String>>) {
-    let mut consumer = it.consumer("shipping");
+async fn commit_and_ship(process: Process, shipped: Table<BTreeSet<String>>) {
+    let mut consumer = process.consumer("shipping");
     consumer.subscribe(&["orders"]);
     loop {
         let orders = consumer.poll().await.expect("the orders can be read");
         consumer.commit().await.ok();
         for order in orders {
-            it.sleep(Duration::from_millis(20)).await;
+            process.sleep(Duration::from_millis(20)).await;
             shipped.borrow_mut().insert(order.text());
         }
     }
@@ -67,14 +67,14 @@ fn ships_all<F: Future<Output = ()> + 'static>(
     let (sold, kept) = (next.clone(), shipped.clone());
     let world = World::new(seed)
         .topic("orders", 2)
-        .process("shop", move |it| publish(it, "orders", sold.clone()))
-        .process("shipping", move |it| ship(it, kept.clone()));
+        .process("shop", move |process| publish(process, "orders", sold.clone()))
+        .process("shipping", move |process| ship(process, kept.clone()));
     world.run_until(|| shipped.borrow().len() == COUNT as usize).map(drop)
 }
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn who_commits_before_the_work_is_done_skips_some() {
+fn committing_before_processing_skips_records() {
     for seed in seeds(0..3) {
         ships_all(seed, ship_and_commit).unwrap();
     }
@@ -87,15 +87,15 @@ fn who_commits_before_the_work_is_done_skips_some() {
 
 /// Ships the orders of a share group. If it `accepts_first`, a crash loses those that it has not
 /// shipped yet.
-async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_first: bool) {
-    let mut consumer = it.share_consumer("shipping", &["orders"]);
+async fn ship_shared(process: Process, shipped: Table<BTreeSet<String>>, accepts_first: bool) {
+    let mut consumer = process.share_consumer("shipping", &["orders"]);
     loop {
         let orders = consumer.poll(10).await.expect("the orders can be read");
         if accepts_first {
             consumer.acknowledge(&orders, Acknowledgement::Accept).await.ok();
         }
         for order in &orders {
-            it.sleep(Duration::from_millis(100)).await;
+            process.sleep(Duration::from_millis(100)).await;
             shipped.borrow_mut().insert(
                 String::from_utf8_lossy(order.record.payload.value.as_ref().expect("a value"))
                     .into_owned(),
@@ -107,7 +107,7 @@ async fn ship_shared(it: Process, shipped: Table<BTreeSet<String>>, accepts_firs
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
+fn accepting_before_processing_skips_records() {
     let ships_all = |seed, accepts_first| {
         let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
         let world = World::new(seed).topic("orders", 2).group_config(
@@ -115,9 +115,11 @@ fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
             "share.auto.offset.reset",
             "earliest",
         );
-        let mut world = world.process("shop", move |it| publish(it, "orders", next.clone()));
+        let mut world =
+            world.process("shop", move |process| publish(process, "orders", next.clone()));
         for (name, kept) in [("first", shipped.clone()), ("second", shipped.clone())] {
-            world = world.process(name, move |it| ship_shared(it, kept.clone(), accepts_first));
+            world = world
+                .process(name, move |process| ship_shared(process, kept.clone(), accepts_first));
         }
         world.run_until(|| shipped.borrow().len() == COUNT as usize).map(drop)
     };
@@ -134,12 +136,12 @@ fn a_share_consumer_that_accepts_before_the_work_is_done_skips_some() {
 #[test]
 fn a_share_consumer_acquires_no_more_than_it_is_asked_for() {
     let counts = Table::<Vec<_>>::default();
-    let work = |it: Process, counts: Table<Vec<_>>| async move {
+    let work = |process: Process, counts: Table<Vec<_>>| async move {
         for job in (0..12).map(|job| job.to_string()) {
-            it.producer().send("jobs", Some(&job), &job).await.unwrap();
+            process.producer().send("jobs", Some(&job), &job).await.unwrap();
         }
         loop {
-            let mut consumer = it.share_consumer("workers", &["jobs"]);
+            let mut consumer = process.share_consumer("workers", &["jobs"]);
             let jobs = consumer.poll(1).await.unwrap();
             consumer.acknowledge(&jobs, Acknowledgement::Accept).await.unwrap();
             counts.borrow_mut().extend(jobs.iter().map(|job| job.count));
@@ -153,15 +155,19 @@ fn a_share_consumer_acquires_no_more_than_it_is_asked_for() {
     );
     let seen = counts.clone();
     world
-        .process("worker", move |it| work(it, seen.clone()))
+        .process("worker", move |process| work(process, seen.clone()))
         .run_until(|| counts.borrow().len() == 12)
         .unwrap();
     assert_eq!(*counts.borrow(), [1; 12]);
 }
 
 /// Charges each payment that is not marked as done, and marks it in the same database transaction.
-async fn charge(it: Process, charged: Table<BTreeMap<String, u32>>, done: Table<BTreeSet<String>>) {
-    let mut consumer = it.consumer("bank");
+async fn charge(
+    process: Process,
+    charged: Table<BTreeMap<String, u32>>,
+    done: Table<BTreeSet<String>>,
+) {
+    let mut consumer = process.consumer("bank");
     consumer.subscribe(&["payments"]);
     loop {
         for payment in consumer.poll().await.expect("the payments can be read") {
@@ -181,9 +187,9 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
     let (sent, kept) = (next.clone(), charged.clone());
     let world = World::new(seed)
         .topic("payments", 2)
-        .process("outbox", move |it| publish(it, "payments", sent.clone()))
-        .process("bank", move |it| {
-            charge(it, kept.clone(), if is_durable { done.clone() } else { Table::default() })
+        .process("outbox", move |process| publish(process, "payments", sent.clone()))
+        .process("bank", move |process| {
+            charge(process, kept.clone(), if is_durable { done.clone() } else { Table::default() })
         });
     world
         .run_until(|| next.get() == COUNT && charged.borrow().len() == COUNT as usize)
@@ -193,23 +199,23 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn an_outbox_sends_twice_and_only_who_remembers_charges_once() {
+fn outbox_duplicates_need_durable_deduplication() {
     let twice = (1..21)
         .find(|seed| charges(*seed, false) > 1)
-        .expect("a crash between charging and committing is nothing rare");
+        .expect("some seed crashes between charging and committing");
     for seed in seeds(0..3).chain([twice]).collect::<BTreeSet<_>>() {
         assert_eq!(charges(seed, true), 1);
     }
 }
 
 #[test]
-fn a_world_is_the_same_for_the_same_seed_and_calm_if_it_is_to_be() {
+fn a_world_without_faults_has_none_and_is_deterministic() {
     let run = |seed| {
         let next = Rc::new(Cell::new(0));
         let sent = next.clone();
         let world = World::new(seed).nodes(1).without_faults().topic("calm", 1);
         world
-            .process("only", move |it| publish(it, "calm", sent.clone()))
+            .process("only", move |process| publish(process, "calm", sent.clone()))
             .run_until(|| next.get() == COUNT)
             .unwrap()
     };
@@ -220,18 +226,19 @@ fn a_world_is_the_same_for_the_same_seed_and_calm_if_it_is_to_be() {
 }
 
 #[test]
-fn a_fault_that_a_test_places_strikes_then() {
+fn an_injected_fault_occurs_at_its_time() {
     let (next, sent_by) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(Duration::ZERO)));
     let (sent, by) = (next.clone(), sent_by.clone());
-    let late = move |it: Process| {
+    let late = move |process: Process| {
         let (sent, by) = (sent.clone(), by.clone());
         async move {
-            it.sleep(Duration::from_secs(6)).await;
-            it.producer()
+            process.sleep(Duration::from_secs(6)).await;
+            process
+                .producer()
                 .send("late", None, "hello")
                 .await
                 .expect("it is sent again until the node is back");
-            by.set(it.elapsed());
+            by.set(process.elapsed());
             sent.set(1);
         }
     };
@@ -249,13 +256,13 @@ fn a_fault_that_a_test_places_strikes_then() {
 }
 
 /// Consume, transform, produce: the invoices and the consumer's offsets are committed together.
-async fn invoice(it: Process, is_atomic: bool) {
+async fn invoice(process: Process, is_atomic: bool) {
     loop {
-        let mut producer = it.transactional_producer("invoicing");
+        let mut producer = process.transactional_producer("invoicing");
         if producer.ready().await.is_err() {
             continue;
         }
-        let mut consumer = it.transactional_consumer("invoicing");
+        let mut consumer = process.transactional_consumer("invoicing");
         consumer.subscribe(&["orders"]);
         while let Ok(orders) = consumer.poll().await {
             let Some(offsets) = consumer.offsets() else { break };
@@ -270,7 +277,7 @@ async fn invoice(it: Process, is_atomic: bool) {
                 break;
             }
             if !is_atomic {
-                it.sleep(Duration::from_millis(100)).await;
+                process.sleep(Duration::from_millis(100)).await;
                 consumer.commit().await.ok();
             }
         }
@@ -280,8 +287,8 @@ async fn invoice(it: Process, is_atomic: bool) {
 }
 
 /// Notes the offsets at which it sees the invoice of each order.
-async fn audit(it: Process, seen: Table<BTreeMap<String, BTreeSet<i64>>>) {
-    let mut consumer = it.transactional_consumer("audit");
+async fn audit(process: Process, seen: Table<BTreeMap<String, BTreeSet<i64>>>) {
+    let mut consumer = process.transactional_consumer("audit");
     consumer.subscribe(&["invoices"]);
     while let Ok(invoices) = consumer.poll().await {
         for invoice in invoices {
@@ -297,9 +304,9 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
     let world = World::new(seed)
         .topic("orders", 2)
         .topic("invoices", 1)
-        .process("shop", move |it| publish(it, "orders", sent.clone()))
-        .process("invoicing", move |it| invoice(it, is_atomic))
-        .process("audit", move |it| audit(it, kept.clone()));
+        .process("shop", move |process| publish(process, "orders", sent.clone()))
+        .process("invoicing", move |process| invoice(process, is_atomic))
+        .process("audit", move |process| audit(process, kept.clone()));
     let ended = world.run_until(|| next.get() == COUNT && seen.borrow().len() >= COUNT as usize);
     assert!(
         ended.is_ok(),

@@ -17,7 +17,7 @@ fn replication() -> PartitionModel {
     }
 }
 
-fn whole(model: &impl Model) -> Count {
+fn explore_fully(model: &impl Model) -> Count {
     let (count, end) = explore(model, LIMITS, |_| {});
     assert_eq!(end, End::Whole, "{count:?}");
     count
@@ -26,14 +26,14 @@ fn whole(model: &impl Model) -> Count {
 /// A model in which nothing can happen proves nothing, so check that there are many states, and
 /// that they reach a leader with a committed record.
 #[test]
-fn no_way_through_a_first_election_leads_to_harm() {
-    let count = whole(&election());
+fn every_schedule_of_a_first_election_is_safe() {
+    let count = explore_fully(&election());
     assert!(count.states > 100 && count.depth > 20, "{count:?}");
 }
 
 #[test]
-fn no_way_through_the_replication_of_two_records_leads_to_harm() {
-    let count = whole(&replication());
+fn every_schedule_of_replicating_two_records_is_safe() {
+    let count = explore_fully(&replication());
     assert!(count.states > 100 && count.depth > 10, "{count:?}");
 }
 
@@ -50,14 +50,14 @@ mod mutants {
     }
 
     #[test]
-    fn a_missing_guard_of_the_quorum_is_found_by_the_shortest_way() {
+    fn a_quorum_mutant_is_found_with_the_shortest_trace() {
         let model =
             QuorumModel { bounds: quorum::Bounds { timers: 2, crashes: 1, ..election().bounds } };
         assert_eq!(depth(&model, Mutation::SameEpochLeader), Some(13));
     }
 
     #[test]
-    fn a_missing_guard_of_the_partition_is_found_by_the_shortest_way() {
+    fn a_partition_mutant_is_found_with_the_shortest_trace() {
         let model = PartitionModel { bounds: partition::Bounds::USUAL };
         assert_eq!(depth(&model, Mutation::AckBeforeHw), Some(1));
         assert_eq!(depth(&model, Mutation::HwCommittedIsr), Some(8));

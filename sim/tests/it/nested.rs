@@ -89,7 +89,7 @@ fn line(output: &str) -> &str {
 }
 
 /// Runs a seed in two processes, and returns the line that must be equal in both.
-fn twice(binary: &Path, seed: &str) -> String {
+fn run_twice(binary: &Path, seed: &str) -> String {
     let [one, other] = [(); 2]
         .map(|()| sim(binary, &["run", "--tier", "madsim", "--nodes", "1", "--seed", seed]).0);
     assert_eq!(line(&one), line(&other), "seed {seed}");
@@ -112,14 +112,18 @@ fn all_ignored_tests_pass_in_the_optimized_build() {
 }
 
 #[test]
-fn whole_nodes_are_clean_and_the_same_in_another_process() {
+fn madsim_single_nodes_are_clean_and_deterministic() {
     let binary = build();
     let (output, clean) = sim(
         &binary,
         &["sweep", "--tier", "madsim", "--nodes", "1", "--seeds", &format!("0..{SEEDS}"), "--all"],
     );
     assert!(clean, "{output}");
-    assert_ne!(twice(&binary, "0"), twice(&binary, "1"), "different seeds give different runs");
+    assert_ne!(
+        run_twice(&binary, "0"),
+        run_twice(&binary, "1"),
+        "different seeds give different runs"
+    );
 }
 
 #[test]
@@ -134,7 +138,7 @@ fn shards_merge_into_the_report_of_the_whole_sweep() {
     let files = [0, 1].map(|shard| {
         std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id()))
     });
-    let [one, other] = [0, 1].map(|shard| files[shard].to_str().expect("a path of ours"));
+    let [one, other] = [0, 1].map(|shard| files[shard].to_str().expect("the path is valid"));
     let sweep = |more: &[&str]| {
         sim(
             &binary,
@@ -171,7 +175,7 @@ fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
     std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
     let cases = [
         (
-            &["replay", file.to_str().expect("a path of ours")][..],
+            &["replay", file.to_str().expect("the path is valid")][..],
             "invalid plan: `replication` is 7, expected 1 to 3",
         ),
         (&["sweep", "--shard", "2/2"], "I from 0 to N-1"),
@@ -201,7 +205,7 @@ fn a_cluster_with_racks_survives_the_loss_of_one_and_of_its_controller() {
 }
 
 #[test]
-fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
+fn a_sweep_resumes_only_with_the_same_options() {
     let (binary, file) =
         (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
     let sweep = |seeds, more: &[&str]| {
@@ -210,7 +214,7 @@ fn a_sweep_goes_on_where_it_was_and_only_as_what_it_was() {
     let counts = |(output, _): (String, bool)| {
         output.split_once(" in seeds of full size").expect("a summary").0.to_owned()
     };
-    let resume = ["--resume", file.to_str().expect("a path of ours")];
+    let resume = ["--resume", file.to_str().expect("the path is valid")];
     sweep("0..2", &resume);
     assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
     let (output, is_taken) = sweep("0..4", &[&resume[..], &["--nodes", "3"]].concat());
@@ -240,7 +244,7 @@ fn both_tiers_find_a_bug_that_clients_see() {
 }
 
 #[test]
-fn another_process_that_says_something_else_is_found_out() {
+fn meta_detects_a_process_with_different_output() {
     let (output, is_same) =
         sim(&build(), &["meta", "--nodes", "1", "--seeds", "0..1", "--against", "echo"]);
     assert!(!is_same && output.contains("another process printed"), "{output}");
@@ -249,7 +253,7 @@ fn another_process_that_says_something_else_is_found_out() {
 /// Each kept tape reproduces a past bug. It must be clean now, and still show the bug when a mutant
 /// re-enables it.
 #[test]
-fn kept_tapes_show_their_bugs_and_nothing_else() {
+fn stored_tapes_fail_only_with_their_mutants() {
     let binary = build();
     let files = std::fs::read_dir(root().join("sim/tests/tapes"))
         .expect("tapes are kept")
@@ -258,7 +262,7 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
     files.sort();
     assert!(!files.is_empty());
     for file in files {
-        let file = file.to_str().expect("a name of ours");
+        let file = file.to_str().expect("the name is valid");
         let (output, clean) = sim(&binary, &["replay", "--clean", file]);
         assert!(clean, "{file}:\n{output}");
         let tape = Tape::decode(&std::fs::read_to_string(file).expect("readable")).expect("a tape");
@@ -266,16 +270,16 @@ fn kept_tapes_show_their_bugs_and_nothing_else() {
             let (output, _) = sim(&binary, &["replay", file]);
             let broken =
                 output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of);
-            assert_eq!(broken, tape.breaks, "{file}:\n{output}");
+            assert_eq!(broken, tape.violated_rule, "{file}:\n{output}");
         }
     }
 }
 
 #[test]
-fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
+fn a_shrunk_tape_violates_the_same_rule() {
     let (binary, file) =
         (build(), std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id())));
-    let name = file.to_str().expect("a path of ours");
+    let name = file.to_str().expect("the path is valid");
     let read =
         || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");
     let record = |seed: u64| {
@@ -306,7 +310,7 @@ fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
     let (output, _) = sim(&binary, &["replay", name]);
     assert_eq!(
         output.lines().find_map(|line| line.strip_prefix("violation: ")).map(rule_of),
-        whole.breaks,
+        whole.violated_rule,
         "{output}"
     );
     assert!(sim(&binary, &["replay", "--clean", name]).1, "without the bug it is clean");
@@ -315,7 +319,7 @@ fn what_is_left_of_a_recorded_tape_breaks_the_same_rule() {
 
 /// Inspects a failing run as a user would.
 #[test]
-fn a_missing_guard_is_shown_in_a_report() {
+fn a_report_shows_the_violation_of_a_mutant() {
     let binary = build();
     let folder = std::env::temp_dir().join(format!("klamm-report-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder for the reports");
@@ -326,7 +330,7 @@ fn a_missing_guard_is_shown_in_a_report() {
         let path = folder.join(name);
         let (output, clean) = sim(
             &binary,
-            &[&words[..], &["--report", path.to_str().expect("a path of ours")]].concat(),
+            &[&words[..], &["--report", path.to_str().expect("the path is valid")]].concat(),
         );
         assert!(!clean, "{output}");
         verdicts.push(line(&output).to_owned());
@@ -340,16 +344,16 @@ fn a_missing_guard_is_shown_in_a_report() {
     let replay = "cargo sim run --seed 2 --tier mesh --nodes 3 --mutant ack-before-hw";
     for text in texts {
         // Quotes are escaped in JSON.
-        let first = violation.split('"').next().expect("it has words");
+        let first = violation.split('"').next().expect("the line is not empty");
         assert!(
             text.contains(first) && text.contains(replay),
-            "the report tells what was found, and how to see it again"
+            "the report has the violation and the replay command"
         );
     }
 }
 
 #[test]
-fn clusters_of_whole_nodes_are_clean_and_the_same_in_another_process() {
+fn madsim_clusters_are_clean_and_deterministic() {
     let binary = build();
     let (output, clean) = sim(
         &binary,

@@ -4,7 +4,7 @@
 use crate::nested;
 use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::Outcome;
-use klamm_sim::report::{self, Recorder, Sheet, Told};
+use klamm_sim::report::{self, Recorder, Report, RunInfo};
 use klamm_sim::run;
 use klamm_sim::world::chance::Chance;
 use serde_json::Value;
@@ -13,8 +13,8 @@ use serde_json::Value;
 const FOUND: &str =
     "invariant: node 2: t0-0: the high watermark goes back from 7 to 3 </script><b>";
 
-fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
-    Told {
+fn run_info(outcome: &Outcome, violations: Vec<String>) -> RunInfo {
+    RunInfo {
         seed: outcome.seed,
         tier: "mesh",
         nodes: 3,
@@ -23,19 +23,19 @@ fn told(outcome: &Outcome, violations: Vec<String>) -> Told {
         violations,
         trace: (outcome.trace, outcome.events),
         virtual_ns: outcome.virtual_ns,
-        ..Told::default()
+        ..RunInfo::default()
     }
 }
 
 /// Records a seed on three nodes, in a thread of its own as every run needs, and reports it as if
 /// it had these violations.
-fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Sheet) {
+fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Report) {
     let violations = violations.iter().map(|&violation| violation.to_owned()).collect();
     let recorded = std::thread::spawn(move || {
         let recorder = Recorder::on();
         let outcome = run::run_plan(Plan::general(seed).on(3), &Chance::of_seed(seed), &recorder);
-        let sheet = recorder.sheet(told(&outcome, violations));
-        (outcome, sheet)
+        let report = recorder.report(run_info(&outcome, violations));
+        (outcome, report)
     });
     recorded.join().expect("a clean seed")
 }
@@ -51,8 +51,8 @@ fn data(page: &str) -> Value {
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn a_report_changes_nothing_and_shows_what_was_found() {
-    let (recorded, sheet) = recorded(1, &[FOUND]);
+fn a_report_keeps_the_trace_and_shows_the_violation() {
+    let (recorded, report) = recorded(1, &[FOUND]);
     let (plain, _) = nested::sim(&nested::build(), &["run", "--nodes", "3", "--seed", "1"]);
     let same = format!("trace {:016x} events {} ", recorded.trace, recorded.events);
     assert!(
@@ -61,16 +61,16 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 {plain}"
     );
 
-    let page = report::page(&sheet);
+    let page = report::page(&report);
     assert!(page.starts_with("<!doctype html>") && page.trim_end().ends_with("</html>"));
     assert_eq!(
         (page.matches("<script").count(), page.matches("</script>").count()),
         (2, 2),
-        "no text of a run ends an element"
+        "embedded data closes no element"
     );
     assert!(
         !page.contains("http:") && !page.contains("https:") && !page.contains("src="),
-        "nothing comes from outside"
+        "the page loads nothing external"
     );
     assert!(page.len() < 8_000_000, "{} bytes", page.len());
 
@@ -78,13 +78,13 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
     assert_eq!(data["violations"][0], FOUND);
     assert_eq!(data["replay"], "cargo sim run --seed 1 --nodes 3");
     assert_eq!(data["commit"], "0123456789ab");
-    let concerned = data["found"]["partition"].as_u64().expect("the violation names one") as usize;
-    assert_eq!(data["partitions"][concerned]["name"], "t0-0");
+    let affected = data["found"]["partition"].as_u64().expect("the violation names one") as usize;
+    assert_eq!(data["partitions"][affected]["name"], "t0-0");
     assert_eq!(data["found"]["node"], 2);
-    for part in ["turns", "bands", "notes", "lanes", "deeds", "messages", "story"] {
+    for part in ["state_changes", "bands", "notes", "lanes", "operations", "messages", "story"] {
         assert!(data[part].as_array().is_some_and(|all| !all.is_empty()), "there are {part}");
     }
-    let partition = &data["partitions"][concerned];
+    let partition = &data["partitions"][affected];
     assert!(!partition["decided"].as_array().expect("a list").is_empty(), "its leaders are known");
     assert!(
         partition["replicas"]
@@ -100,15 +100,15 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
         .filter_map(|partition| partition["name"].as_str())
         .collect();
     assert!(names.contains(&"__cluster_metadata-0"), "{names:?}");
-    let came = data["messages"]
+    let received = data["messages"]
         .as_array()
         .expect("a list")
         .iter()
         .filter(|message| message[1].as_i64() > message[0].as_i64())
         .count();
-    assert!(came > 100, "{came} messages were taken in after they were sent");
+    assert!(received > 100, "{received} messages were received after they were sent");
 
-    let text = report::text(&sheet);
+    let text = report::text(&report);
     let of_violation = format!("violation: {FOUND}");
     assert!(
         text.contains(&of_violation)
@@ -119,15 +119,15 @@ fn a_report_changes_nothing_and_shows_what_was_found() {
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn where_something_takes_too_long_the_story_tells_who_stood_and_who_won() {
-    let (_, sheet) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
-    let data = data(&report::page(&sheet));
+fn a_liveness_report_shows_candidates_and_election_winners() {
+    let (_, report) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
+    let data = data(&report::page(&report));
     let of_quorum =
         data["story"].as_array().expect("a list").iter().filter(|line| line[2] == "quorum");
-    let told: Vec<&str> = of_quorum.filter_map(|line| line[3].as_str()).collect();
+    let texts: Vec<&str> = of_quorum.filter_map(|line| line[3].as_str()).collect();
     assert!(
-        told.iter().any(|text| text.contains("to vote for"))
-            && told.iter().any(|text| text.contains("is the leader in epoch")),
-        "{told:?}"
+        texts.iter().any(|text| text.contains("to vote for"))
+            && texts.iter().any(|text| text.contains("is the leader in epoch")),
+        "{texts:?}"
     );
 }

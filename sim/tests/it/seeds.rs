@@ -43,15 +43,15 @@ fn run_all(seeds: Vec<u64>, nodes: u32) -> Vec<Outcome> {
 
 #[test]
 fn the_first_seeds_are_clean() {
-    judge(&run_all((0..SEEDS).collect(), 1), 1);
+    assert_clean_and_reproducible(&run_all((0..SEEDS).collect(), 1), 1);
 }
 
 #[test]
 fn clusters_of_three_are_clean() {
-    judge(&run_all((0..CLUSTER_SEEDS).collect(), 3), 3);
+    assert_clean_and_reproducible(&run_all((0..CLUSTER_SEEDS).collect(), 3), 3);
 }
 
-fn judge(outcomes: &[Outcome], nodes: u32) {
+fn assert_clean_and_reproducible(outcomes: &[Outcome], nodes: u32) {
     for outcome in outcomes {
         let seed = outcome.seed;
         assert!(

@@ -49,7 +49,7 @@ fn the_contract_holds_on_the_faulty_disk() {
                 Chance::of_seed(klamm_protocol::rng::stream(seed, name).random()),
                 1,
                 0,
-                slow.pace(),
+                slow.latency(),
             )
         }));
     }
@@ -57,8 +57,8 @@ fn the_contract_holds_on_the_faulty_disk() {
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn what_was_acknowledged_survives_crashes() {
-    let mut total = crash::Seen::default();
+fn acknowledged_writes_survive_crashes() {
+    let mut total = crash::Stats::default();
     // `KLAMM_STORE_SEEDS=5000` runs more of them.
     let seeds = std::env::var("KLAMM_STORE_SEEDS")
         .map_or(100, |seeds| seeds.parse().expect("a number of seeds"));
@@ -84,8 +84,8 @@ fn what_was_acknowledged_survives_crashes() {
 
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
-    let mut total = clean::Seen::default();
+fn compaction_keeps_the_newest_record_of_each_key_across_crashes() {
+    let mut total = clean::Stats::default();
     let seeds = std::env::var("KLAMM_STORE_SEEDS")
         .map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
     for (seed, journal) in
@@ -106,7 +106,7 @@ fn cleaning_keeps_the_newest_of_each_key_whatever_crashes() {
 /// The removal of each compaction guard is detected.
 #[test]
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
-fn each_missing_guard_of_a_cleaning_is_noticed() {
+fn compaction_mutants_are_detected() {
     use klamm_protocol::probe::{Mutation, activate};
     for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
         activate(Some(mutant));
@@ -115,18 +115,18 @@ fn each_missing_guard_of_a_cleaning_is_noticed() {
                 .map_or(true, |outcome| outcome.is_err())
         });
         activate(None);
-        assert!(caught.is_some(), "{} went unnoticed", mutant.name());
+        assert!(caught.is_some(), "{} was not detected", mutant.name());
     }
 }
 
 #[test]
-fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
-    let mut seen = std::collections::BTreeSet::new();
+fn an_interrupted_restart_leaves_the_old_log_or_the_new_one() {
+    let mut stats = std::collections::BTreeSet::new();
     for seed in 0..20 {
         for power in [false, true] {
             for completions in 0.. {
                 let (left, acknowledged) = restart::run(seed, completions, power);
-                seen.insert(left);
+                stats.insert(left);
                 if acknowledged {
                     assert_eq!(left, restart::Left::New, "seed {seed}");
                     break;
@@ -134,12 +134,12 @@ fn a_restart_that_is_cut_short_leaves_the_old_log_or_the_new_one() {
             }
         }
     }
-    assert_eq!(seen.len(), 2, "{seen:?}");
+    assert_eq!(stats.len(), 2, "{stats:?}");
 }
 
 /// The removal of each of the store's guards is detected.
 #[test]
-fn each_missing_guard_is_noticed() {
+fn store_mutants_are_detected() {
     use klamm_protocol::probe::{Mutation, activate};
     for mutant in [
         Mutation::TornTailKept,
@@ -155,12 +155,12 @@ fn each_missing_guard_is_noticed() {
                 .map_or(true, |outcome| outcome.is_err())
         });
         activate(None);
-        assert!(caught.is_some(), "{} went unnoticed", mutant.name());
+        assert!(caught.is_some(), "{} was not detected", mutant.name());
     }
 }
 
 #[test]
-fn each_missing_guard_of_the_journal_is_noticed() {
+fn journal_mutants_are_detected() {
     use klamm_protocol::probe::{Mutation as M, activate};
     for mutant in [
         M::JournalNotSynced,
@@ -181,12 +181,12 @@ fn each_missing_guard_of_the_journal_is_noticed() {
         let caught =
             (0..400).find(|seed| std::panic::catch_unwind(|| fails(*seed)).unwrap_or(true));
         activate(None);
-        assert!(caught.is_some(), "{} went unnoticed", mutant.name());
+        assert!(caught.is_some(), "{} was not detected", mutant.name());
     }
 }
 
 #[test]
-fn what_a_full_disk_refused_a_log_is_done_when_there_is_room_and_survives_a_crash() {
+fn an_operation_retried_after_a_full_disk_succeeds_and_is_durable() {
     let log = LogId(1);
     for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut made = Full::new(seed);
@@ -199,17 +199,17 @@ fn what_a_full_disk_refused_a_log_is_done_when_there_is_room_and_survives_a_cras
         cut.fill();
         let op = StoreOp::Truncate { log, to: Offset(20) };
         cut.refuses(op.clone());
-        assert_eq!(cut.ask(op.clone()), Err(StoreFault::Closed), "it wants to be opened first");
+        assert_eq!(cut.ask(op.clone()), Err(StoreFault::Closed), "the store must be opened first");
         cut.done(StoreOp::Reopen { log });
         cut.done(op);
-        assert_eq!(cut.found(power).state.expect("a cut is no damage").end, Offset(20));
+        assert_eq!(cut.found(power).state.expect("a truncation is not corruption").end, Offset(20));
 
         let mut emptied = Full::new(seed);
         emptied.fill();
         let op = StoreOp::Restart { log, at: Offset(0) };
         emptied.refuses(op.clone());
         emptied.done(op);
-        assert_eq!(emptied.found(power).state.expect("a restart is no damage").end, Offset(0));
+        assert_eq!(emptied.found(power).state.expect("a restart is not corruption").end, Offset(0));
     }
 }
 
@@ -231,7 +231,7 @@ fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_o
 /// Found through a mutant's timing (seed 22): the directory went offline, because a file that it
 /// was about to sync was gone.
 #[test]
-fn a_segment_that_is_cleaned_before_its_turn_to_be_synced_does_no_harm() {
+fn compacting_a_segment_before_its_sync_is_harmless() {
     passes!("a segment was replaced before its sync");
     passes!("a segment was deleted before its sync");
     for seed in 0..200 {
@@ -240,16 +240,16 @@ fn a_segment_that_is_cleaned_before_its_turn_to_be_synced_does_no_harm() {
 }
 
 #[test]
-fn names_that_share_a_sync_are_there_once_acknowledged() {
-    let mut seen = std::collections::BTreeSet::new();
+fn directory_entries_that_share_a_sync_are_durable_once_acknowledged() {
+    let mut stats = std::collections::BTreeSet::new();
     for seed in 0..6 {
         for completions in 0.. {
             let (acknowledged, is_done) = names::run(seed, completions);
-            seen.insert(acknowledged);
+            stats.insert(acknowledged);
             if is_done {
                 break;
             }
         }
     }
-    assert!(seen.len() > 4, "crashes fell between acknowledgements: {seen:?}");
+    assert!(stats.len() > 4, "crashes fell between acknowledgements: {stats:?}");
 }

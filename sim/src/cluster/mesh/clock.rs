@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_drifts_never_goes_back_and_reaches_what_is_waited_for() {
+    fn a_drifting_clock_is_monotonic_and_reaches_deadlines() {
         let mut clock = Clock::default();
         let mut last = 0;
         for (now, by) in [(1_000, 50_000), (5_001, -50_000), (9_007, 0), (11_111, 3)] {

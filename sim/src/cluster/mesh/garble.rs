@@ -23,14 +23,14 @@ pub struct Garble {
 
 impl Garble {
     /// Flips a bit in the response. Returns whether it had data to corrupt.
-    fn inject(self, answer: &mut Response) -> bool {
-        let is_piece = matches!(answer, Response::FetchSnapshot(_));
-        let Some(records) = held_by(answer).filter(|_| is_piece || !self.of_snapshots) else {
+    fn inject(self, response: &mut Response) -> bool {
+        let is_chunk = matches!(response, Response::FetchSnapshot(_));
+        let Some(records) = records_of(response).filter(|_| is_chunk || !self.of_snapshots) else {
             return false;
         };
-        let mut bytes = records.bytes().expect("an answer that came in is in memory").to_vec();
+        let mut bytes = records.bytes().expect("a received response is in memory").to_vec();
         let pick = self.pick.rotate_right(self.answers) as u32 as usize;
-        let at = if is_piece { pick % bytes.len() } else { in_batch(&bytes, pick) };
+        let at = if is_chunk { pick % bytes.len() } else { in_batch(&bytes, pick) };
         bytes[at] ^= 0x10;
         *records = bytes::Bytes::from(bytes).into();
         true
@@ -38,8 +38,8 @@ impl Garble {
 }
 
 /// The first batches of a response, or its snapshot chunk.
-fn held_by(answer: &mut Response) -> Option<&mut Records> {
-    if let Response::FetchSnapshot(fetch) = answer {
+fn records_of(response: &mut Response) -> Option<&mut Records> {
+    if let Response::FetchSnapshot(fetch) = response {
         let mut pieces = fetch
             .topics
             .iter_mut()
@@ -47,7 +47,7 @@ fn held_by(answer: &mut Response) -> Option<&mut Records> {
             .map(|it| &mut it.unaligned_records);
         return pieces.find(|piece| !piece.is_empty());
     }
-    let Response::Fetch(fetch) = answer else { return None };
+    let Response::Fetch(fetch) = response else { return None };
     let mut all = fetch
         .responses
         .iter_mut()
@@ -76,14 +76,14 @@ impl Mesh {
     }
 
     /// Applies any pending corruption to a response that a node has received.
-    pub(in crate::cluster) fn look_for_garble(&mut self, id: u32, answer: &mut Response) {
+    pub(in crate::cluster) fn apply_garble(&mut self, id: u32, response: &mut Response) {
         let host = self.host_mut(id);
         if let Some(garble) =
-            host.garble.filter(|garble| garble.answers > 0 && garble.inject(answer))
+            host.garble.filter(|garble| garble.answers > 0 && garble.inject(response))
         {
             host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
             self.counts.garbled += 1;
-            self.befell(id, "flipped a bit in a fetch response".to_owned());
+            self.log_event(id, "flipped a bit in a fetch response".to_owned());
         }
     }
 }

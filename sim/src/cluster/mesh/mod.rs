@@ -12,7 +12,7 @@ mod swap;
 mod triggered_crash;
 
 pub use garble::Garble;
-pub use net::Weather;
+pub use net::NetworkConfig;
 pub use proposals::Proposal;
 pub use swap::Swaps;
 pub use triggered_crash::TriggeredCrash;
@@ -53,18 +53,18 @@ enum Event {
     },
     Disk {
         node: u32,
-        life: u64,
+        incarnation: u64,
         number: u64,
     },
     Remote {
         node: u32,
-        life: u64,
+        incarnation: u64,
         ticket: Ticket,
         pending: Pending,
     },
     NodeTick {
         node: u32,
-        life: u64,
+        incarnation: u64,
     },
     ClientTick {
         client: ClientId,
@@ -76,7 +76,7 @@ enum Event {
     /// Fails the calls on a connection that the node itself closed.
     Lost {
         node: u32,
-        life: u64,
+        incarnation: u64,
         calls: Vec<CallId>,
     },
 }
@@ -102,34 +102,34 @@ struct Host {
     paused_until: u64,
     /// Its process is being torn down until this time: it still accepts connections, and closes
     /// them without a response.
-    ajar_until: u64,
+    teardown_until: u64,
     clock: Clock,
-    death: Option<Death>,
+    pending_crash: Option<PendingCrash>,
     trigger: Option<TriggeredCrash>,
     garble: Option<Garble>,
     /// The index of its current address. See [`Mesh::relocate`].
-    home: u32,
+    address_index: u32,
     tick: Option<u64>,
     /// It has sent followers state that the oracle has not seen yet. It is inspected before it does
     /// anything else, such as exit.
-    has_told_news: bool,
+    has_sent_new_state: bool,
     /// How many times it was inspected.
-    looks: u64,
+    inspections: u64,
     /// The offset at which it last shared its metadata.
     shared_at: i64,
     /// Its connections to other nodes.
     peers: Peers,
 }
 
-/// A planned crash: at a disk operation, if the disk's pace counts those, and at the latest after
+/// A planned crash: at a disk operation, if those are being counted, and at the latest after
 /// this many more effects.
-struct Death {
+struct PendingCrash {
     effects: u64,
     /// Its machine loses power.
     power: bool,
 }
 
-struct Guest {
+struct ClientState {
     actor: Box<dyn Actor>,
     paused_until: u64,
     tick: Option<u64>,
@@ -140,7 +140,7 @@ struct Guest {
 pub struct Mesh {
     timeline: Timeline<Event>,
     hosts: SortedMap<u32, Host>,
-    guests: SortedMap<ClientId, Guest>,
+    clients: SortedMap<ClientId, ClientState>,
     links: Links,
     net: Net,
     chance: Chance,
@@ -160,13 +160,13 @@ pub struct Mesh {
 impl Mesh {
     /// An empty cluster.
     #[must_use]
-    pub fn new(chance: Chance, weather: Weather, oracle: Oracle) -> Self {
+    pub fn new(chance: Chance, config: NetworkConfig, oracle: Oracle) -> Self {
         Self {
             timeline: Timeline::default(),
             hosts: SortedMap::new(),
-            guests: SortedMap::new(),
+            clients: SortedMap::new(),
             links: Links::default(),
-            net: Net::new(chance.clone(), weather),
+            net: Net::new(chance.clone(), config),
             chance,
             trace: Trace::default(),
             counts: Counts::default(),
@@ -214,8 +214,9 @@ impl Mesh {
     }
 
     /// Logs something that happened to a node, alongside its broker's own log lines.
-    pub(crate) fn befell(&mut self, id: u32, text: String) {
-        self.recorder.keep(|recording| recording.note(self.timeline.now(), id, Level::Info, &text));
+    pub(crate) fn log_event(&mut self, id: u32, text: String) {
+        self.recorder
+            .record(|recording| recording.on_log_line(self.timeline.now(), id, Level::Info, &text));
         self.notes.push((self.timeline.now(), id, Level::Info, text));
     }
 
@@ -226,15 +227,15 @@ impl Mesh {
             Host {
                 node,
                 paused_until: 0,
-                ajar_until: 0,
+                teardown_until: 0,
                 clock: Clock::default(),
-                death: None,
+                pending_crash: None,
                 trigger: None,
                 garble: None,
-                home: 0,
+                address_index: 0,
                 tick: None,
-                has_told_news: false,
-                looks: 0,
+                has_sent_new_state: false,
+                inspections: 0,
                 shared_at: 0,
                 peers: Peers::default(),
             },
@@ -244,10 +245,10 @@ impl Mesh {
     /// Replaces a node that is down with another machine.
     pub fn replace(&mut self, id: u32, node: Node) {
         let host = self.host_mut(id);
-        assert!(host.node.is_down(), "a running node is not replaced");
-        let lives = host.node.lives();
-        host.node = node.after(lives);
-        host.node.advertise(id, host.home);
+        assert!(host.node.is_down(), "cannot replace a running node");
+        let incarnations = host.node.incarnations();
+        host.node = node.after(incarnations);
+        host.node.advertise(id, host.address_index);
     }
 
     /// See [`Node::set_mistake`].
@@ -259,9 +260,9 @@ impl Mesh {
     /// advertises. Its host name, `node-7`, always resolves to it.
     pub(crate) fn relocate(&mut self, id: u32) {
         let host = self.host_mut(id);
-        assert!(host.node.is_down(), "a running node stays where it is");
-        host.home += 1;
-        host.node.advertise(id, host.home);
+        assert!(host.node.is_down(), "cannot relocate a running node");
+        host.address_index += 1;
+        host.node.advertise(id, host.address_index);
     }
 
     /// The address clients reach a node by.
@@ -278,21 +279,23 @@ impl Mesh {
 
     /// Adds a client, and ticks it at once.
     pub(crate) fn add_actor(&mut self, id: ClientId, actor: Box<dyn Actor>) {
-        self.guests
-            .insert(id, Guest { actor, paused_until: 0, tick: None, links: SortedMap::new() });
+        self.clients.insert(
+            id,
+            ClientState { actor, paused_until: 0, tick: None, links: SortedMap::new() },
+        );
         let at = self.now();
         self.timeline.at(at, Event::ClientTick { client: id, at });
     }
 
     /// The current clients.
     pub fn clients(&self) -> impl Iterator<Item = ClientId> {
-        self.guests.keys().copied()
+        self.clients.keys().copied()
     }
 
     /// Removes a client and closes its connections.
     pub(crate) fn remove_client(&mut self, id: ClientId) {
-        let Some(guest) = self.guests.remove(&id) else { return };
-        guest.links.into_values().for_each(|link| self.send_to_node(link, ToNode::Close));
+        let Some(client) = self.clients.remove(&id) else { return };
+        client.links.into_values().for_each(|link| self.send_to_node(link, ToNode::Close));
     }
 
     /// Sets an alarm: `Step::Due(number)` at that time.
@@ -305,10 +308,10 @@ impl Mesh {
         let host = self.host_mut(id);
         host.node.start();
         host.tick = None;
-        self.befell(id, "starts".to_owned());
-        self.turns(id, State::Recovering, "starts");
-        self.trace.note(self.timeline.now(), id, "start", &());
-        self.settle(id);
+        self.log_event(id, "starts".to_owned());
+        self.record_state(id, State::Recovering, "starts");
+        self.trace.record(self.timeline.now(), id, "start", &());
+        self.process_input(id);
     }
 
     /// Crashes a node now. Effects that the broker has emitted but that were not executed are lost.
@@ -322,22 +325,22 @@ impl Mesh {
             }
             return;
         }
-        host.death = None;
-        host.node.pace().disarm();
-        self.befell(id, format!("crashed{}", if power { " (power loss)" } else { "" }));
-        self.look_at_last(id);
+        host.pending_crash = None;
+        host.node.latency().disarm();
+        self.log_event(id, format!("crashed{}", if power { " (power loss)" } else { "" }));
+        self.inspect_before_exit(id);
         if let Some(broker) = self.hosts[&id].node.broker() {
             self.oracle.dies(id, broker.view());
         }
         self.oracle.on_exit(id);
-        self.turns(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
+        self.record_state(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
         self.host_mut(id).node.crash(power);
         self.counts.crashes += 1;
         if power {
             self.oracle.without_power(id);
         }
-        self.trace.note(self.timeline.now(), id, "crash", &power);
-        self.host_mut(id).ajar_until = self.timeline.now() + self.net.ajar(id);
+        self.trace.record(self.timeline.now(), id, "crash", &power);
+        self.host_mut(id).teardown_until = self.timeline.now() + self.net.teardown_time(id);
         self.end_links_of(id);
         self.end_calls_of(id, !power);
     }
@@ -345,39 +348,39 @@ impl Mesh {
     /// Cuts the power of a node that is already down.
     pub(crate) fn power_off(&mut self, id: u32) {
         let host = self.host_mut(id);
-        assert!(host.node.is_down(), "a running node crashes");
+        assert!(host.node.is_down(), "cannot power off a running node; crash it");
         host.node.crash(true);
-        self.turns(id, State::Down, "lost power");
-        self.trace.note(self.timeline.now(), id, "power off", &());
+        self.record_state(id, State::Down, "lost power");
+        self.trace.record(self.timeline.now(), id, "power off", &());
     }
 
     /// Crashes a node after this many more effects or disk operations.
     pub(crate) fn crash_after(&mut self, id: u32, after: u64, power: bool) {
-        if self.chance.decide(Matter::Moment { node: id }, |rng| rng.random_range(0..=1)) == 1 {
+        if self.chance.decide(Matter::CrashUnit { node: id }, |rng| rng.random_range(0..=1)) == 1 {
             return self.crash_in_disk(id, after, power);
         }
         let host = self.host_mut(id);
-        host.node.pace().disarm();
-        host.death = Some(Death { effects: after, power });
+        host.node.latency().disarm();
+        host.pending_crash = Some(PendingCrash { effects: after, power });
     }
 
     /// Crashes a node at the start of a disk operation, after `operations` others.
     pub(crate) fn crash_in_disk(&mut self, id: u32, operations: u64, power: bool) {
         let host = self.host_mut(id);
-        host.node.pace().arm(operations);
+        host.node.latency().arm(operations);
         // A controller makes few disk operations.
-        host.death = Some(Death { effects: 2 * operations + 50, power });
+        host.pending_crash = Some(PendingCrash { effects: 2 * operations + 50, power });
     }
 
     /// Cancels the pending crashes of a node.
     pub(crate) fn disarm(&mut self, id: u32) {
         let host = self.host_mut(id);
-        (host.trigger, host.death, host.garble) = (None, None, None);
-        host.node.pace().disarm();
+        (host.trigger, host.pending_crash, host.garble) = (None, None, None);
+        host.node.latency().disarm();
     }
 
     /// Enables or disables node crashes during swaps.
-    pub(crate) fn die_in_swaps(&mut self, swaps: Option<Swaps>) {
+    pub(crate) fn set_swaps(&mut self, swaps: Option<Swaps>) {
         self.swaps = swaps;
     }
 
@@ -389,16 +392,16 @@ impl Mesh {
     /// Delivers nothing to a node before `until`.
     pub fn pause(&mut self, id: u32, until: u64) {
         let now = self.timeline.now();
-        self.recorder.keep(|recording| {
-            recording.band((now, until), (id, None), "paused", "receives no input".to_owned())
+        self.recorder.record(|recording| {
+            recording.on_fault((now, until), (id, None), "paused", "receives no input".to_owned())
         });
         self.host_mut(id).paused_until = until;
     }
 
     /// Delivers nothing to a client before `until`.
     pub(crate) fn pause_client(&mut self, id: ClientId, until: u64) {
-        if let Some(guest) = self.guests.get_mut(&id) {
-            guest.paused_until = until;
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.paused_until = until;
         }
     }
 
@@ -415,7 +418,7 @@ impl Mesh {
 
     /// The connections that a node has accepted, and that are still open.
     pub(crate) fn connections_to(&self, node: u32) -> usize {
-        self.links.such_as(|link| link.open && link.node == node).len()
+        self.links.matching(|link| link.open && link.node == node).len()
     }
 
     /// The nodes that have gone down since the last call.
@@ -429,12 +432,12 @@ impl Mesh {
         self.host_mut(id).clock.drift(now, millionths);
         // Its deadline now falls at a different mesh time.
         self.host_mut(id).tick = None;
-        self.plan_tick(id);
+        self.schedule_tick(id);
     }
 
     /// Whether no events remain.
     #[must_use]
-    pub(crate) fn is_dead(&self) -> bool {
+    pub(crate) fn has_no_events(&self) -> bool {
         self.timeline.is_empty()
     }
 
@@ -443,26 +446,27 @@ impl Mesh {
         let Some(event) = self.timeline.next(until) else { return Step::Idle };
         self.oracle.advance(self.timeline.now());
         match event {
-            Event::ToNode { link } => self.arrive(link),
-            Event::ToClient { link } => self.come_back(link),
-            Event::Disk { node, life, number } => self.disk_done(node, life, number),
-            Event::Remote { node, life, ticket, pending } => {
-                self.remote_done(node, life, ticket, pending)
+            Event::ToNode { link } => self.deliver_to_node(link),
+            Event::ToClient { link } => self.deliver_to_client(link),
+            Event::Disk { node, incarnation, number } => self.disk_done(node, incarnation, number),
+            Event::Remote { node, incarnation, ticket, pending } => {
+                self.remote_done(node, incarnation, ticket, pending)
             }
-            Event::NodeTick { node, life } => self.node_tick(node, life),
+            Event::NodeTick { node, incarnation } => self.node_tick(node, incarnation),
             Event::ClientTick { client, at } => {
                 self.client_tick(client, at);
                 Step::Event
             }
             Event::Due { number } => Step::Due(number),
-            Event::Lost { node, life, calls } => self.calls_lost(node, life, calls),
+            Event::Lost { node, incarnation, calls } => self.calls_lost(node, incarnation, calls),
         }
     }
 
     /// Records a node's state change for the report.
-    fn turns(&mut self, id: u32, state: State, why: &str) {
+    fn record_state(&mut self, id: u32, state: State, why: &str) {
         self.stopped.extend((state == State::Down).then_some(id));
-        self.recorder.keep(|recording| recording.turn(self.timeline.now(), id, state, why));
+        self.recorder
+            .record(|recording| recording.on_state_change(self.timeline.now(), id, state, why));
     }
 
     fn host_mut(&mut self, id: u32) -> &mut Host {

@@ -3,7 +3,7 @@
 use super::kafka_dialect::KafkaDialect;
 use super::{Event, Mesh};
 use crate::cluster::delays::{Delays, Sent};
-use crate::cluster::link::{self, Awaited, BackToClient, Link, LinkId, ToNode};
+use crate::cluster::link::{self, Awaited, ClientMessage, Link, LinkId, ToNode};
 use crate::plan::security::SASL_PORT;
 use crate::report::End;
 use crate::world::actor;
@@ -22,7 +22,7 @@ use std::ops::Range;
 
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetworkConfig {
     /// The minimum and maximum latency of a message, in ns.
     pub delay: (u64, u64),
     /// One message in this many is lost once and arrives 200 ms later.
@@ -31,54 +31,54 @@ pub struct Weather {
     pub bytes: bool,
 }
 
-impl Default for Weather {
+impl Default for NetworkConfig {
     fn default() -> Self {
         Self { delay: (50_000, 500_000), lost_one_in: 2_000, bytes: false }
     }
 }
 
 /// One direction between two endpoints. A node is identified by its id as a client of other nodes.
-type Way = (ClientId, ClientId);
+type Direction = (ClientId, ClientId);
 
 /// The state of the network and its faults.
 #[derive(Debug)]
 pub(super) struct Net {
-    pub(super) weather: Weather,
+    pub(super) config: NetworkConfig,
     chance: Chance,
     /// The time until which each direction is blocked.
-    cuts: SortedMap<Way, u64>,
+    cuts: SortedMap<Direction, u64>,
     /// The time until which each direction is slow, and the maximum added delay.
-    slow: SortedMap<Way, (u64, u64)>,
+    slow: SortedMap<Direction, (u64, u64)>,
     /// Until when a node refuses connections.
     refusing: SortedMap<u32, u64>,
     /// The interval in which a node's metadata fetch responses are held.
     late: SortedMap<u32, Range<u64>>,
     /// The time until which fetched records are held, by leader and follower.
-    starved: SortedMap<(u32, u32), u64>,
+    held_records: SortedMap<(u32, u32), u64>,
     delays: Delays,
     dialect: Option<KafkaDialect>,
 }
 
 impl Net {
-    pub(super) fn new(chance: Chance, weather: Weather) -> Self {
+    pub(super) fn new(chance: Chance, config: NetworkConfig) -> Self {
         Self {
-            weather,
+            config,
             chance,
             cuts: SortedMap::new(),
             slow: SortedMap::new(),
             refusing: SortedMap::new(),
             late: SortedMap::new(),
-            starved: SortedMap::new(),
+            held_records: SortedMap::new(),
             delays: Delays::default(),
             dialect: None,
         }
     }
 
-    fn delay(&self, (from, to): Way, what: Message, now: u64) -> u64 {
-        let ((least, most), lost_one_in) = (self.weather.delay, self.weather.lost_one_in);
+    fn delay(&self, (from, to): Direction, what: Message, now: u64) -> u64 {
+        let ((min, max), lost_one_in) = (self.config.delay, self.config.lost_one_in);
         let usual = self.chance.decide(Matter::Delay { from, to, what }, |rng| {
             let retransmitted = lost_one_in > 0 && rng.random_ratio(1, lost_one_in);
-            rng.random_range(least..=most) + if retransmitted { 200_000_000 } else { 0 }
+            rng.random_range(min..=max) + if retransmitted { 200_000_000 } else { 0 }
         });
         let longer = match self.slow.get(&(from, to)) {
             Some((until, by)) if *until > now => {
@@ -90,13 +90,13 @@ impl Net {
     }
 
     /// The time until which this direction is blocked.
-    pub(super) fn cut_until(&self, way: Way) -> u64 {
-        self.cuts.get(&way).copied().unwrap_or(0)
+    pub(super) fn cut_until(&self, direction: Direction) -> u64 {
+        self.cuts.get(&direction).copied().unwrap_or(0)
     }
 
     /// How long a crashed process still accepts connections, in ns: a few ms in half of the cases.
-    pub(in crate::cluster) fn ajar(&self, node: u32) -> u64 {
-        self.chance.decide(Matter::Door { node }, |rng| {
+    pub(in crate::cluster) fn teardown_time(&self, node: u32) -> u64 {
+        self.chance.decide(Matter::Teardown { node }, |rng| {
             if rng.random_bool(0.5) { rng.random_range(0..20_000_000) } else { 0 }
         })
     }
@@ -112,11 +112,11 @@ fn end(client: ClientId) -> End {
     actor::node_of(client).map_or(End::Client(client.0), End::Node)
 }
 
-fn there(link: &Link) -> Way {
+fn towards_node(link: &Link) -> Direction {
     (link.client, actor::as_client(link.node))
 }
 
-fn back(link: &Link) -> Way {
+fn towards_client(link: &Link) -> Direction {
     (actor::as_client(link.node), link.client)
 }
 
@@ -127,7 +127,7 @@ impl Mesh {
 
     pub(crate) fn use_kafka_dialect(&mut self, dialect: KafkaDialect) {
         self.net.dialect = Some(dialect);
-        self.net.weather.bytes |= dialect.needs_codec();
+        self.net.config.bytes |= dialect.needs_codec();
         if dialect.lacks_extensions() {
             self.oracle.allow_forgotten_producers();
         }
@@ -140,7 +140,7 @@ impl Mesh {
     /// Partitions a client from a node until `until`. Messages sent meanwhile arrive when the
     /// partition heals.
     pub fn cut(&mut self, client: ClientId, node: u32, until: u64) {
-        self.tell_way(
+        self.record_network_fault(
             (client, actor::as_client(node)),
             until,
             "cut",
@@ -158,7 +158,7 @@ impl Mesh {
     /// Holds the messages from one node to another until `until`. The reverse direction is
     /// unaffected.
     pub(crate) fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
-        self.tell_way(
+        self.record_network_fault(
             (actor::as_client(from), actor::as_client(to)),
             until,
             "one-way",
@@ -169,14 +169,17 @@ impl Mesh {
 
     /// Delays messages between two nodes by up to `by` until `until`.
     pub fn slow_link(&mut self, one: u32, other: u32, until: u64, by: u64) {
-        self.tell_way(
+        self.record_network_fault(
             (actor::as_client(one), actor::as_client(other)),
             until,
             "slow",
             "messages are delayed",
         );
-        for way in [(one, other), (other, one)] {
-            self.net.slow.insert((actor::as_client(way.0), actor::as_client(way.1)), (until, by));
+        for direction in [(one, other), (other, one)] {
+            self.net.slow.insert(
+                (actor::as_client(direction.0), actor::as_client(direction.1)),
+                (until, by),
+            );
         }
     }
 
@@ -187,7 +190,7 @@ impl Mesh {
 
     /// Holds the records that a follower fetches from that leader until `until`.
     pub(crate) fn hold_records(&mut self, leader: u32, follower: u32, until: u64) {
-        self.net.starved.insert((leader, follower), until);
+        self.net.held_records.insert((leader, follower), until);
     }
 
     /// Makes a running node drop the connections from other nodes, and refuse new connections until
@@ -196,19 +199,19 @@ impl Mesh {
         self.net.refusing.insert(node, until);
         let of_nodes =
             |link: &Link| link.open && link.node == node && actor::node_of(link.client).is_some();
-        let all = self.links.such_as(of_nodes);
+        let all = self.links.matching(of_nodes);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
     }
 
     fn to_controllers(&self, node: u32) -> Vec<LinkId> {
-        self.links.such_as(|link| {
+        self.links.matching(|link| {
             link.open && link.client == actor::as_client(node) && link.listener.0 > 0
         })
     }
 
     /// Breaks a node's connections to the controllers. Messages in flight are lost.
-    pub(crate) fn hang_up_on_controllers(&mut self, node: u32) {
+    pub(crate) fn reset_controller_connections(&mut self, node: u32) {
         let all = self.to_controllers(node);
         self.counts.resets += all.len() as u64;
         all.into_iter().for_each(|id| self.end_link(id, true));
@@ -220,35 +223,41 @@ impl Mesh {
     pub(crate) fn stall_one(&mut self, until: u64, rng: &mut Rng) -> bool {
         let to_controllers = rng.random_bool(0.6);
         let of_nodes = to_controllers || rng.random_bool(0.4);
-        let is_meant = |link: &Link| {
+        let is_match = |link: &Link| {
             link.open
                 && actor::node_of(link.client).is_some() == of_nodes
                 && (link.listener.0 > 0) == to_controllers
         };
-        let all = self.links.such_as(is_meant);
+        let all = self.links.matching(is_match);
         if all.is_empty() {
             return false;
         }
         let id = all[rng.random_range(0..all.len())];
-        self.trace.note(self.timeline.now(), 0, "stall", &id);
-        self.links.get_mut(id).expect("chosen of them").stalled_until = until;
+        self.trace.record(self.timeline.now(), 0, "stall", &id);
+        self.links.get_mut(id).expect("it was listed above").stalled_until = until;
         true
     }
 
     /// Resets a random open connection. Messages in flight are lost.
     pub(crate) fn reset_one(&mut self, rng: &mut Rng) {
-        let open = self.links.such_as(|link| link.open);
+        let open = self.links.matching(|link| link.open);
         if open.is_empty() {
             return;
         }
         let link = open[rng.random_range(0..open.len())];
         self.counts.resets += 1;
-        self.trace.note(self.timeline.now(), 0, "reset", &link);
+        self.trace.record(self.timeline.now(), 0, "reset", &link);
         self.end_link(link, true);
     }
 
     /// Records a fault between two endpoints for the report.
-    fn tell_way(&self, (one, other): Way, until: u64, name: &'static str, text: &str) {
+    fn record_network_fault(
+        &self,
+        (one, other): Direction,
+        until: u64,
+        name: &'static str,
+        text: &str,
+    ) {
         let now = self.timeline.now();
         let (Some(node), other) = (
             actor::node_of(one).or_else(|| actor::node_of(other)),
@@ -261,7 +270,8 @@ impl Mesh {
         } else {
             format!("client {} is partitioned from the node", one.0)
         };
-        self.recorder.keep(|recording| recording.band((now, until), (node, other), name, text));
+        self.recorder
+            .record(|recording| recording.on_fault((now, until), (node, other), name, text));
     }
 
     // --- delivery ---
@@ -270,8 +280,14 @@ impl Mesh {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
         if let ToNode::Request { header, body, .. } = &what {
-            self.recorder.keep(|recording| {
-                recording.asks(now, id, (end(link.client), End::Node(link.node)), header, body)
+            self.recorder.record(|recording| {
+                recording.on_request(
+                    now,
+                    id,
+                    (end(link.client), End::Node(link.node)),
+                    header,
+                    body,
+                )
             });
             let sent = Sent {
                 api: header.api,
@@ -283,19 +299,19 @@ impl Mesh {
                 .last_to_node
                 .max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
-        let delay = self.net.delay(there(link), what.message(), now);
+        let delay = self.net.delay(towards_node(link), what.message(), now);
         link.last_to_node = link.last_to_node.max(now + delay);
         link.to_node.push_back(what);
         self.timeline.at(link.last_to_node, Event::ToNode { link: id });
     }
 
-    pub(super) fn send_to_client(&mut self, id: LinkId, what: BackToClient) {
+    pub(super) fn send_to_client(&mut self, id: LinkId, what: ClientMessage) {
         let now = self.timeline.now();
         let Some(link) = self.links.get_mut(id) else { return };
-        if let BackToClient::Response { correlation, body } = &what {
+        if let ClientMessage::Response { correlation, body } = &what {
             let version = || link.awaited.get(correlation).map(|awaited| awaited.version);
-            self.recorder.keep(|recording| {
-                recording.answers(
+            self.recorder.record(|recording| {
+                recording.on_response(
                     now,
                     id,
                     (End::Node(link.node), end(link.client)),
@@ -314,14 +330,14 @@ impl Mesh {
                 .max(self.net.delays.hold(now, sent, &mut self.oracle).unwrap_or(0));
         }
         let message = match &what {
-            BackToClient::Connected => Message::Connect,
-            BackToClient::Closed => Message::Close,
-            BackToClient::Response { correlation, .. } => link
+            ClientMessage::Connected => Message::Connect,
+            ClientMessage::Closed => Message::Close,
+            ClientMessage::Response { correlation, .. } => link
                 .awaited
                 .get(correlation)
                 .map_or(Message::Close, |awaited| Message::of(awaited.api)),
         };
-        let delay = self.net.delay(back(link), message, now);
+        let delay = self.net.delay(towards_client(link), message, now);
         link.last_to_client = link.last_to_client.max(now + delay);
         link.to_client.push_back(what);
         self.timeline.at(link.last_to_client, Event::ToClient { link: id });
@@ -329,7 +345,8 @@ impl Mesh {
 
     /// The time until which delivery at one end of a link is held.
     pub(super) fn held_until(&self, link: &Link, at_node: bool) -> u64 {
-        let cut = self.net.cut_until(if at_node { there(link) } else { back(link) });
+        let cut =
+            self.net.cut_until(if at_node { towards_node(link) } else { towards_client(link) });
         let paused = if at_node {
             self.hosts[&link.node].paused_until
         } else {
@@ -349,7 +366,7 @@ impl Mesh {
                 .filter(|late| late.start <= self.now())
                 .map_or(0, |late| late.end),
             Some((node, Lane::Replica)) => {
-                self.net.starved.get(&(link.node, node)).copied().unwrap_or(0)
+                self.net.held_records.get(&(link.node, node)).copied().unwrap_or(0)
             }
             Some((_, Lane::Quorum | Lane::Control | Lane::Forward)) | None => 0,
         }
@@ -358,7 +375,7 @@ impl Mesh {
     fn client_paused_until(&self, client: ClientId) -> u64 {
         match actor::node_of(client) {
             Some(node) => self.hosts.get(&node).map_or(0, |host| host.paused_until),
-            None => self.guests.get(&client).map_or(0, |guest| guest.paused_until),
+            None => self.clients.get(&client).map_or(0, |client_state| client_state.paused_until),
         }
     }
 
@@ -378,8 +395,10 @@ impl Mesh {
             .into_iter()
             .flat_map(|rest| rest.split('.'))
             .map(|number| number.parse().ok());
-        let (node, home) =
-            (numbers.next().flatten().expect("an address of this mesh"), numbers.next().flatten());
+        let (node, address_index) = (
+            numbers.next().flatten().expect("the address belongs to this mesh"),
+            numbers.next().flatten(),
+        );
         // A node has two listeners: one for clients and one for the metadata quorum.
         let listener =
             ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
@@ -388,7 +407,7 @@ impl Mesh {
             client_id: format!("client-{}", client.0),
             local,
             node,
-            home,
+            address_index,
             lane,
             listener,
             last_to_node: 0,
@@ -422,15 +441,15 @@ impl Mesh {
         }
         let client_id = Some(link.client_id.clone());
         let header = RequestHeader::new(request.api(), version, correlation, client_id);
-        let what = link::departing(header, request, self.net.weather.bytes);
+        let what = link::prepare_request(header, request, self.net.config.bytes);
         self.send_to_node(id, what);
     }
 
     /// Ends the connections of an exiting node to other nodes. After a power loss, the peers are
     /// not notified.
-    pub(super) fn end_calls_of(&mut self, node: u32, is_told: bool) {
+    pub(super) fn end_calls_of(&mut self, node: u32, notifies_peers: bool) {
         let links = self.peers_of(node).drain();
-        if is_told {
+        if notifies_peers {
             links.into_iter().for_each(|link| self.send_to_node(link, ToNode::Close));
         }
     }
@@ -441,9 +460,9 @@ impl Mesh {
         let arrives = self
             .net
             .chance
-            .decide(Matter::LastWords { node }, |rng| u64::from(rng.random_bool(0.5)))
+            .decide(Matter::FinalDelivery { node }, |rng| u64::from(rng.random_bool(0.5)))
             > 0;
-        for id in self.links.such_as(|link| link.node == node) {
+        for id in self.links.matching(|link| link.node == node) {
             if arrives && self.links.get(id).is_some_and(|link| link.open) {
                 self.close_link(id)
             } else {
@@ -457,17 +476,17 @@ impl Mesh {
         let Some(link) = self.links.get_mut(id) else { return };
         link.open = false;
         link.outgoing.clear();
-        self.send_to_client(id, BackToClient::Closed);
+        self.send_to_client(id, ClientMessage::Closed);
     }
 
-    /// Drops the connection and notifies the client and, with `tell_node`, the node. Messages in
+    /// Drops the connection and notifies the client and, with `notifies_node`, the node. Messages in
     /// flight are lost.
-    pub(super) fn end_link(&mut self, id: LinkId, tell_node: bool) {
+    pub(super) fn end_link(&mut self, id: LinkId, notifies_node: bool) {
         let Some(link) = self.links.remove(id) else { return };
-        self.recorder.keep(|recording| recording.loses(id));
+        self.recorder.record(|recording| recording.on_close(id));
         let (client, conn, node, was_open) = (link.client, link.local, link.node, link.open);
-        if let Some(guest) = self.guests.get_mut(&client) {
-            guest.links.remove(&conn);
+        if let Some(client_state) = self.clients.get_mut(&client) {
+            client_state.links.remove(&conn);
         }
         // The client's end remains as a separate link, so that the notification is delayed like a
         // message.
@@ -480,13 +499,13 @@ impl Mesh {
             to_client,
             ..*link
         });
-        self.send_to_client(ended, BackToClient::Closed);
-        if tell_node && was_open {
+        self.send_to_client(ended, ClientMessage::Closed);
+        if notifies_node && was_open {
             let now = self.now_at(node);
             let closed = Input::Closed { conn: ConnId(id.0) };
             self.oracle.input(node, &closed);
             self.host_mut(node).node.handle_input(now, closed);
-            self.settle(node);
+            self.process_input(node);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Delivers input to the nodes of a mesh and executes their effects.
 
-use super::{Death, Event, Mesh, Step};
+use super::{Event, Mesh, PendingCrash, Step};
 use crate::check::Oracle;
-use crate::cluster::link::{self, BackToClient, LinkId, Outgoing, ToNode};
+use crate::cluster::link::{self, ClientMessage, LinkId, Outgoing, ToNode};
 use crate::cluster::node::Done;
 use crate::cluster::peers::Peers;
 use crate::report::State;
@@ -17,22 +17,24 @@ use klamm_protocol::{ApiKey, Response};
 use klamm_server::observer::Activity;
 
 /// One inspection of a node in this many is a full one.
-const LOOKS: u64 = 256;
+const FULL_INSPECTION_EVERY: u64 = 256;
 /// After this many metadata records a node shares its metadata with the others, so that large
 /// clusters fit into memory.
 const SHARED_EVERY: u64 = 1_000;
 
 impl Mesh {
-    pub(super) fn arrive(&mut self, id: LinkId) -> Step {
+    pub(super) fn deliver_to_node(&mut self, id: LinkId) -> Step {
         let Some(link) = self.links.get(id) else { return Step::Event };
         let (now, until, node, listener) =
             (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
         let is_down = self.hosts[&node].node.broker().is_none();
         // A voter's former addresses still resolve to it. Otherwise its vote might be needed to
         // elect the leader that has to record its new address (KIP-853).
-        let has_left =
-            listener.0 == 0 && link.home.is_some_and(|home| home != self.hosts[&node].home);
-        let link = self.links.get_mut(id).expect("looked at above");
+        let has_left = listener.0 == 0
+            && link
+                .address_index
+                .is_some_and(|address_index| address_index != self.hosts[&node].address_index);
+        let link = self.links.get_mut(id).expect("it was checked above");
         if until > now {
             link.last_to_node = link.last_to_node.max(until);
             self.timeline.at(until, Event::ToNode { link: id });
@@ -42,25 +44,25 @@ impl Mesh {
         let (is_open, client) = (link.open, link.client);
         let conn = ConnId(id.0);
         match what {
-            ToNode::Connect if is_down && now < self.hosts[&node].ajar_until => {
-                self.send_to_client(id, BackToClient::Connected);
+            ToNode::Connect if is_down && now < self.hosts[&node].teardown_until => {
+                self.send_to_client(id, ClientMessage::Connected);
                 self.close_link(id);
             }
             ToNode::Connect if is_down || has_left || self.net.is_refusing(node, now) => {
                 self.end_link(id, true)
             }
             ToNode::Connect => {
-                self.links.get_mut(id).expect("looked at above").open = true;
-                self.send_to_client(id, BackToClient::Connected);
+                self.links.get_mut(id).expect("it was checked above").open = true;
+                self.send_to_client(id, ClientMessage::Connected);
                 let at = self.now_at(node);
                 self.counts.inputs += 1;
                 probe::drain_recent(drop);
                 self.host_mut(node).node.accept(at, conn, client, listener);
-                return self.settle(node);
+                return self.process_input(node);
             }
             ToNode::Request { header, body, batches } if is_open => {
-                self.recorder.keep(|recording| recording.comes(now, id, true));
-                self.trace.note(now, node, "request", &*body);
+                self.recorder.record(|recording| recording.on_arrival(now, id, true));
+                self.trace.record(now, node, "request", &*body);
                 let batches = ProduceBatches::checked(batches);
                 return self.input(node, Input::Request { conn, header, body: *body, batches });
             }
@@ -80,125 +82,126 @@ impl Mesh {
         probe::drain_recent(drop);
         self.oracle.input(id, &input);
         self.host_mut(id).node.handle_input(now, input);
-        self.settle(id)
+        self.process_input(id)
     }
 
-    pub(super) fn disk_done(&mut self, id: u32, life: u64, number: u64) -> Step {
+    pub(super) fn disk_done(&mut self, id: u32, incarnation: u64, number: u64) -> Step {
         let now = self.timeline.now();
         let host = &self.hosts[&id];
-        if host.node.lives() != life {
+        if host.node.incarnations() != incarnation {
             return Step::Event;
         }
         if host.paused_until > now {
-            self.timeline.at(host.paused_until, Event::Disk { node: id, life, number });
+            self.timeline.at(host.paused_until, Event::Disk { node: id, incarnation, number });
             return Step::Event;
         }
-        host.node.pace().finish(number);
+        host.node.latency().finish(number);
         probe::drain_recent(drop);
-        self.go_on(id, false)
+        self.run_until_blocked(id, false)
     }
 
     pub(super) fn remote_done(
         &mut self,
         id: u32,
-        life: u64,
+        incarnation: u64,
         ticket: Ticket,
         pending: Pending,
     ) -> Step {
         let (now, host) = (self.timeline.now(), &self.hosts[&id]);
-        if host.node.lives() == life && host.paused_until > now {
-            self.timeline.at(host.paused_until, Event::Remote { node: id, life, ticket, pending });
+        if host.node.incarnations() == incarnation && host.paused_until > now {
+            self.timeline
+                .at(host.paused_until, Event::Remote { node: id, incarnation, ticket, pending });
             return Step::Event;
         }
         let outcome = self.oracle.bucket().expect("the run has a bucket").finish(pending);
-        if host.node.lives() != life || host.node.broker().is_none() {
+        if host.node.incarnations() != incarnation || host.node.broker().is_none() {
             return Step::Event;
         }
         self.input(id, Input::Remote { ticket, outcome })
     }
 
-    pub(super) fn node_tick(&mut self, id: u32, life: u64) -> Step {
+    pub(super) fn node_tick(&mut self, id: u32, incarnation: u64) -> Step {
         let now = self.timeline.now();
         let host = self.host_mut(id);
-        if host.node.lives() != life || host.tick.is_none_or(|at| at > now) {
+        if host.node.incarnations() != incarnation || host.tick.is_none_or(|at| at > now) {
             return Step::Event;
         }
         host.tick = None;
         if host.paused_until > now {
             let until = host.paused_until;
             host.tick = Some(until);
-            self.timeline.at(until, Event::NodeTick { node: id, life });
+            self.timeline.at(until, Event::NodeTick { node: id, incarnation });
             return Step::Event;
         }
         let at = self.now_at(id);
         probe::drain_recent(drop);
         self.host_mut(id).node.handle_input(at, Input::Tick);
-        self.settle(id)
+        self.process_input(id)
     }
 
     /// Executes a node's effects and polls its store until it has to wait for time to pass.
-    pub(super) fn settle(&mut self, id: u32) -> Step {
-        self.go_on(id, true)
+    pub(super) fn process_input(&mut self, id: u32) -> Step {
+        self.run_until_blocked(id, true)
     }
 
-    /// Like `settle`, but the broker may have had no input since its last inspection: most disk
+    /// Like `process_input`, but the broker may have had no input since its last inspection: most disk
     /// operations complete without an input to the broker.
-    fn go_on(&mut self, id: u32, mut is_told: bool) -> Step {
-        const TURNS_MAX: u32 = 1_000_000;
+    fn run_until_blocked(&mut self, id: u32, mut has_input: bool) -> Step {
+        const ITERATIONS_MAX: u32 = 1_000_000;
         let mut step = Step::Event;
-        for turn in 0.. {
+        for iteration in 0.. {
             assert!(
-                turn < TURNS_MAX,
+                iteration < ITERATIONS_MAX,
                 "node {id} is in a busy loop: it keeps working while no time passes"
             );
-            if self.dies_in_disk(id) {
+            if self.crash_if_disk_is_due(id) {
                 return step;
             }
-            self.look_for_trigger(id);
+            self.check_probe_trigger(id);
             while let Some(effect) = self.host_mut(id).node.poll_effect() {
-                if let Some(halted) = self.carry_out(id, effect) {
+                if let Some(halted) = self.execute(id, effect) {
                     return halted;
                 }
-                if self.crash_is_due(id) {
+                if self.crash_if_effect_is_due(id) {
                     return step;
                 }
             }
-            if std::mem::take(&mut self.host_mut(id).has_told_news) {
-                self.look_at(id);
+            if std::mem::take(&mut self.host_mut(id).has_sent_new_state) {
+                self.inspect_changes(id);
             }
-            if is_told && let Some(broker) = self.hosts[&id].node.broker() {
+            if has_input && let Some(broker) = self.hosts[&id].node.broker() {
                 broker.check();
             }
             let done = self.poll_node(id);
-            is_told |= done.is_some();
+            has_input |= done.is_some();
             match done {
                 None => break,
                 Some(Done::Stored { ticket, is_ok }) => self.on_stored(id, ticket, is_ok),
                 Some(Done::Opened) => {
                     self.oracle.opened(id, self.hosts[&id].node.disk());
-                    self.turns(id, State::Up, "finished recovery");
+                    self.record_state(id, State::Up, "finished recovery");
                     step = Step::Opened(id);
                 }
                 Some(Done::Failed(why)) => {
-                    self.turns(id, State::Down, &why);
+                    self.record_state(id, State::Down, &why);
                     return Step::Halted(id, why);
                 }
                 Some(Done::Closed) => {
-                    self.turns(id, State::Down, "stopped");
+                    self.record_state(id, State::Down, "stopped");
                     return Step::Halted(id, "stopped".to_owned());
                 }
                 Some(Done::Read { link, read, bytes }) => self.read_done(id, link, read, bytes),
             }
         }
-        if self.dies_in_disk(id) {
+        if self.crash_if_disk_is_due(id) {
             return step;
         }
         // Check the probes that its store has hit.
-        self.look_for_trigger(id);
-        self.plan_disk(id);
-        if is_told {
-            self.look_at(id);
-            self.plan_tick(id);
+        self.check_probe_trigger(id);
+        self.schedule_disk_operations(id);
+        if has_input {
+            self.inspect_changes(id);
+            self.schedule_tick(id);
         }
         step
     }
@@ -207,14 +210,14 @@ impl Mesh {
     fn poll_node(&mut self, id: u32) -> Option<Done> {
         let now = self.now_at(id);
         let host = self.hosts.get_mut(&id).expect("the node belongs to this mesh");
-        let life = host.node.lives();
-        host.node.turn_observed(now, &mut |view, disks, activity| {
+        let incarnation = host.node.incarnations();
+        host.node.poll_completion(now, &mut |view, disks, activity| {
             if let Activity::Recovered(recovered) = activity {
                 self.oracle.on_recovered(id, disks, recovered);
             } else if let Activity::Input(Input::Stored { ticket, outcome }) = activity {
                 self.oracle.on_store_result(id, disks, *ticket, outcome);
                 if outcome.is_err() {
-                    self.oracle.look(id, life, view);
+                    self.oracle.look(id, incarnation, view);
                 }
             }
         })
@@ -231,33 +234,38 @@ impl Mesh {
 
     /// Inspects a node that is about to crash. Its decisions count, because other nodes may have
     /// received them.
-    pub(super) fn look_at_last(&mut self, id: u32) {
+    pub(super) fn inspect_before_exit(&mut self, id: u32) {
         while let Some(effect) = self.host_mut(id).node.poll_effect() {
             if let Some(broker) = self.hosts[&id].node.broker() {
-                self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
+                self.oracle.on_effect(
+                    id,
+                    self.hosts[&id].node.incarnations(),
+                    broker.view(),
+                    &effect,
+                );
             }
         }
-        self.look_at(id);
+        self.inspect_changes(id);
     }
 
     /// Inspects all nodes fully at the end of a run.
-    pub(crate) fn look_at_everything(&mut self) {
+    pub(crate) fn inspect_all_fully(&mut self) {
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
-            self.hosts.get_mut(&id).expect("listed above").looks = LOOKS - 1;
-            self.look_at(id);
+            self.hosts.get_mut(&id).expect("listed above").inspections = FULL_INSPECTION_EVERY - 1;
+            self.inspect_changes(id);
         }
     }
 
     /// Inspects what has changed, and periodically everything, so that unreported changes are
     /// detected too.
-    fn look_at(&mut self, id: u32) {
+    fn inspect_changes(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("the node belongs to this mesh");
-        host.looks += 1;
-        let (oracle, recorder, life, now) =
-            (&mut self.oracle, &self.recorder, host.node.lives(), self.timeline.now());
-        host.node.look(host.looks.is_multiple_of(LOOKS), |view| {
-            oracle.look(id, life, view);
-            recorder.keep(|recording| recording.look(now, id, view, oracle));
+        host.inspections += 1;
+        let (oracle, recorder, incarnation, now) =
+            (&mut self.oracle, &self.recorder, host.node.incarnations(), self.timeline.now());
+        host.node.inspect(host.inspections.is_multiple_of(FULL_INSPECTION_EVERY), |view| {
+            oracle.look(id, incarnation, view);
+            recorder.record(|recording| recording.on_view(now, id, view, oracle));
         });
         let applied = host.node.broker().map_or(0, |broker| broker.view().applied().0);
         if applied.abs_diff(host.shared_at) >= SHARED_EVERY {
@@ -289,32 +297,35 @@ impl Mesh {
     pub(crate) fn poll_store(&mut self, id: u32) {
         let node = &self.hosts[&id].node;
         if !node.is_down() {
-            self.timeline.after(0, Event::Disk { node: id, life: node.lives(), number: u64::MAX });
+            self.timeline.after(
+                0,
+                Event::Disk { node: id, incarnation: node.incarnations(), number: u64::MAX },
+            );
         }
     }
 
-    fn plan_disk(&mut self, id: u32) {
+    fn schedule_disk_operations(&mut self, id: u32) {
         let host = &self.hosts[&id];
-        let life = host.node.lives();
-        for (number, duration) in host.node.pace().begun() {
-            self.timeline.after(duration, Event::Disk { node: id, life, number });
+        let incarnation = host.node.incarnations();
+        for (number, duration) in host.node.latency().take_started() {
+            self.timeline.after(duration, Event::Disk { node: id, incarnation, number });
         }
     }
 
-    pub(super) fn plan_tick(&mut self, id: u32) {
+    pub(super) fn schedule_tick(&mut self, id: u32) {
         let host = self.host_mut(id);
         let Some(deadline) = host.node.deadline().map(|at| host.clock.when(at)) else { return };
         if host.tick.is_some_and(|at| at <= deadline) {
             return;
         }
         host.tick = Some(deadline);
-        let life = host.node.lives();
-        self.timeline.at(deadline, Event::NodeTick { node: id, life });
+        let incarnation = host.node.incarnations();
+        self.timeline.at(deadline, Event::NodeTick { node: id, incarnation });
     }
 
-    fn crash_is_due(&mut self, id: u32) -> bool {
+    fn crash_if_effect_is_due(&mut self, id: u32) -> bool {
         let host = self.host_mut(id);
-        let Some(Death { effects, power }) = &mut host.death else { return false };
+        let Some(PendingCrash { effects, power }) = &mut host.pending_crash else { return false };
         if *effects > 0 {
             *effects -= 1;
             return false;
@@ -325,36 +336,36 @@ impl Mesh {
     }
 
     /// Whether the disk operation at which the node crashes has begun.
-    fn dies_in_disk(&mut self, id: u32) -> bool {
+    fn crash_if_disk_is_due(&mut self, id: u32) -> bool {
         let host = &self.hosts[&id];
-        let Some(Death { power, .. }) = host.death else { return false };
-        let is_over = host.node.pace().is_over();
+        let Some(PendingCrash { power, .. }) = host.pending_crash else { return false };
+        let is_over = host.node.latency().is_crash_due();
         if is_over {
             self.crash(id, power);
         }
         is_over
     }
 
-    fn carry_out(&mut self, id: u32, effect: Effect) -> Option<Step> {
+    fn execute(&mut self, id: u32, effect: Effect) -> Option<Step> {
         self.counts.effects += 1;
         let now = self.timeline.now();
         if let Some(broker) = self.hosts[&id].node.broker() {
-            self.oracle.on_effect(id, self.hosts[&id].node.lives(), broker.view(), &effect);
+            self.oracle.on_effect(id, self.hosts[&id].node.incarnations(), broker.view(), &effect);
             if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
                 self.oracle.see_clean_halt(id, broker.view(), self.hosts[&id].node.disks());
             }
         }
         match effect {
             Effect::Reply { conn, correlation, version: _, body } => {
-                self.trace.note(now, id, "reply", &body);
+                self.trace.record(now, id, "reply", &body);
                 if self.oracle.tells_news(&body) {
-                    self.host_mut(id).has_told_news = true;
+                    self.host_mut(id).has_sent_new_state = true;
                 }
-                self.look_for_acknowledgement(id, &body);
+                self.check_acknowledgement_trigger(id, &body);
                 self.reply(id, LinkId(conn.0), correlation, body);
             }
             Effect::Store { ticket, op } => {
-                self.trace.note(now, id, "store", &op);
+                self.trace.record(now, id, "store", &op);
                 if let Some((after, power)) =
                     self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(id, &op))
                 {
@@ -364,34 +375,35 @@ impl Mesh {
                 self.host_mut(id).node.start_operation(ticket, op);
             }
             Effect::Remote { ticket, op } => {
-                self.trace.note(now, id, "remote", &op);
-                let (pending, life) = (
+                self.trace.record(now, id, "remote", &op);
+                let (pending, incarnation) = (
                     self.oracle.bucket().expect("the run has a bucket").start(now, op),
-                    self.hosts[&id].node.lives(),
+                    self.hosts[&id].node.incarnations(),
                 );
-                self.timeline.at(pending.ends, Event::Remote { node: id, life, ticket, pending });
+                self.timeline
+                    .at(pending.ends, Event::Remote { node: id, incarnation, ticket, pending });
             }
             Effect::Close { conn, why } => {
-                self.trace.note(now, id, "close", &why);
+                self.trace.record(now, id, "close", &why);
                 self.end_link(LinkId(conn.0), false);
             }
             Effect::Note { level, text } => {
-                self.trace.note(now, id, "note", &text);
-                self.recorder.keep(|recording| recording.note(now, id, level, &text));
+                self.trace.record(now, id, "note", &text);
+                self.recorder.record(|recording| recording.on_log_line(now, id, level, &text));
                 self.notes.push((now, id, level, text));
             }
             Effect::Halt { why } => {
-                self.trace.note(now, id, "halt", &why);
+                self.trace.record(now, id, "halt", &why);
                 return self.halt(id, why);
             }
             Effect::Call { call, to, version, body } => {
-                self.trace.note(now, id, "call", &body);
-                self.counts.pieces += u64::from(body.api() == ApiKey::FetchSnapshot);
-                self.look_for_proposal(id, &to, &body);
+                self.trace.record(now, id, "call", &body);
+                self.counts.snapshot_chunks += u64::from(body.api() == ApiKey::FetchSnapshot);
+                self.record_proposal(id, &to, &body);
                 self.call(id, call, to, version, body);
             }
             Effect::HangUp { call } => {
-                self.trace.note(now, id, "hang up", &call);
+                self.trace.record(now, id, "hang up", &call);
                 self.hang_up(id, call);
             }
             // Flow control belongs to the driver, which the madsim tier runs.
@@ -407,15 +419,15 @@ impl Mesh {
     }
 
     fn halt(&mut self, id: u32, why: Halt) -> Option<Step> {
-        self.look_at_last(id);
+        self.inspect_before_exit(id);
         self.end_links_of(id);
         self.end_calls_of(id, true);
         match &why {
-            Halt::Stopped => self.turns(id, State::Closing, "shutting down on request"),
+            Halt::Stopped => self.record_state(id, State::Closing, "shutting down on request"),
             Halt::Unregistered { why }
             | Halt::Misconfigured { why }
             | Halt::DirsOffline { why }
-            | Halt::Metadata { why } => self.turns(id, State::Down, why),
+            | Halt::Metadata { why } => self.record_state(id, State::Down, why),
         }
         let node = &mut self.host_mut(id).node;
         match why {
@@ -470,15 +482,16 @@ impl Mesh {
             if link.outgoing.front().is_none_or(|out| out.read.is_some()) {
                 return;
             }
-            let out = link.outgoing.pop_front().expect("looked at above");
+            let out = link.outgoing.pop_front().expect("it was checked above");
             let mut body = out.body;
-            in_one_piece(&mut body);
+            make_records_contiguous(&mut body);
             if let Some(awaited) = link.awaited.get(&out.correlation) {
-                body = link::answering(awaited, out.correlation, body, self.net.weather.bytes);
+                body =
+                    link::prepare_response(awaited, out.correlation, body, self.net.config.bytes);
             }
             self.send_to_client(
                 id,
-                BackToClient::Response { correlation: out.correlation, body: Box::new(body) },
+                ClientMessage::Response { correlation: out.correlation, body: Box::new(body) },
             );
         }
     }
@@ -490,19 +503,19 @@ impl Mesh {
     }
 
     /// Fails the calls as lost after a short delay.
-    pub(in crate::cluster) fn lose_later(&mut self, node: u32, calls: Vec<CallId>) {
-        let life = self.hosts[&node].node.lives();
+    pub(in crate::cluster) fn fail_calls_later(&mut self, node: u32, calls: Vec<CallId>) {
+        let incarnation = self.hosts[&node].node.incarnations();
         if !calls.is_empty() {
-            self.timeline.after(0, Event::Lost { node, life, calls });
+            self.timeline.after(0, Event::Lost { node, incarnation, calls });
         }
     }
 
-    pub(super) fn calls_lost(&mut self, node: u32, life: u64, calls: Vec<CallId>) -> Step {
+    pub(super) fn calls_lost(&mut self, node: u32, incarnation: u64, calls: Vec<CallId>) -> Step {
         let mut step = Step::Event;
         for call in calls {
-            if self.hosts[&node].node.lives() == life
+            if self.hosts[&node].node.incarnations() == incarnation
                 && let halted @ Step::Halted(..) =
-                    self.answer_node(node, call, Err(Unreachable::Lost))
+                    self.complete_call(node, call, Err(Unreachable::Lost))
             {
                 step = halted;
             }
@@ -512,7 +525,7 @@ impl Mesh {
 }
 
 /// Makes each partition's records contiguous, as a consumer reads them from a socket.
-fn in_one_piece(body: &mut Response) {
+fn make_records_contiguous(body: &mut Response) {
     let Response::Fetch(fetch) = body else { return };
     for partition in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
         if let Some(records) = &mut partition.records

@@ -16,7 +16,7 @@ pub struct Proposal {
     /// The recipient, which is a different node.
     pub controller: u32,
     /// The request.
-    pub asked: AlterPartitionRequest,
+    pub request: AlterPartitionRequest,
 }
 
 impl Mesh {
@@ -30,11 +30,11 @@ impl Mesh {
         self.proposals.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    pub(super) fn look_for_proposal(&mut self, leader: u32, to: &Peer, body: &Request) {
-        if let (Some(proposals), Request::AlterPartition(asked), Ok(controller)) =
+    pub(super) fn record_proposal(&mut self, leader: u32, to: &Peer, body: &Request) {
+        if let (Some(proposals), Request::AlterPartition(request), Ok(controller)) =
             (&mut self.proposals, body, u32::try_from(to.id.0))
         {
-            proposals.push(Proposal { leader, controller, asked: asked.clone() });
+            proposals.push(Proposal { leader, controller, request: request.clone() });
         }
     }
 

@@ -30,8 +30,8 @@ impl Swaps {
     /// durable, some crashes are power losses.
     #[must_use]
     pub(crate) fn of_plan(plan: &Plan, chance: Chance) -> Option<Self> {
-        let of_metadata = plan.metadata.is_some_and(|knobs| knobs.deadly);
-        let of_cleaned = plan.compaction.is_some_and(|knobs| knobs.deadly);
+        let of_metadata = plan.metadata.is_some_and(|knobs| knobs.crashes_in_swap);
+        let of_cleaned = plan.compaction.is_some_and(|knobs| knobs.crashes_in_swap);
         let power = plan.durability == Durability::Fsync;
         (of_metadata || of_cleaned).then_some(Self {
             chance,

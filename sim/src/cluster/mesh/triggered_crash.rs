@@ -39,7 +39,7 @@ impl Mesh {
     }
 
     /// Checks whether the node has hit a probe that its trigger waits for.
-    pub(super) fn look_for_trigger(&mut self, id: u32) {
+    pub(super) fn check_probe_trigger(&mut self, id: u32) {
         let host = self.host_mut(id);
         let waiting = host.trigger;
         let (mut found, mut cleans) = (false, false);
@@ -59,7 +59,7 @@ impl Mesh {
     }
 
     /// Checks whether the node's response fires its trigger.
-    pub(super) fn look_for_acknowledgement(&mut self, id: u32, body: &Response) {
+    pub(super) fn check_acknowledgement_trigger(&mut self, id: u32, body: &Response) {
         let waits = self.hosts[&id].trigger.is_some_and(|crash| crash.salt.is_none());
         let Response::Produce(produce) = body else { return };
         let mut answers = produce.responses.iter().flat_map(|topic| &topic.partition_responses);
@@ -72,8 +72,8 @@ impl Mesh {
         let Some(crash) = self.hosts.get_mut(&id).and_then(|host| host.trigger.take()) else {
             return;
         };
-        self.counts.ambushes += 1;
-        self.trace.note(self.timeline.now(), id, "ambush", &crash.victim);
+        self.counts.triggered_crashes += 1;
+        self.trace.record(self.timeline.now(), id, "ambush", &crash.victim);
         self.crash_after(crash.victim, crash.after, crash.power);
     }
 }

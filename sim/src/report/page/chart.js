@@ -1,11 +1,11 @@
-// Draws the timeline: rows from top to bottom, all over the same stretch of time. What is drawn is kept, so that a pointer can ask what it is on.
+// Draws the timeline as rows over one time range. The layout is kept for hit testing.
 const LEFT = 118;
 const RIGHT = 12;
 const LINES_MAX = 4000;
 
 const canvas = element('canvas');
-const pen = canvas.getContext('2d');
-let width = 0, height = 0, rows = [], drawn = { marks: 0, messages: 0, meant: 0 };
+const context = canvas.getContext('2d');
+let width = 0, height = 0, rows = [], drawn = { marks: 0, messages: 0, matching: 0 };
 
 const x = (at) => LEFT + (at - view.from) / (view.until - view.from) * (width - LEFT - RIGHT);
 const timeAt = (px) => view.from + (px - LEFT) / (width - LEFT - RIGHT) * (view.until - view.from);
@@ -16,13 +16,13 @@ function pairOf(band) {
   return Math.min(band.node, band.other) + ' – ' + Math.max(band.node, band.other);
 }
 
-// The states of each node, as stretches.
-const lives = Object.fromEntries(run.nodes.map((node) => {
-  const turns = run.turns.filter((turn) => turn[1] === node);
+// The states of each node, as time spans.
+const nodeStates = Object.fromEntries(run.nodes.map((node) => {
+  const turns = run.state_changes.filter((turn) => turn[1] === node);
   return [node, turns.map(([at, , state, why], i) => ({ from: at, until: turns[i + 1] ? turns[i + 1][0] : END, state, why }))];
 }));
 
-// Who led when: as the controllers decided, and where they say nothing (the metadata log) as the replicas show it.
+// The leaders over time: from the controller's updates, or for the metadata log from the replicas' roles.
 function leaderships(partition) {
   const list = [];
   const push = (at, leader, epoch) => {
@@ -84,87 +84,87 @@ function draw() {
   canvas.style.height = height + 'px';
   canvas.width = width * ratio;
   canvas.height = height * ratio;
-  pen.setTransform(ratio, 0, 0, ratio, 0, 0);
-  pen.fillStyle = colors.paper;
-  pen.fillRect(0, 0, width, height);
-  drawn = { marks: 0, messages: 0, meant: 0 };
-  words = [];
-  grid();
-  pen.save();
-  pen.beginPath();
-  pen.rect(LEFT, 0, width - LEFT - RIGHT, height);
-  pen.clip();
-  const draws = { node: drawNode, pair: drawPair, leaders: drawLeaders, isr: drawInSync, curves: drawCurves, clients: drawDeeds };
+  context.setTransform(ratio, 0, 0, ratio, 0, 0);
+  context.fillStyle = colors.paper;
+  context.fillRect(0, 0, width, height);
+  drawn = { marks: 0, messages: 0, matching: 0 };
+  placedLabels = [];
+  drawGrid();
+  context.save();
+  context.beginPath();
+  context.rect(LEFT, 0, width - LEFT - RIGHT, height);
+  context.clip();
+  const draws = { node: drawNode, pair: drawPair, leaders: drawLeaders, isr: drawInSync, curves: drawCurves, clients: drawOperations };
   for (const row of rows) if (draws[row.kind]) draws[row.kind](row);
   if (view.messages) drawMessages();
   drawCursors();
-  pen.restore();
-  labels();
+  context.restore();
+  drawLabels();
 }
 
-function grid() {
+function drawGrid() {
   const span = view.until - view.from;
   const rough = span / Math.max(2, (width - LEFT) / 110);
   const unit = 10 ** Math.floor(Math.log10(rough));
   const step = [1, 2, 5, 10].map((n) => n * unit).find((n) => n >= rough);
-  pen.font = '11px system-ui, sans-serif';
-  pen.textAlign = 'center';
+  context.font = '11px system-ui, sans-serif';
+  context.textAlign = 'center';
   for (let at = Math.ceil(Math.max(view.from, 0) / step) * step; at <= view.until; at += step) {
-    pen.fillStyle = colors.line;
-    pen.fillRect(x(at), 18, 1, height);
-    pen.fillStyle = colors.faint;
+    context.fillStyle = colors.line;
+    context.fillRect(x(at), 18, 1, height);
+    context.fillStyle = colors.faint;
     const meets = run.found && Math.abs(x(at) - x(run.found.at)) < 90 && x(run.found.at) <= width;
-    if (x(at) > LEFT + 14 && !meets) pen.fillText(seconds(at), Math.min(x(at), width - 30), 13);
+    if (x(at) > LEFT + 14 && !meets) context.fillText(seconds(at), Math.min(x(at), width - 30), 13);
   }
 }
 
-function labels() {
-  pen.textAlign = 'right';
+function drawLabels() {
+  context.textAlign = 'right';
   for (const row of rows.filter((row) => row.label)) {
     const small = row.size < 14;
-    pen.font = (small ? '10px' : '12px') + ' system-ui, sans-serif';
-    pen.fillStyle = row.node ? nodeColor(row.node) : colors.faint;
+    context.font = (small ? '10px' : '12px') + ' system-ui, sans-serif';
+    context.fillStyle = row.node ? nodeColor(row.node) : colors.faint;
     const at = row.kind === 'curves' ? row.top + 14 : row.top + row.size / 2 + (small ? 3.5 : 4);
-    if (row.kind === 'curves') pen.font = 'bold 12px system-ui, sans-serif';
-    pen.fillText(row.label.length > 20 ? row.label.slice(0, 19) + '…' : row.label, LEFT - 8, at, LEFT - 12);
+    if (row.kind === 'curves') context.font = 'bold 12px system-ui, sans-serif';
+    context.fillText(row.label.length > 20 ? row.label.slice(0, 19) + '…' : row.label, LEFT - 8, at, LEFT - 12);
   }
 }
 
-// A stretch of a row; at least as wide as can be seen.
-function stretch(from, until, top, size, color, least = 1) {
+// Draws a time span in a row, at least `least` pixels wide.
+function drawSpan(from, until, top, size, color, least = 1) {
   const left = Math.max(x(from), LEFT - 2), right = Math.min(x(until), width);
-  pen.fillStyle = color;
-  pen.fillRect(left, top, Math.max(right - left, least), size);
+  context.fillStyle = color;
+  context.fillRect(left, top, Math.max(right - left, least), size);
   drawn.marks++;
 }
 
-// Words on a stretch, where there is room for them; with a rim, whatever the stretch looks like.
-function within(text, from, until, top, color, rim) {
+// Labels a span, if there is room. An outline keeps the text readable on any background.
+function labelSpan(text, from, until, top, color, outline) {
   const left = Math.max(x(from), LEFT), room = Math.min(x(until), width - RIGHT) - left - 6;
   if (room < 12) return;
-  pen.font = '11px system-ui, sans-serif';
-  pen.textAlign = 'left';
-  const size = pen.measureText(text).width;
+  context.font = '11px system-ui, sans-serif';
+  context.textAlign = 'left';
+  const size = context.measureText(text).width;
   if (size > room || !isFree(left + 4, top, size)) return;
-  write(text, left + 4, top, color, rim);
+  write(text, left + 4, top, color, outline);
 }
 
-function write(text, left, top, color, rim) {
-  if (rim) {
-    pen.strokeStyle = rim;
-    pen.lineWidth = 3;
-    pen.lineJoin = 'round';
-    pen.strokeText(text, left, top);
+function write(text, left, top, color, outline) {
+  if (outline) {
+    context.strokeStyle = outline;
+    context.lineWidth = 3;
+    context.lineJoin = 'round';
+    context.strokeText(text, left, top);
   }
-  pen.fillStyle = color;
-  pen.fillText(text, left, top);
+  context.fillStyle = color;
+  context.fillText(text, left, top);
 }
 
-// Whether no words are there yet; then they are taken to be.
-let words = [];
+// The labels drawn so far. `isFree` reserves the space if no label overlaps it.
+let placedLabels = [];
 function isFree(left, top, size) {
-  if (words.some((other) => Math.abs(other.top - top) < 10 && left < other.right + 4 && other.left < left + size + 4)) return false;
-  words.push({ left, top, right: left + size });
+  if (placedLabels.some((other) => Math.abs(other.top - top) < 10 && left < other.right + 4 && other.left < left + size + 4)) return false;
+  placedLabels.push({ left, top, right: left + size });
   return true;
 }
 
@@ -173,55 +173,55 @@ const bar = (row) => ({ top: row.top + (row.size - 18) / 2, size: 18 });
 
 function drawNode(row) {
   const { top, size } = bar(row);
-  for (const life of lives[row.node]) {
-    if (inView(life.from, life.until)) stretch(life.from, life.until, top, size, colors[life.state]);
+  for (const period of nodeStates[row.node]) {
+    if (inView(period.from, period.until)) drawSpan(period.from, period.until, top, size, colors[period.state]);
   }
   for (const band of run.bands) {
     if (band.node !== row.node || band.other !== null || !inView(band.from, band.until)) continue;
     const isPause = band.name === 'paused';
-    if (isPause) stretch(band.from, band.until, top + 3, size - 3, colors.paused, 2);
-    else stretch(band.from, band.until, top, band.until > band.from ? 4 : 0, colors.fault, 2);
-    if (isPause) within('paused', band.from, band.until, top + 14, colors.ink);
+    if (isPause) drawSpan(band.from, band.until, top + 3, size - 3, colors.paused, 2);
+    else drawSpan(band.from, band.until, top, band.until > band.from ? 4 : 0, colors.fault, 2);
+    if (isPause) labelSpan('paused', band.from, band.until, top + 14, colors.ink);
     else {
-      mark(x(band.from), top - 1, colors.fault);
-      within(band.name, band.from, Math.max(band.until, band.from + 90 / (width - LEFT) * (view.until - view.from)), top + 14, colors.ink, colors.paper);
+      drawMarker(x(band.from), top - 1, colors.fault);
+      labelSpan(band.name, band.from, Math.max(band.until, band.from + 90 / (width - LEFT) * (view.until - view.from)), top + 14, colors.ink, colors.paper);
     }
   }
-  for (const life of lives[row.node]) {
-    if (life.state === 'down' && inView(life.from, life.from)) cross(x(life.from), top + size / 2);
-    if (life.state !== 'up' && inView(life.from, life.until)) within(life.state, life.from, life.until, top + 14, life.state === 'down' ? '#fff' : colors.ink);
+  for (const period of nodeStates[row.node]) {
+    if (period.state === 'down' && inView(period.from, period.from)) drawCross(x(period.from), top + size / 2);
+    if (period.state !== 'up' && inView(period.from, period.until)) labelSpan(period.state, period.from, period.until, top + 14, period.state === 'down' ? '#fff' : colors.ink);
   }
 }
 
-function mark(at, top, color) {
-  pen.fillStyle = color;
-  pen.beginPath();
-  pen.moveTo(at - 4, top - 2);
-  pen.lineTo(at + 4, top - 2);
-  pen.lineTo(at, top + 5);
-  pen.fill();
+function drawMarker(at, top, color) {
+  context.fillStyle = color;
+  context.beginPath();
+  context.moveTo(at - 4, top - 2);
+  context.lineTo(at + 4, top - 2);
+  context.lineTo(at, top + 5);
+  context.fill();
   drawn.marks++;
 }
 
-function cross(at, middle) {
-  pen.strokeStyle = colors.bad;
-  pen.lineWidth = 2;
-  pen.beginPath();
-  pen.moveTo(at - 4, middle - 5);
-  pen.lineTo(at + 4, middle + 5);
-  pen.moveTo(at + 4, middle - 5);
-  pen.lineTo(at - 4, middle + 5);
-  pen.stroke();
+function drawCross(at, middle) {
+  context.strokeStyle = colors.bad;
+  context.lineWidth = 2;
+  context.beginPath();
+  context.moveTo(at - 4, middle - 5);
+  context.lineTo(at + 4, middle + 5);
+  context.moveTo(at + 4, middle - 5);
+  context.lineTo(at - 4, middle + 5);
+  context.stroke();
 }
 
 function drawPair(row) {
-  pen.fillStyle = colors.line;
-  pen.fillRect(LEFT, row.top + 6, width, 1);
+  context.fillStyle = colors.line;
+  context.fillRect(LEFT, row.top + 6, width, 1);
   for (const band of run.bands) {
     if (band.other === null || pairOf(band) !== row.pair || !inView(band.from, band.until)) continue;
-    stretch(band.from, band.until, row.top + 2, 9, band.name === 'slow' ? colors.info : colors.fault, 2);
+    drawSpan(band.from, band.until, row.top + 2, 9, band.name === 'slow' ? colors.info : colors.fault, 2);
     const way = band.name === 'one-way' ? band.node + ' → ' + band.other + ' blocked' : band.name;
-    within(way, band.from, band.until, row.top + 10.5, colors.paper);
+    labelSpan(way, band.from, band.until, row.top + 10.5, colors.paper);
   }
 }
 
@@ -229,9 +229,9 @@ function drawLeaders(row) {
   for (const led of leaderships(row.partition)) {
     if (!inView(led.from, led.until)) continue;
     const color = led.leader < 0 ? colors.down : nodeColor(led.leader);
-    stretch(led.from, led.until, row.top + 2, row.size - 4, color);
-    stretch(led.from, led.from, row.top, row.size, colors.ink);
-    within(led.leader < 0 ? 'no leader' : 'node ' + led.leader + ', epoch ' + led.epoch, led.from, led.until, row.top + 14, colors.paper);
+    drawSpan(led.from, led.until, row.top + 2, row.size - 4, color);
+    drawSpan(led.from, led.from, row.top, row.size, colors.ink);
+    labelSpan(led.leader < 0 ? 'no leader' : 'node ' + led.leader + ', epoch ' + led.epoch, led.from, led.until, row.top + 14, colors.paper);
   }
 }
 
@@ -240,13 +240,13 @@ function drawInSync(row) {
   decided.forEach(([at, , , isr, elr, replicas], i) => {
     const until = decided[i + 1] ? decided[i + 1][0] : END;
     if (!inView(at, until)) return;
-    if (isr.includes(row.node)) stretch(at, until, row.top + 2, 7, nodeColor(row.node));
-    else if (elr.includes(row.node)) { pen.globalAlpha = 0.35; stretch(at, until, row.top + 2, 7, nodeColor(row.node)); pen.globalAlpha = 1; }
-    else if (replicas.includes(row.node)) stretch(at, until, row.top + 5, 1, colors.faint);
+    if (isr.includes(row.node)) drawSpan(at, until, row.top + 2, 7, nodeColor(row.node));
+    else if (elr.includes(row.node)) { context.globalAlpha = 0.35; drawSpan(at, until, row.top + 2, 7, nodeColor(row.node)); context.globalAlpha = 1; }
+    else if (replicas.includes(row.node)) drawSpan(at, until, row.top + 5, 1, colors.faint);
   });
 }
 
-// What curves of a partition show in the stretch in view, with the point before it.
+// The points in the visible range, and the one before it.
 function visible(points) {
   const first = Math.max(lastAt(points, view.from), 0);
   return points.slice(first, lastAt(points, view.until) + 1);
@@ -272,79 +272,79 @@ const y = (offset) => scale.top + scale.size - (offset - scale.low) / (scale.hig
 function drawCurves(row) {
   const [low, high] = bounds(row.partition);
   scale = { low, high, top: row.top + 4, size: row.size - 8 };
-  pen.fillStyle = colors.panel;
-  pen.fillRect(LEFT, row.top, width - LEFT - RIGHT, row.size);
-  pen.font = '10px system-ui, sans-serif';
-  pen.textAlign = 'left';
+  context.fillStyle = colors.panel;
+  context.fillRect(LEFT, row.top, width - LEFT - RIGHT, row.size);
+  context.font = '10px system-ui, sans-serif';
+  context.textAlign = 'left';
   const unit = 10 ** Math.floor(Math.log10((high - low) / 2));
   const step = Math.max(1, [1, 2, 5, 10].map((n) => n * unit).find((n) => (high - low) / n <= 6) || unit * 10);
   for (let offset = Math.ceil(Math.max(low, 0) / step) * step; offset <= high; offset += step) {
-    pen.fillStyle = colors.line;
-    pen.fillRect(LEFT, y(offset), width, 1);
-    pen.fillStyle = colors.faint;
-    pen.fillText(offset, LEFT + 3, y(offset) - 2);
+    context.fillStyle = colors.line;
+    context.fillRect(LEFT, y(offset), width, 1);
+    context.fillStyle = colors.faint;
+    context.fillText(offset, LEFT + 3, y(offset) - 2);
   }
   if (run.found && run.found.partition === view.partition) {
     for (const offset of run.found.offsets) {
       if (offset < low || offset > high) continue;
-      pen.fillStyle = colors.bad;
-      pen.fillRect(LEFT, y(offset), width, 1);
-      pen.fillText('offset ' + offset, LEFT + 46, y(offset) - 2);
+      context.fillStyle = colors.bad;
+      context.fillRect(LEFT, y(offset), width, 1);
+      context.fillText('offset ' + offset, LEFT + 46, y(offset) - 2);
     }
   }
   for (const [node, points] of Object.entries(row.partition.replicas)) {
     const seen = visible(points);
-    steps(seen, 7, nodeColor(node), [5, 3], () => 1.3);
-    steps(seen, 5, nodeColor(node), [], (part) => part === 3 ? 2.8 : 1.4);
+    drawSteps(seen, 7, nodeColor(node), [5, 3], () => 1.3);
+    drawSteps(seen, 5, nodeColor(node), [], (part) => part === 3 ? 2.8 : 1.4);
   }
 }
 
-// One curve, in steps: what held last holds on. Where a log is cut, a mark.
-function steps(points, field, color, dash, weight) {
+// Draws one curve as steps, and marks truncations.
+function drawSteps(points, field, color, dash, weight) {
   points.forEach((point, i) => {
     if (point[1] < 2) return;
     const next = points[i + 1];
     const until = next ? next[0] : Math.min(view.until, END);
-    pen.strokeStyle = color;
-    pen.setLineDash(dash);
-    pen.lineWidth = weight(point[1]);
-    pen.beginPath();
-    pen.moveTo(Math.max(x(point[0]), LEFT - 5), y(point[field]));
-    pen.lineTo(Math.min(x(until), width), y(point[field]));
-    if (next && next[1] >= 2) pen.lineTo(Math.min(x(until), width), y(next[field]));
-    pen.stroke();
+    context.strokeStyle = color;
+    context.setLineDash(dash);
+    context.lineWidth = weight(point[1]);
+    context.beginPath();
+    context.moveTo(Math.max(x(point[0]), LEFT - 5), y(point[field]));
+    context.lineTo(Math.min(x(until), width), y(point[field]));
+    if (next && next[1] >= 2) context.lineTo(Math.min(x(until), width), y(next[field]));
+    context.stroke();
     drawn.marks++;
     if (field === 5 && next && next[1] >= 2 && next[5] < point[5]) {
-      pen.setLineDash([]);
-      pen.strokeStyle = colors.bad;
-      pen.lineWidth = 2;
-      pen.beginPath();
-      pen.arc(x(next[0]), y(next[5]), 4, 0, 7);
-      pen.stroke();
+      context.setLineDash([]);
+      context.strokeStyle = colors.bad;
+      context.lineWidth = 2;
+      context.beginPath();
+      context.arc(x(next[0]), y(next[5]), 4, 0, 7);
+      context.stroke();
     }
   });
-  pen.setLineDash([]);
+  context.setLineDash([]);
 }
 
-const touches = (deed) => deed[6].some(([key]) => run.keys[key] === view.partition);
-const byLane = run.lanes.map((_, lane) => run.deeds.filter((deed) => deed[0] === lane));
+const touches = (operation) => operation[6].some(([key]) => run.keys[key] === view.partition);
+const byLane = run.lanes.map((_, lane) => run.operations.filter((operation) => operation[0] === lane));
 
-function drawDeeds(row) {
-  pen.fillStyle = colors.line;
-  pen.fillRect(LEFT, row.top + 5, width, 1);
-  // Long stretches of equal ones run into one another: each pixel once.
+function drawOperations(row) {
+  context.fillStyle = colors.line;
+  context.fillRect(LEFT, row.top + 5, width, 1);
+  // Skip operations that would repaint the same pixels in the same style.
   let last = '', reached = -1;
-  for (const deed of byLane[row.lane]) {
-    const until = deed[3] < 0 ? END : deed[3];
-    if (!inView(deed[2], until)) continue;
-    const meant = touches(deed);
-    const look = deed[5] + meant;
+  for (const operation of byLane[row.lane]) {
+    const until = operation[3] < 0 ? END : operation[3];
+    if (!inView(operation[2], until)) continue;
+    const matching = touches(operation);
+    const look = operation[5] + matching;
     if (look === last && x(until) < reached) continue;
-    [last, reached] = [look, Math.max(x(until), x(deed[2]) + 1)];
-    pen.globalAlpha = meant ? 1 : 0.25;
-    stretch(deed[2], until, row.top + (meant ? 1 : 3), meant ? 9 : 5, colors[deed[5]], 1.5);
+    [last, reached] = [look, Math.max(x(until), x(operation[2]) + 1)];
+    context.globalAlpha = matching ? 1 : 0.25;
+    drawSpan(operation[2], until, row.top + (matching ? 1 : 3), matching ? 9 : 5, colors[operation[5]], 1.5);
   }
-  pen.globalAlpha = 1;
+  context.globalAlpha = 1;
 }
 
 const middleOf = (end) => {
@@ -361,7 +361,7 @@ function drawMessages() {
     if (view.narrow && !message[6].some(([number]) => number === view.partition)) continue;
     const [from, to] = [middleOf(message[2]), middleOf(message[3])];
     if (from === null || to === null) continue;
-    drawn.meant++;
+    drawn.matching++;
     if (lines.length < LINES_MAX) lines.push({ message, from, to });
   }
   for (const { message, from, to } of lines) {
@@ -369,48 +369,48 @@ function drawMessages() {
     const color = message[2] < 0 ? colors.faint : nodeColor(message[2]);
     const [left, right] = [x(message[0]), lost ? x(message[0]) + 14 : x(message[1])];
     const bottom = lost ? from + (to - from) * 0.4 : to;
-    pen.strokeStyle = lost ? colors.bad : color;
-    pen.globalAlpha = lines.length > 400 ? 0.45 : 0.9;
-    pen.lineWidth = 1.1;
-    pen.setLineDash(message[5] ? [3, 2] : []);
-    pen.beginPath();
-    pen.moveTo(left, from);
-    pen.lineTo(right, bottom);
-    pen.stroke();
-    pen.setLineDash([]);
-    if (lost) cross(right, bottom); else if (lines.length < 600) tip(left, from, right, bottom, color);
+    context.strokeStyle = lost ? colors.bad : color;
+    context.globalAlpha = lines.length > 400 ? 0.45 : 0.9;
+    context.lineWidth = 1.1;
+    context.setLineDash(message[5] ? [3, 2] : []);
+    context.beginPath();
+    context.moveTo(left, from);
+    context.lineTo(right, bottom);
+    context.stroke();
+    context.setLineDash([]);
+    if (lost) drawCross(right, bottom); else if (lines.length < 600) drawArrowhead(left, from, right, bottom, color);
     if (lines.length < 40) {
-      pen.font = '10px system-ui, sans-serif';
-      pen.textAlign = 'center';
-      const text = run.apis[message[4]] + (message[5] ? ' ↩' : ''), half = pen.measureText(text).width / 2;
+      context.font = '10px system-ui, sans-serif';
+      context.textAlign = 'center';
+      const text = run.apis[message[4]] + (message[5] ? ' ↩' : ''), half = context.measureText(text).width / 2;
       const [middle, top] = [(left + right) / 2, (from + bottom) / 2 - 2];
       if (isFree(middle - half, top, 2 * half)) write(text, middle, top, colors.ink, colors.paper);
     }
   }
-  pen.globalAlpha = 1;
+  context.globalAlpha = 1;
   drawn.messages = lines.length;
 }
 
-function tip(left, top, right, bottom, color) {
+function drawArrowhead(left, top, right, bottom, color) {
   const angle = Math.atan2(bottom - top, right - left);
-  pen.fillStyle = color;
-  pen.beginPath();
-  pen.moveTo(right, bottom);
-  pen.lineTo(right - 6 * Math.cos(angle - 0.4), bottom - 6 * Math.sin(angle - 0.4));
-  pen.lineTo(right - 6 * Math.cos(angle + 0.4), bottom - 6 * Math.sin(angle + 0.4));
-  pen.fill();
+  context.fillStyle = color;
+  context.beginPath();
+  context.moveTo(right, bottom);
+  context.lineTo(right - 6 * Math.cos(angle - 0.4), bottom - 6 * Math.sin(angle - 0.4));
+  context.lineTo(right - 6 * Math.cos(angle + 0.4), bottom - 6 * Math.sin(angle + 0.4));
+  context.fill();
 }
 
 function drawCursors() {
   if (view.cursor !== null) {
-    pen.fillStyle = colors.ink;
-    pen.fillRect(x(view.cursor), 18, 1, height);
+    context.fillStyle = colors.ink;
+    context.fillRect(x(view.cursor), 18, 1, height);
   }
   if (!run.found) return;
-  pen.fillStyle = colors.bad;
-  pen.fillRect(x(run.found.at) - 1, 0, 2, height);
-  pen.font = 'bold 11px system-ui, sans-serif';
+  context.fillStyle = colors.bad;
+  context.fillRect(x(run.found.at) - 1, 0, 2, height);
+  context.font = 'bold 11px system-ui, sans-serif';
   const right = x(run.found.at) > (width + LEFT) / 2;
-  pen.textAlign = right ? 'right' : 'left';
-  pen.fillText('violation', x(run.found.at) + (right ? -5 : 5), 13);
+  context.textAlign = right ? 'right' : 'left';
+  context.fillText('violation', x(run.found.at) + (right ? -5 : 5), 13);
 }

@@ -1,4 +1,4 @@
-// The page around the timeline, and what a person does with it.
+// The page around the timeline, and its event handlers.
 const make = (tag, text, kind) => {
   const made = document.createElement(tag);
   if (text !== undefined) made.textContent = text;
@@ -6,7 +6,7 @@ const make = (tag, text, kind) => {
   return made;
 };
 
-function head() {
+function renderHeader() {
   const bad = run.violations.length > 0;
   element('title').append('seed ' + run.seed + ', ' + run.nodes.length + (run.nodes.length === 1 ? ' node' : ' nodes') + ' on the ' + run.tier + ' tier',
     make('span', bad ? 'violation' : 'clean', bad ? 'verdict bad' : 'verdict'));
@@ -16,7 +16,7 @@ function head() {
   element('copy').onclick = () => navigator.clipboard.writeText(run.replay).then(() => { element('copy').textContent = 'copied'; });
 }
 
-function why() {
+function renderViolation() {
   const found = element('found');
   if (!run.found) {
     found.className = 'clean';
@@ -46,7 +46,7 @@ function stepTo(number) {
   element('story').children[view.line].scrollIntoView({ block: 'nearest' });
 }
 
-function more() {
+function renderDetails() {
   const fold = (title, inside) => {
     const details = make('details');
     details.append(make('summary', title), inside);
@@ -60,18 +60,18 @@ function more() {
   const faults = Object.entries(run.faults);
   if (faults.length) {
     const list = make('ul');
-    faults.forEach(([name, [planned, bit]]) => list.append(make('li', name + ': planned ' + planned + ', took effect ' + bit)));
+    faults.forEach(([name, [planned, effective]]) => list.append(make('li', name + ': planned ' + planned + ', took effect ' + effective)));
     fold('Faults', list);
   }
   fold('Plan', make('pre', run.plan));
-  if (run.left_out.length) {
+  if (run.omitted.length) {
     const list = make('ul');
-    run.left_out.forEach((what) => list.append(make('li', what)));
+    run.omitted.forEach((what) => list.append(make('li', what)));
     fold('Omitted from this report', list);
   }
 }
 
-function legend() {
+function renderLegend() {
   const add = (text, color, line) => {
     const entry = make('span');
     const sign = make('i', undefined, line);
@@ -86,7 +86,7 @@ function legend() {
   add('pale operation: another partition; in the ISR rows, thin: not in the ISR, pale: in the ELR', 'line');
 }
 
-function choosePartition() {
+function fillPartitionList() {
   const order = run.partitions.map((_, number) => number).sort((a, b) => run.partitions[a].name.localeCompare(run.partitions[b].name, 'en', { numeric: true }));
   for (const number of order) {
     const option = make('option', run.partitions[number].name);
@@ -96,7 +96,7 @@ function choosePartition() {
   return order;
 }
 
-function tellMoment() {
+function showReplicaTable() {
   const at = view.cursor === null ? Math.min(view.until, END) : view.cursor;
   const partition = run.partitions[view.partition];
   element('at-title').textContent = 'At ' + seconds(at, true) + (partition ? ', ' + partition.name : '');
@@ -112,7 +112,7 @@ function tellMoment() {
     const point = points[lastAt(points, at)];
     if (!point) continue;
     const [, part, epoch, leader, start, end, durable, high] = point;
-    const role = part === 2 ? (leader < 0 ? 'no leader' : 'follower of ' + leader) : WORDS[part];
+    const role = part === 2 ? (leader < 0 ? 'no leader' : 'follower of ' + leader) : ROLE_NAMES[part];
     const made = line(['node ' + node, role, ...(part < 2 ? [] : [epoch, start, end, durable, high])], 'td');
     made.children[0].style.color = 'var(--n' + ((node - 1) % 9 + 1) + ')';
   }
@@ -120,7 +120,7 @@ function tellMoment() {
 }
 
 const NOTES_MAX = 200;
-function tellNotes() {
+function showLogLines() {
   const list = element('notes');
   list.textContent = '';
   const seen = run.notes.filter(([at]) => at >= view.from && at <= view.until);
@@ -133,40 +133,40 @@ function tellNotes() {
   }
 }
 
-// Draws at most once for each frame of the screen; the lists follow when the view rests.
-let isDue = false, resting = 0;
+// Redraws at most once per frame. The lists are updated when the view stops changing.
+let isDrawPending = false, listTimer = 0;
 function changed() {
-  writeAddress();
-  clearTimeout(resting);
-  resting = setTimeout(() => { tellMoment(); tellNotes(); }, 60);
-  if (isDue) return;
-  isDue = true;
-  requestAnimationFrame(() => { isDue = false; show(); });
+  writeUrl();
+  clearTimeout(listTimer);
+  listTimer = setTimeout(() => { showReplicaTable(); showLogLines(); }, 60);
+  if (isDrawPending) return;
+  isDrawPending = true;
+  requestAnimationFrame(() => { isDrawPending = false; show(); });
 }
 
 function show() {
   draw();
   element('partition').value = view.partition;
   for (const name of ['messages', 'narrow', 'clients']) element(name).checked = view[name];
-  const shown = view.messages ? ', ' + drawn.messages + (drawn.meant > drawn.messages ? ' of ' + drawn.meant + ' messages (zoom in to see all)' : ' messages') : '';
+  const shown = view.messages ? ', ' + drawn.messages + (drawn.matching > drawn.messages ? ' of ' + drawn.matching + ' messages (zoom in to see all)' : ' messages') : '';
   element('range').textContent = seconds(Math.max(view.from, 0), true) + ' to ' + seconds(Math.min(view.until, END), true) + shown;
   [...element('story').children].forEach((line, number) => line.classList.toggle('here', number === view.line));
-  // For whoever looks at the page by a program.
+  // For browser tests.
   Object.assign(document.body.dataset, { from: Math.round(view.from), until: Math.round(view.until), marks: drawn.marks, lines: drawn.messages, partition: view.partition });
 }
 
-function listen(order) {
+function addListeners(order) {
   const act = (id, event, what) => element(id).addEventListener(event, what);
   act('in', 'click', () => zoom(0.5));
   act('out', 'click', () => zoom(2));
-  act('all', 'click', () => look(-0.01 * END, 1.01 * END));
-  act('go', 'click', goToFound);
+  act('all', 'click', () => setRange(-0.01 * END, 1.01 * END));
+  act('go', 'click', goToViolation);
   act('partition', 'change', () => { view.partition = Number(element('partition').value); changed(); });
   for (const name of ['messages', 'narrow', 'clients']) act(name, 'change', () => { view[name] = element(name).checked; changed(); });
   const turn = (by) => { view.partition = order[(order.indexOf(view.partition) + by + order.length) % order.length]; changed(); };
   const keys = {
-    ArrowLeft: () => move(-0.2), ArrowRight: () => move(0.2), '+': () => zoom(0.6), '=': () => zoom(0.6), '-': () => zoom(1.6), 0: () => look(-0.01 * END, 1.01 * END),
-    v: goToFound, m: () => { view.messages = !view.messages; changed(); }, p: () => turn(1), P: () => turn(-1), j: () => stepTo(view.line + 1), k: () => stepTo(view.line - 1),
+    ArrowLeft: () => pan(-0.2), ArrowRight: () => pan(0.2), '+': () => zoom(0.6), '=': () => zoom(0.6), '-': () => zoom(1.6), 0: () => setRange(-0.01 * END, 1.01 * END),
+    v: goToViolation, m: () => { view.messages = !view.messages; changed(); }, p: () => turn(1), P: () => turn(-1), j: () => stepTo(view.line + 1), k: () => stepTo(view.line - 1),
   };
   document.addEventListener('keydown', (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.target.tagName === 'SELECT') return;
@@ -174,56 +174,56 @@ function listen(order) {
   });
   canvas.addEventListener('wheel', (event) => {
     event.preventDefault();
-    if (event.shiftKey || Math.abs(event.deltaX) > Math.abs(event.deltaY)) move((event.deltaX || event.deltaY) / 1500);
+    if (event.shiftKey || Math.abs(event.deltaX) > Math.abs(event.deltaY)) pan((event.deltaX || event.deltaY) / 1500);
     else zoom(Math.exp(event.deltaY / 400), timeAt(event.offsetX));
   }, { passive: false });
   canvas.addEventListener('dblclick', (event) => zoom(0.25, timeAt(event.offsetX)));
-  point();
+  addPointerListeners();
   new ResizeObserver(changed).observe(element('frame'));
   matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => { readColors(); changed(); });
 }
 
 // Drag, hover and click.
-function point() {
-  let grabbed = null;
-  canvas.addEventListener('pointerdown', (event) => { grabbed = { px: event.offsetX, from: view.from, until: view.until, moved: false }; canvas.setPointerCapture(event.pointerId); });
+function addPointerListeners() {
+  let drag = null;
+  canvas.addEventListener('pointerdown', (event) => { drag = { px: event.offsetX, from: view.from, until: view.until, moved: false }; canvas.setPointerCapture(event.pointerId); });
   canvas.addEventListener('pointerup', (event) => {
-    if (grabbed && !grabbed.moved && event.offsetX > LEFT) { view.cursor = timeAt(event.offsetX); changed(); }
-    grabbed = null;
+    if (drag && !drag.moved && event.offsetX > LEFT) { view.cursor = timeAt(event.offsetX); changed(); }
+    drag = null;
   });
   canvas.addEventListener('pointermove', (event) => {
-    if (grabbed) {
-      const by = (grabbed.px - event.offsetX) / (width - LEFT - RIGHT) * (grabbed.until - grabbed.from);
-      grabbed.moved ||= Math.abs(grabbed.px - event.offsetX) > 3;
-      if (grabbed.moved) look(grabbed.from + by, grabbed.until + by);
+    if (drag) {
+      const by = (drag.px - event.offsetX) / (width - LEFT - RIGHT) * (drag.until - drag.from);
+      drag.moved ||= Math.abs(drag.px - event.offsetX) > 3;
+      if (drag.moved) setRange(drag.from + by, drag.until + by);
     }
-    hover(grabbed && grabbed.moved ? null : wordsAt(event.offsetX, event.offsetY), event);
+    showTooltip(drag && drag.moved ? null : tooltipAt(event.offsetX, event.offsetY), event);
   });
-  canvas.addEventListener('pointerleave', () => hover(null));
+  canvas.addEventListener('pointerleave', () => showTooltip(null));
 }
 
-function hover(words, event) {
+function showTooltip(text, event) {
   const tip = element('tip');
-  tip.hidden = !words;
-  if (!words) return;
-  tip.textContent = words;
+  tip.hidden = !text;
+  if (!text) return;
+  tip.textContent = text;
   const { width: w, height: h } = tip.getBoundingClientRect();
   tip.style.left = Math.max(4, event.clientX + 14 + w > innerWidth ? event.clientX - w - 14 : event.clientX + 14) + 'px';
   tip.style.top = Math.max(4, Math.min(event.clientY + 14, innerHeight - h - 8)) + 'px';
 }
 
 readColors();
-head();
-why();
-more();
-legend();
-listen(choosePartition());
-const asked = readAddress();
-if (!run.found && !asked.has('p')) view.partition = Math.max(run.partitions.findIndex((partition) => !partition.name.startsWith('__')), 0);
-if (!asked.has('t')) {
-  if (run.found) goToFound(); else look(-0.01 * END, 1.01 * END);
+renderHeader();
+renderViolation();
+renderDetails();
+renderLegend();
+addListeners(fillPartitionList());
+const params = readUrl();
+if (!run.found && !params.has('p')) view.partition = Math.max(run.partitions.findIndex((partition) => !partition.name.startsWith('__')), 0);
+if (!params.has('t')) {
+  if (run.found) goToViolation(); else setRange(-0.01 * END, 1.01 * END);
 }
-tellMoment();
-tellNotes();
+showReplicaTable();
+showLogLines();
 show();
 document.body.dataset.ready = '1';

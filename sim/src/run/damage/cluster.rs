@@ -1,8 +1,8 @@
 //! Three nodes with two log directories each on the mesh, driven by blocking calls.
 
 use crate::check::Oracle;
-use crate::cluster::latency::DiskPace;
-use crate::cluster::mesh::{Mesh, Step, Weather};
+use crate::cluster::latency::MeshLatency;
+use crate::cluster::mesh::{Mesh, NetworkConfig, Step};
 use crate::cluster::node::{Node, Spec};
 use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint, nodes};
 use crate::run::wait_for;
@@ -79,15 +79,15 @@ impl Cluster {
         let voters = NODES.map(|node| (BrokerId(node.cast_signed()), nodes::directory(node)));
         let mesh = Mesh::new(
             chance.clone(),
-            Weather::default(),
+            NetworkConfig::default(),
             Oracle::new(voters.into(), Durability::Fsync),
         );
         let mut cluster = Self { mesh, properties, seed, clients: 0, scrub_rate: 0 };
         for node in NODES {
-            let pace = DiskPace::new(chance.clone(), node);
+            let latency = MeshLatency::new(chance.clone(), node);
             let disks = [0, 1]
-                .map(|number| Disk::new(chance.clone(), node, number, Arc::new(pace.clone())));
-            wait_for(&pace, async {
+                .map(|number| Disk::new(chance.clone(), node, number, Arc::new(latency.clone())));
+            wait_for(&latency, async {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
                 bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;
                 bootstrap.sync().await?;
@@ -99,7 +99,9 @@ impl Cluster {
                 .await
             });
             cluster.mesh.oracle().formatted(node, nodes::directory(node));
-            cluster.mesh.add_node(node, Node::new(cluster.spec(node, &disks), disks.into(), pace));
+            cluster
+                .mesh
+                .add_node(node, Node::new(cluster.spec(node, &disks), disks.into(), latency));
         }
         NODES.into_iter().for_each(|node| cluster.start(node));
         cluster
@@ -154,7 +156,7 @@ impl Cluster {
         let node = self.mesh.node(id);
         self.mesh.replace(
             id,
-            Node::new(self.spec(id, node.disks()), node.disks().to_vec(), node.pace().clone()),
+            Node::new(self.spec(id, node.disks()), node.disks().to_vec(), node.latency().clone()),
         );
         self.mesh.start(id);
     }
@@ -174,7 +176,7 @@ impl Cluster {
         while !is_done(self) {
             match self.mesh.step(deadline) {
                 Step::Idle => return false,
-                Step::Halted(node, why) => self.mesh.befell(node, format!("exits: {why}")),
+                Step::Halted(node, why) => self.mesh.log_event(node, format!("exits: {why}")),
                 Step::Event | Step::Due(_) | Step::Opened(_) => {}
             }
         }

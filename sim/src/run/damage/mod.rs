@@ -15,13 +15,18 @@ use crate::random::Random as _;
 use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
 use klamm_protocol::rng;
-use scenario::{First, Scenario, State};
+use scenario::{FirstUser, Scenario, State};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use targets::{Exists, Target};
 
 const STATES: [State; 3] = [State::Running, State::Stopped, State::Crashed];
-const FIRSTS: [First; 5] =
-    [First::Follower, First::Consumer, First::Follower, First::Cleanup, First::Cleanup];
+const FIRST_USERS: [FirstUser; 5] = [
+    FirstUser::Follower,
+    FirstUser::Consumer,
+    FirstUser::Follower,
+    FirstUser::Cleanup,
+    FirstUser::Cleanup,
+];
 const LEADERS: [u32; 2] = [VICTIM, INTACT];
 
 /// A partition's topic, its leader, and what is damaged in it.
@@ -33,7 +38,7 @@ pub struct Trial {
     seed: u64,
     name: String,
     state: State,
-    first: First,
+    first: FirstUser,
     cells: Vec<Cell>,
     shared: Option<Target>,
 }
@@ -55,9 +60,9 @@ impl Trial {
     /// The trials of one seed. Together they cover every kind of file and every field.
     #[must_use]
     pub fn all(seed: u64) -> Vec<Self> {
-        let turns = usize::from(seed as u16)..;
+        let record_state = usize::from(seed as u16)..;
         let settings = STATES.into_iter().flat_map(|state| LEADERS.map(|leader| (state, leader)));
-        let of_partitions = turns
+        let of_partitions = record_state
             .clone()
             .zip(settings)
             .map(|(turn, (state, leader))| Self::of_partitions(seed, turn, state, leader));
@@ -67,9 +72,11 @@ impl Trial {
             Target::all().into_iter().filter(|target| target.exists != Exists::InTransactionalLogs);
         let (covered, mut shared): (Vec<_>, Vec<_>) =
             shared.partition(Target::is_under_batch_checksum);
-        shared.push(covered[turns.start % covered.len()].clone());
+        shared.push(covered[record_state.start % covered.len()].clone());
         of_partitions
-            .chain(turns.zip(shared).map(|(turn, target)| Self::of_shared(seed, turn, target)))
+            .chain(
+                record_state.zip(shared).map(|(turn, target)| Self::of_shared(seed, turn, target)),
+            )
             .chain([Self::of_sole_leader(seed), Self::of_sole_controller(seed)])
             .collect()
     }
@@ -86,7 +93,14 @@ impl Trial {
         }
         let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" })
             .to_lowercase();
-        Self { seed, name, first: FIRSTS[turn % FIRSTS.len()], state, cells, shared: None }
+        Self {
+            seed,
+            name,
+            first: FIRST_USERS[turn % FIRST_USERS.len()],
+            state,
+            cells,
+            shared: None,
+        }
     }
 
     fn of_sole_leader(seed: u64) -> Self {
@@ -97,7 +111,7 @@ impl Trial {
         Self {
             seed,
             name: "sole-leader".to_owned(),
-            first: First::UncleanFollower,
+            first: FirstUser::UncleanFollower,
             state: State::Running,
             cells,
             shared: None,
@@ -119,7 +133,7 @@ impl Trial {
         Self {
             seed,
             name,
-            first: FIRSTS[turn % FIRSTS.len()],
+            first: FIRST_USERS[turn % FIRST_USERS.len()],
             state: STATES[turn % STATES.len()],
             cells,
             shared: Some(target),
@@ -213,17 +227,17 @@ impl Findings {
 }
 
 /// How many partitions of a topic get this damage in one cluster.
-fn samples(target: &Target, topic: Topic, is_topics_turn: bool) -> usize {
+fn samples(target: &Target, topic: Topic, is_selected: bool) -> usize {
     match (target.exists, target.field) {
         (Exists::InCompactedLogs, _) => {
             usize::from(topic.is_compacted) * if topic.is_transactional { 3 } else { 1 }
         }
-        (Exists::InTransactionalLogs, _) => usize::from(topic.is_transactional && is_topics_turn),
+        (Exists::InTransactionalLogs, _) => usize::from(topic.is_transactional && is_selected),
         // Beside a gap, what a wrong offset does depends on the batch and the bit.
         (_, "base offset") if topic.is_compacted => 4,
         // One check finds all of these. The topics take turns, and one seed has enough clusters for
         // each to get every field.
-        _ if target.is_under_batch_checksum() => usize::from(is_topics_turn),
+        _ if target.is_under_batch_checksum() => usize::from(is_selected),
         _ => 1,
     }
 }

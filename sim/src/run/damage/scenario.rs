@@ -47,7 +47,7 @@ pub(super) enum State {
 
 /// What uses the damaged replica first. That may find the damage, and so hide it from the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum First {
+pub(super) enum FirstUser {
     Follower,
     Cleanup,
     Consumer,
@@ -57,7 +57,7 @@ pub(super) enum First {
 }
 
 pub(super) struct Scenario {
-    pub(super) first: First,
+    pub(super) first: FirstUser,
     pub(super) cluster: Cluster,
     pub(super) cases: Vec<Case>,
     pub(super) state: State,
@@ -71,7 +71,7 @@ impl Scenario {
     pub(super) fn run(&mut self) -> Outcome {
         let mut clients = self.prepare()?;
         self.damage()?;
-        if self.first == First::UncleanFollower {
+        if self.first == FirstUser::UncleanFollower {
             self.follow_sole_leader()?;
         } else {
             self.use_damaged_replicas()?;
@@ -119,9 +119,9 @@ impl Scenario {
     }
 
     fn damage(&mut self) -> Outcome {
-        self.note_leaders();
+        self.record_leaders();
         if let Some(target) = self.shared.clone() {
-            self.bring_about(&target)?;
+            self.create_file_of_kind(&target)?;
         }
         match self.state {
             State::Running => {}
@@ -138,7 +138,11 @@ impl Scenario {
             let first_fresh = format!("{folder}{:020}", FIRST_FRESH.0);
             let end = format!(
                 "{folder}{:020}",
-                if self.first == First::UncleanFollower { case.lagging_end.0 } else { i64::MAX }
+                if self.first == FirstUser::UncleanFollower {
+                    case.lagging_end.0
+                } else {
+                    i64::MAX
+                }
             );
             let is_wanted = |path: &str| {
                 path.starts_with(&folder)
@@ -168,7 +172,7 @@ impl Scenario {
 
     /// Creates the circumstances in which a kind of file exists. For a short-lived file, it kills
     /// the node at that moment.
-    fn bring_about(&mut self, target: &Target) -> Outcome {
+    fn create_file_of_kind(&mut self, target: &Target) -> Outcome {
         match target.exists {
             Exists::InEveryLog
             | Exists::InCompactedLogs
@@ -184,7 +188,7 @@ impl Scenario {
                 // Without its broker epoch, the node must assume that its logs have lost their
                 // tails.
                 self.cluster.mesh.crash(VICTIM, false);
-                self.cluster.mesh.node(VICTIM).disk().take_away("broker-epoch");
+                self.cluster.mesh.node(VICTIM).disk().remove_externally("broker-epoch");
                 self.cluster.start(VICTIM);
                 self.kill_when_present(target.kind);
             }
@@ -249,7 +253,7 @@ impl Scenario {
             for (path, _) in disk.files() {
                 match kind_of(&path) {
                     "journal" => disk.edit(&path, |bytes| bytes.extend([0xff; 32])),
-                    ".log" if path.starts_with("plain-0/") => disk.take_away(&path),
+                    ".log" if path.starts_with("plain-0/") => disk.remove_externally(&path),
                     _ => {}
                 }
             }
@@ -290,9 +294,9 @@ impl Scenario {
         if self.cases.iter().all(|case| case.preferred_leader == VICTIM) {
             self.require_damaged_leaders()?;
         }
-        if self.first == First::Consumer {
+        if self.first == FirstUser::Consumer {
             self.consume(VICTIM, "after the damage");
-        } else if self.first == First::Cleanup && has_quorum {
+        } else if self.first == FirstUser::Cleanup && has_quorum {
             self.clean_up()?;
         }
         self.cluster.start(LAGGING);
@@ -304,7 +308,7 @@ impl Scenario {
         // The damaged followers take over.
         self.cluster.stop(INTACT)?;
         self.cluster.sleep(ATTEMPT / 3);
-        self.note_leaders();
+        self.record_leaders();
         self.require_damaged_leaders()?;
         self.cluster.start(INTACT);
         self.await_serving(&[INTACT])?;
@@ -319,7 +323,7 @@ impl Scenario {
         for disk in self.cluster.mesh.node(LAGGING).disks() {
             ["broker-epoch", ".kafka_cleanshutdown"]
                 .into_iter()
-                .for_each(|path| disk.take_away(path));
+                .for_each(|path| disk.remove_externally(path));
         }
         self.cluster.start(LAGGING);
         self.await_serving(&[LAGGING])?;
@@ -378,7 +382,7 @@ impl Scenario {
         self.await_serving(&NODES)?;
         self.cluster.sleep(ATTEMPT / 2);
         self.require("a full ISR", &NODES, is_in_sync);
-        self.note_leaders();
+        self.record_leaders();
         self.elect_preferred_leaders()
     }
 
@@ -474,7 +478,7 @@ impl Scenario {
         )
     }
 
-    fn note_leaders(&mut self) {
+    fn record_leaders(&mut self) {
         self.cases.iter_mut().for_each(|case| case.leaders.extend(self.cluster.leader(case.name)));
     }
 

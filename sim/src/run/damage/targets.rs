@@ -176,7 +176,7 @@ impl Flip {
 }
 
 fn rename(node: &Node, disk: usize, from: &str, to: &str) {
-    wait_for(node.pace(), node.disks()[disk].rename(from, to));
+    wait_for(node.latency(), node.disks()[disk].rename(from, to));
 }
 
 impl Target {

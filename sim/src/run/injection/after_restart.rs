@@ -7,7 +7,7 @@ use crate::world::chance::{Chance, Matter};
 use klamm_config::Durability;
 
 /// Other nodes crash before the restarted one has caught up.
-pub(crate) struct Relay {
+pub(crate) struct FollowUpCrash {
     pub(crate) victims: Vec<u32>,
     /// Effects or disk operations before the crash.
     pub(crate) after: u64,
@@ -16,8 +16,8 @@ pub(crate) struct Relay {
     pub(crate) down: u64,
 }
 
-pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
-    let mut rng = (plan.relay > 0).then(|| chance.rng(Matter::Relay { node }))?;
+pub(crate) fn follow_up_crash(plan: &Plan, chance: &Chance, node: u32) -> Option<FollowUpCrash> {
+    let mut rng = (plan.relay > 0).then(|| chance.rng(Matter::FollowUpCrash { node }))?;
     if !rng.random_ratio(plan.relay, 100) {
         return None;
     }
@@ -27,7 +27,7 @@ pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
     let after = rng.random_range(0..1 << within);
     let power = plan.durability == Durability::Fsync && rng.random_bool(0.5);
     let down = rng.random_range(10_000_000..2 * SECOND);
-    Some(Relay {
+    Some(FollowUpCrash {
         victims: if rng.random_ratio(3, 4) { vec![chosen] } else { others },
         after,
         power,
@@ -37,8 +37,8 @@ pub(crate) fn relay(plan: &Plan, chance: &Chance, node: u32) -> Option<Relay> {
 
 /// Whether the node is shut down again, possibly while it loads: after how many ns, and for how
 /// long.
-pub(crate) fn recall(plan: &Plan, chance: &Chance, node: u32) -> Option<(u64, u64)> {
-    let mut rng = (plan.recall > 0).then(|| chance.rng(Matter::Recall { node }))?;
+pub(crate) fn early_shutdown(plan: &Plan, chance: &Chance, node: u32) -> Option<(u64, u64)> {
+    let mut rng = (plan.recall > 0).then(|| chance.rng(Matter::EarlyShutdown { node }))?;
     rng.random_ratio(plan.recall, 100).then(|| {
         let within: u32 = rng.random_range(10..30);
         (rng.random_range(0..1 << within), rng.random_range(10_000_000..SECOND))

@@ -3,7 +3,7 @@
 
 use crate::check::Oracle;
 use crate::check::corruption::ESSENTIAL_FILES;
-use crate::plan::{Fault, Plan, Spoilt};
+use crate::plan::{CorruptFile, Fault, Plan};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
 use klamm_config::quorum::METADATA_FOLDER;
@@ -30,7 +30,7 @@ const BOUND_BYTES: usize = 512;
 
 /// What the other faults of a plan, and the state of the cluster, mean for one node.
 #[derive(Clone, Debug)]
-struct SpoilBounds {
+struct CorruptionLimits {
     /// Its segments are corrupted.
     rots: bool,
     /// It can drop its metadata log and fetch it again.
@@ -41,7 +41,7 @@ struct SpoilBounds {
     replicated: BTreeMap<String, PartitionId>,
 }
 
-impl SpoilBounds {
+impl CorruptionLimits {
     fn of(plan: &Plan, oracle: &Oracle, node: u32) -> Self {
         let victims = || {
             plan.faults.iter().filter_map(|(_, fault)| {
@@ -64,15 +64,15 @@ impl SpoilBounds {
 
     /// Whether a file must stay intact, because the only other source of its content is damaged and
     /// no other replica can be relied on.
-    fn spare(&self, disk: &Disk, path: &str) -> bool {
+    fn must_stay_intact(&self, disk: &Disk, path: &str) -> bool {
         let folder = path.split_once('/').map_or("", |(folder, _)| folder);
         if BOUNDED_FILES.iter().any(|name| path.ends_with(name)) {
             disk.is_spoilt(BOUNDS_FILE)
-        } else if path.ends_with(ending(Spoilt::Producers)) {
+        } else if path.ends_with(suffix_of(CorruptFile::Producers)) {
             !self.replicated.contains_key(folder)
                 && disk.content(&format!("{folder}/{:020}.log", 0)).is_none()
         } else {
-            path.ends_with(ending(Spoilt::Epochs)) && has_corrupt_header(disk, folder)
+            path.ends_with(suffix_of(CorruptFile::Epochs)) && has_corrupt_header(disk, folder)
         }
     }
 }
@@ -111,37 +111,37 @@ fn is_torn(disk: &Disk, folder: &str) -> bool {
 
 /// Damages files of one kind. Half of the time each it also damages a state file, two indexes, and
 /// a durable bound. Returns whether there was a file.
-pub(crate) fn spoil(
+pub(crate) fn corrupt_files(
     disks: &[Disk],
-    (what, pick): (Spoilt, u64),
+    (what, pick): (CorruptFile, u64),
     plan: &Plan,
     oracle: &mut Oracle,
     node: u32,
 ) -> bool {
-    let bounds = &SpoilBounds::of(plan, oracle, node);
-    let is_spoilt = spoil_kind(disks, what, pick, bounds)
-        | (pick & 0x100 != 0 && spoil_state_file(&disks[0], pick, bounds))
+    let bounds = &CorruptionLimits::of(plan, oracle, node);
+    let is_corrupted = corrupt_kind(disks, what, pick, bounds)
+        | (pick & 0x100 != 0 && corrupt_state_file(&disks[0], pick, bounds))
         | (pick & 0x80 != 0
-            && what != Spoilt::Index
+            && what != CorruptFile::Index
             && !bounds.rots
-            && spoil_last_entries(&disks[0], pick));
-    let bound = (pick & 0x40 != 0).then(|| spoil_bound(&disks[0], pick, bounds)).flatten();
+            && corrupt_last_entries(&disks[0], pick));
+    let bound = (pick & 0x40 != 0).then(|| corrupt_bound(&disks[0], pick, bounds)).flatten();
     if let Some(Some((folder, id))) = &bound {
         oracle.on_replica_destroyed(node, folder, *id);
     }
-    if (is_spoilt && what == Spoilt::Producers) || bound.is_some() {
+    if (is_corrupted && what == CorruptFile::Producers) || bound.is_some() {
         oracle.health().affect(node, u64::MAX);
     }
-    is_spoilt || bound.is_some()
+    is_corrupted || bound.is_some()
 }
 
 /// Flips a bit in the durable bound of one log, if possible of one that needs it. If another
 /// replica can replace that log, it also flips one in a file that is restored from the bound, and
 /// returns the partition.
-fn spoil_bound(
+fn corrupt_bound(
     disk: &Disk,
     pick: u64,
-    bounds: &SpoilBounds,
+    bounds: &CorruptionLimits,
 ) -> Option<Option<(String, PartitionId)>> {
     let (mut rng, content) = (
         rng::stream(pick, "durable bound"),
@@ -171,7 +171,7 @@ fn spoil_bound(
         .filter(|(_, folder)| is_needed(folder))
         .choose(&mut rng)
         .or_else(|| logs.iter().choose(&mut rng))?;
-    disk.spoil_bit(
+    disk.corrupt_bit(
         BOUNDS_FILE,
         slot * BOUND_BYTES + rng.random_range(0..BOUND_BYTES),
         rng.random_range(0..8),
@@ -181,21 +181,21 @@ fn spoil_bound(
         .into_iter()
         .filter_map(|path| Some((disk.content(&path).filter(|it| !it.is_empty())?.len(), path)));
     if let Some((len, path)) = intact.filter(|(_, path)| !disk.is_spoilt(path)).choose(&mut rng) {
-        disk.spoil_bit(&path, rng.random_range(0..len), rng.random_range(0..3));
+        disk.corrupt_bit(&path, rng.random_range(0..len), rng.random_range(0..3));
     }
     Some(Some((folder.clone(), id)))
 }
 
 /// Flips a bit in the last entry of an offset index, and of a time index. Recovery reads these
 /// entries instead of the batches.
-fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
+fn corrupt_last_entries(disk: &Disk, pick: u64) -> bool {
     let mut rng = rng::stream(pick, "last index entries");
     let mut flip_one = |suffix: &str, entry_bytes: u64| {
         let indexes = disk.files().into_iter().filter(|(path, len)| {
             path.ends_with(suffix) && *len >= entry_bytes && !disk.is_spoilt(path)
         });
         let (path, len) = indexes.choose(&mut rng)?;
-        disk.spoil_bit(
+        disk.corrupt_bit(
             &path,
             (len - rng.random_range(1..=entry_bytes)) as usize,
             rng.random_range(0..8),
@@ -205,13 +205,16 @@ fn spoil_last_entries(disk: &Disk, pick: u64) -> bool {
     flip_one(".index", 8).is_some() | flip_one(".timeindex", 12).is_some()
 }
 
-fn spoil_state_file(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> bool {
+fn corrupt_state_file(disk: &Disk, pick: u64, bounds: &CorruptionLimits) -> bool {
     let (files, at) = (disk.files(), (pick >> 32) as usize);
     let one_of_kind = |name: &&str| {
-        let is_hit = |(path, len): &&(String, u64)| {
-            path.ends_with(name) && *len > 0 && !disk.is_spoilt(path) && !bounds.spare(disk, path)
+        let is_target = |(path, len): &&(String, u64)| {
+            path.ends_with(name)
+                && *len > 0
+                && !disk.is_spoilt(path)
+                && !bounds.must_stay_intact(disk, path)
         };
-        let all: Vec<_> = files.iter().filter(is_hit).collect();
+        let all: Vec<_> = files.iter().filter(is_target).collect();
         Some(all[at.checked_rem(all.len())?])
     };
     let candidates: Vec<_> =
@@ -223,7 +226,7 @@ fn spoil_state_file(disk: &Disk, pick: u64, bounds: &SpoilBounds) -> bool {
     };
     // `meta.properties` ends with the directory id. A flip elsewhere in it may change nothing.
     let from_end = if path == MetaProperties::FILE { 2 + at % 21 } else { at % *len as usize };
-    disk.spoil_bit(path, *len as usize - 1 - from_end, (pick >> 4) % 3);
+    disk.corrupt_bit(path, *len as usize - 1 - from_end, (pick >> 4) % 3);
     true
 }
 
@@ -233,47 +236,48 @@ pub(crate) fn restore_state_file(disk: &Disk, why: &str) -> bool {
     ESSENTIAL_FILES
         .into_iter()
         .find(|path| why.contains(path) && disk.is_spoilt(path))
-        .inspect(|path| disk.unspoil(path))
+        .inspect(|path| disk.undo_corruption(path))
         .is_some()
 }
 
 /// How the names of those files end.
-fn ending(what: Spoilt) -> &'static str {
+fn suffix_of(what: CorruptFile) -> &'static str {
     match what {
-        Spoilt::Index => "index",
-        Spoilt::Producers => ".snapshot",
-        Spoilt::Epochs => "leader-epoch-checkpoint",
-        Spoilt::Points => "recovery-point-offset-checkpoint",
-        Spoilt::Highs => HIGHS_FILE,
-        Spoilt::Metadata => CHECKPOINT,
+        CorruptFile::Index => "index",
+        CorruptFile::Producers => ".snapshot",
+        CorruptFile::Epochs => "leader-epoch-checkpoint",
+        CorruptFile::RecoveryPoints => "recovery-point-offset-checkpoint",
+        CorruptFile::HighWatermarks => HIGHS_FILE,
+        CorruptFile::Metadata => CHECKPOINT,
     }
 }
 
 /// Related files in which bits flip too.
-fn related(what: Spoilt) -> &'static [&'static str] {
+fn related(what: CorruptFile) -> &'static [&'static str] {
     match what {
-        Spoilt::Index => &[".layout.tmp"],
-        Spoilt::Epochs => &["compaction-checkpoint"],
-        Spoilt::Points => &[STARTS_FILE],
-        Spoilt::Producers | Spoilt::Highs | Spoilt::Metadata => &[],
+        CorruptFile::Index => &[".layout.tmp"],
+        CorruptFile::Epochs => &["compaction-checkpoint"],
+        CorruptFile::RecoveryPoints => &[STARTS_FILE],
+        CorruptFile::Producers | CorruptFile::HighWatermarks | CorruptFile::Metadata => &[],
     }
 }
 
 /// Flips a bit in one file of that kind on these disks, or in each one; or makes it malformed, or
 /// removes it. Returns whether there was one.
-fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> bool {
-    let is_flipped = pick & 4 == 4 && what != Spoilt::Metadata;
-    let is_hit = move |path: &str| {
-        path.ends_with(ending(what))
+fn corrupt_kind(disks: &[Disk], what: CorruptFile, pick: u64, bounds: &CorruptionLimits) -> bool {
+    let is_flipped = pick & 4 == 4 && what != CorruptFile::Metadata;
+    let is_target = move |path: &str| {
+        path.ends_with(suffix_of(what))
             || (is_flipped && related(what).iter().any(|end| path.ends_with(end)))
     };
-    let of_disk =
-        |disk: &Disk| disk.files().into_iter().filter(move |(path, len)| is_hit(path) && *len > 0);
+    let of_disk = |disk: &Disk| {
+        disk.files().into_iter().filter(move |(path, len)| is_target(path) && *len > 0)
+    };
     let mut files: Vec<(&Disk, String)> =
         disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
-    let (is_each, is_taken, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
-    files.retain(|(disk, path)| !bounds.spare(disk, path));
-    if what == Spoilt::Metadata {
+    let (is_each, is_removed, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
+    files.retain(|(disk, path)| !bounds.must_stay_intact(disk, path));
+    if what == CorruptFile::Metadata {
         let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
         let needed = if bounds.may_lose_metadata { Some(Offset::ZERO) } else { needed };
         files.retain(|(_, path)| {
@@ -289,26 +293,32 @@ fn spoil_kind(disks: &[Disk], what: Spoilt, pick: u64, bounds: &SpoilBounds) -> 
                 // Half of the time in the last entry, which decides most. The low bits keep a digit
                 // a digit.
                 let len = disk.content(path).map_or(0, |bytes| bytes.len());
-                disk.spoil_bit(
+                disk.corrupt_bit(
                     path,
                     len - 1 - at % if pick & 8 == 8 { len.min(12) } else { len },
                     (pick >> 4) % 3,
                 );
             }
-            Spoilt::Index | Spoilt::Producers | Spoilt::Epochs | Spoilt::Points | Spoilt::Highs
-                if is_taken =>
+            CorruptFile::Index
+            | CorruptFile::Producers
+            | CorruptFile::Epochs
+            | CorruptFile::RecoveryPoints
+            | CorruptFile::HighWatermarks
+                if is_removed =>
             {
-                disk.take_away(path)
+                disk.remove_externally(path)
             }
-            Spoilt::Index => disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1))),
-            Spoilt::Epochs | Spoilt::Points | Spoilt::Highs => {
+            CorruptFile::Index => {
+                disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1)))
+            }
+            CorruptFile::Epochs | CorruptFile::RecoveryPoints | CorruptFile::HighWatermarks => {
                 disk.edit(path, |bytes| bytes.iter_mut().take(1).for_each(|byte| *byte = b'?'))
             }
-            Spoilt::Producers => disk.edit(path, |bytes| {
+            CorruptFile::Producers => disk.edit(path, |bytes| {
                 let at = at % bytes.len().max(1);
                 flip(bytes, at);
             }),
-            Spoilt::Metadata => disk.edit(path, |bytes| flip(bytes, CRC_FROM + at % 40)),
+            CorruptFile::Metadata => disk.edit(path, |bytes| flip(bytes, CRC_FROM + at % 40)),
         }
     }
     !files.is_empty()

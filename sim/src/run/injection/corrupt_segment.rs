@@ -33,7 +33,7 @@ pub(crate) fn rot(
     let mut all: Vec<_> = logs
         .iter()
         .filter(|_| misreads == 0)
-        .filter_map(|log| feign_gap(disk, log, &first.folder, &mut rng))
+        .filter_map(|log| fake_gap(disk, log, &first.folder, &mut rng))
         .collect();
     all.push(first);
     if misreads == 0 && Fault::hits_recent_batches(pick) {
@@ -129,7 +129,7 @@ fn corrupt_one(
 
 /// Raises a base offset in half of the compacted logs, where that looks like a gap. If possible the
 /// batch stays in order, which is hardest to detect.
-fn feign_gap(
+fn fake_gap(
     disk: &Disk,
     segments: &[(String, u64)],
     except: &str,
@@ -187,7 +187,7 @@ pub(crate) fn delete_corrupt_files(disk: &Disk) {
     disk.files()
         .iter()
         .filter(|(path, _)| path.ends_with(CORRUPT))
-        .for_each(|(path, _)| disk.take_away(path));
+        .for_each(|(path, _)| disk.remove_externally(path));
 }
 
 /// The position and header of the batch that holds the byte `at`, if the segment can be read.

@@ -1,6 +1,6 @@
 //! The faults that were injected into a node, and what they excuse.
 
-use crate::world::disk::{Bites, Disk};
+use crate::world::disk::{Disk, FaultCounts};
 use klamm_config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,47 +11,48 @@ use std::io::ErrorKind;
 pub(crate) struct Ledger {
     counts: BTreeMap<&'static str, (u64, u64)>,
     /// A disk fault was injected, so a halt is correct. If true, the machine must be rebooted.
-    halt_is_due: Option<bool>,
-    last_bites: Bites,
+    expected_halt: Option<bool>,
+    last_fault_counts: FaultCounts,
     /// The number of writes that had failed on a full disk when the node last halted.
-    full_excused: u64,
+    full_errors_at_halt: u64,
     /// The disk's capacity was reduced.
     pub(crate) is_filled: bool,
     /// Reads from the disk failed. Whatever went offline then returns only at the next start.
-    pub(crate) wants_restart: bool,
+    pub(crate) needs_restart: bool,
 }
 
 impl Ledger {
     /// Counts an attempt to inject a fault.
-    pub(crate) fn planned(&mut self, name: &'static str) {
+    pub(crate) fn count_planned(&mut self, name: &'static str) {
         self.counts.entry(name).or_default().0 += 1;
     }
 
     /// Counts a fault that took effect.
-    pub(crate) fn bit(&mut self, name: &'static str) {
+    pub(crate) fn count_effective(&mut self, name: &'static str) {
         self.counts.entry(name).or_default().1 += 1;
     }
 
     /// Records a disk fault after which the node may halt. With `power`, its machine is then
     /// rebooted.
-    pub(crate) fn disk_fault(&mut self, power: bool) {
-        self.halt_is_due = Some(power || self.halt_is_due == Some(true));
+    pub(crate) fn expect_halt(&mut self, power: bool) {
+        self.expected_halt = Some(power || self.expected_halt == Some(true));
     }
 
     /// The node has a new disk with no faults so far. `left` counts the faults on the disks that it
     /// keeps.
-    pub(crate) fn another_disk(&mut self, left: Bites) {
-        (self.last_bites, self.full_excused, self.is_filled) = (left, left.full, false);
+    pub(crate) fn on_disk_replaced(&mut self, left: FaultCounts) {
+        (self.last_fault_counts, self.full_errors_at_halt, self.is_filled) =
+            (left, left.full, false);
     }
 
     /// Handles a node that has shut itself down. Returns whether the machine must be rebooted.
     ///
     /// # Errors
     /// The node had no reason to shut down.
-    pub(crate) fn halted(&mut self, why: &str, bites: Bites) -> Result<bool, String> {
+    pub(crate) fn on_halt(&mut self, why: &str, fault_counts: FaultCounts) -> Result<bool, String> {
         let was_applied = |fault| self.counts.get(fault).is_some_and(|(_, applied)| *applied > 0);
         // A node with a corrupt log does not mark its shutdown as clean, and reports that.
-        if why.contains("the log is corrupt") && (bites.rotten > 0 || was_applied("spoil")) {
+        if why.contains("the log is corrupt") && (fault_counts.rotten > 0 || was_applied("spoil")) {
             return Ok(false);
         }
         // A voter that can read neither its metadata log nor its bound does not know what it has
@@ -69,8 +70,8 @@ impl Ledger {
         }
         // A halt is reported once the last responses have been sent, which may be after space was
         // freed.
-        let was_full = self.is_filled || bites.full > self.full_excused;
-        self.full_excused = bites.full;
+        let was_full = self.is_filled || fault_counts.full > self.full_errors_at_halt;
+        self.full_errors_at_halt = fault_counts.full;
         // On a full disk, appends to the metadata log fail: the broker stops, as Kafka does, and
         // restarts when the operator has freed space. There is also no space for the clean shutdown
         // file, so the next start scans the logs, nor for the lock file of a new disk.
@@ -83,10 +84,10 @@ impl Ledger {
         }
         // A fault that occurs while the node recovers, or closes, is seen by the store before the
         // broker.
-        if self.halt_is_due.is_none() && why.contains("injected") {
+        if self.expected_halt.is_none() && why.contains("injected") {
             return Ok(false);
         }
-        self.halt_is_due
+        self.expected_halt
             .take()
             .ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
     }
@@ -97,17 +98,17 @@ impl Ledger {
         self.is_filled = false;
         disks.iter().for_each(Disk::make_room);
         if disks.iter().filter(|disk| disk.take_denial()).count() > 0 {
-            self.bit("no-space-for");
+            self.count_effective("no-space-for");
         }
     }
 
     /// Injected I/O errors take effect when the store encounters them.
-    pub(crate) fn count(&mut self, bites: Bites) {
-        let errors = bites.io_errors - self.last_bites.io_errors;
+    pub(crate) fn count_io_errors(&mut self, fault_counts: FaultCounts) {
+        let errors = fault_counts.io_errors - self.last_fault_counts.io_errors;
         if errors > 0 {
             self.counts.entry("io-error").or_default().1 += errors;
         }
-        self.last_bites = bites;
+        self.last_fault_counts = fault_counts;
     }
 
     /// By fault: how often it was planned, and how often it took effect.
@@ -119,9 +120,9 @@ impl Ledger {
 /// The counts of all nodes.
 pub(crate) fn totals(ledgers: impl Iterator<Item = Ledger>) -> BTreeMap<&'static str, (u64, u64)> {
     let mut all: BTreeMap<&'static str, (u64, u64)> = BTreeMap::new();
-    for (name, (planned, bit)) in ledgers.flat_map(Ledger::into_counts) {
+    for (name, (planned, effective)) in ledgers.flat_map(Ledger::into_counts) {
         let entry = all.entry(name).or_default();
-        (entry.0, entry.1) = (entry.0 + planned, entry.1 + bit);
+        (entry.0, entry.1) = (entry.0 + planned, entry.1 + effective);
     }
     all
 }

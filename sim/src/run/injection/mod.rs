@@ -6,8 +6,8 @@ mod corrupt_segment;
 mod ledger;
 mod old_disks;
 
-pub(super) use after_restart::{Relay, recall, relay};
-pub(super) use corrupt_file::{restore_state_file, spoil};
+pub(super) use after_restart::{FollowUpCrash, early_shutdown, follow_up_crash};
+pub(super) use corrupt_file::{corrupt_files, restore_state_file};
 pub(super) use corrupt_segment::{delete_corrupt_files, rot};
 pub(super) use ledger::{Ledger, totals};
 pub(super) use old_disks::{NodeCopy, OldDisks, RETRY as ROLLBACK_RETRY, Rollback};
@@ -22,7 +22,10 @@ pub(crate) const HALTED_DOWN: u64 = SECOND / 5;
 
 /// The pairs of nodes that are partitioned in a ring that starts at `first`: all but neighbors or,
 /// with three nodes, the first and the last.
-pub(crate) fn apart_in_ring(plan: &Plan, first: u32) -> impl Iterator<Item = (u32, u32)> + use<> {
+pub(crate) fn partitioned_in_ring(
+    plan: &Plan,
+    first: u32,
+) -> impl Iterator<Item = (u32, u32)> + use<> {
     let count = plan.nodes;
     let pairs = (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)));
     let is_apart =

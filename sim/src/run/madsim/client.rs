@@ -1,7 +1,7 @@
 //! A client as a madsim machine: a workload actor on the production client driver, with real
 //! frames.
 
-use super::{Party, SharedTrace, observe};
+use super::{Endpoint, SharedTrace, observe};
 use crate::model::reference::Question;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, FromClient, ToClient};
@@ -19,7 +19,7 @@ use std::net::{IpAddr, Ipv4Addr};
 // madsim requires a node's init function to be `Send`, although everything runs on this thread.
 // Actors share their book without locks.
 thread_local! {
-    static WINGS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
+    static PENDING_ACTORS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
 }
 
 /// Creates the client's machine and starts it.
@@ -29,13 +29,14 @@ pub(super) fn build(
     actor: BoxedActor,
     clock: &Clock,
     log: &SharedTrace,
-) -> Party {
-    WINGS.with_borrow_mut(|wings| wings.insert(id, actor));
+) -> Endpoint {
+    PENDING_ACTORS.with_borrow_mut(|actors| actors.insert(id, actor));
     let (clock, log) = (clock.clone(), log.clone());
     let live = move || {
-        let actor =
-            WINGS.with_borrow_mut(|wings| wings.remove(&id)).expect("a client has one life");
-        let puppet = Puppet {
+        let actor = PENDING_ACTORS
+            .with_borrow_mut(|actors| actors.remove(&id))
+            .expect("a client is never restarted");
+        let adapter = ActorAdapter {
             id,
             actor,
             log: log.clone(),
@@ -45,7 +46,7 @@ pub(super) fn build(
         };
         let clock = clock.clone();
         async move {
-            let mut client = Client::new(puppet, clock, &format!("client-{}", id.0));
+            let mut client = Client::new(adapter, clock, &format!("client-{}", id.0));
             loop {
                 client.turn().await;
             }
@@ -55,11 +56,11 @@ pub(super) fn build(
     let ip = IpAddr::V4(Ipv4Addr::new(10, 1, high, low));
     let machine =
         madsim.create_node().name(format!("client-{}", id.0)).ip(ip).init(live).build().id();
-    Party { machine, ip }
+    Endpoint { machine, ip }
 }
 
 /// Adapts an actor to the client driver.
-struct Puppet {
+struct ActorAdapter {
     id: ClientId,
     actor: BoxedActor,
     log: SharedTrace,
@@ -71,19 +72,19 @@ struct Puppet {
     questions: SortedMap<CallId, (ConnId, Question)>,
 }
 
-impl Puppet {
+impl ActorAdapter {
     fn forget(&mut self, conn: ConnId) {
         self.nodes.remove(&conn);
         self.questions.retain(|_, (of, _)| *of != conn);
     }
 
     fn note(&self, kind: &str, what: &impl std::hash::Hash) {
-        let mut log = self.log.lock().expect("nothing panics holding it");
-        log.trace.note(self.now.at.0, self.id.0, kind, what);
+        let mut log = self.log.lock().expect("the lock is not poisoned");
+        log.trace.record(self.now.at.0, self.id.0, kind, what);
     }
 }
 
-impl Machine for Puppet {
+impl Machine for ActorAdapter {
     type Command = Infallible;
     type Event = Infallible;
 
@@ -131,7 +132,7 @@ impl Machine for Puppet {
             }
             FromClient::Send { conn, call, version, request, answered } => {
                 self.note("send", &*request);
-                self.log.lock().expect("nothing panics holding it").counts.inputs += 1;
+                self.log.lock().expect("the lock is not poisoned").counts.inputs += 1;
                 let question =
                     answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
                 self.questions.extend(question.map(|question| (call, (conn, question))));

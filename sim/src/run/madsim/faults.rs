@@ -1,12 +1,12 @@
 //! Injects the plan's faults into full nodes, and ends them.
 
-use super::{Alarm, End, NodeState, Party, Runner, host, observe};
+use super::{Alarm, End, Endpoint, NodeState, Runner, host, observe};
 use crate::plan::security::SASL_PORT;
 use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, controller_endpoint, mistakes, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{
-    self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
+    self, FollowUpCrash, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Rollback,
 };
 use crate::workload::clients;
 use crate::world::disk::{Disk, Stall};
@@ -27,14 +27,14 @@ impl Runner {
     pub(super) async fn inject(&mut self, at: usize) {
         let (_, fault) = self.plan.faults[at];
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
-        self.state(node).ledger.planned(fault.name());
+        self.state(node).ledger.count_planned(fault.name());
         let (from, until) = (self.now(), self.now() + fault.lasts().unwrap_or(0));
-        self.recorder.keep(|recording| {
-            recording.band((from, until), (node, None), fault.name(), fault.words())
+        self.recorder.record(|recording| {
+            recording.on_fault((from, until), (node, None), fault.name(), fault.describe())
         });
         // madsim retries a blocked link with exponential backoff, and a reset takes effect at a
         // later byte.
-        let lingers =
+        let affected_until =
             if matches!(fault, Fault::Reset(_)) { u64::MAX } else { from + 2 * (until - from) };
         observe::oracle(|oracle| {
             oracle.health().on_fault(from, node, fault);
@@ -46,20 +46,20 @@ impl Runner {
                     | Fault::Ring(_)
                     | Fault::Refuse(_)
             ) {
-                oracle.health().affect_all(lingers);
+                oracle.health().affect_all(affected_until);
             }
         });
         // A shrunk plan may lack the randomly chosen client.
         let client = self.clients.get(&clients::some_client(&self.plan, &mut self.rng)).copied();
         if self.apply(fault, node, client).await {
-            self.state(node).ledger.bit(fault.name());
+            self.state(node).ledger.count_effective(fault.name());
         }
     }
 
     /// A node restarts during the load.
     pub(super) fn inject_after_restart(&mut self, node: u32) {
-        if let Some(Relay { victims, after, power, down }) =
-            injection::relay(&self.plan, &self.chance, node)
+        if let Some(FollowUpCrash { victims, after, power, down }) =
+            injection::follow_up_crash(&self.plan, &self.chance, node)
         {
             for state in self
                 .states
@@ -67,17 +67,17 @@ impl Runner {
                 .filter(|(id, _)| victims.contains(id))
                 .map(|(_, state)| state)
             {
-                state.ledger.planned("relay");
+                state.ledger.count_planned("relay");
                 if state.alive.is_some() {
                     state.down = down;
-                    state.ledger.bit("relay");
-                    state.host.pace().arm(after, state.machine, power);
+                    state.ledger.count_effective("relay");
+                    state.host.latency().arm(after, state.machine, power);
                 }
             }
         }
-        if let Some((wait, down)) = injection::recall(&self.plan, &self.chance, node) {
-            self.state(node).ledger.planned("recall");
-            self.alarm(self.now() + wait, Alarm::Recall(node, down));
+        if let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.chance, node) {
+            self.state(node).ledger.count_planned("recall");
+            self.alarm(self.now() + wait, Alarm::EarlyShutdown(node, down));
         }
     }
 
@@ -85,27 +85,28 @@ impl Runner {
     pub(super) async fn heal(&mut self) {
         self.is_healed = true;
         for _ in 0..observe::stop_swaps() {
-            self.state(NODE).ledger.planned("swap");
-            self.state(NODE).ledger.bit("swap");
+            self.state(NODE).ledger.count_planned("swap");
+            self.state(NODE).ledger.count_effective("swap");
         }
         (0..observe::delays(|delays| delays.take_count()))
-            .for_each(|_| self.state(NODE).ledger.bit("delay-message"));
+            .for_each(|_| self.state(NODE).ledger.count_effective("delay-message"));
         self.at_start.clear();
-        self.torn = weather::stop_tearing();
-        (0..self.torn).for_each(|_| self.state(NODE).ledger.bit("reset"));
+        self.resets = weather::stop_tearing();
+        (0..self.resets).for_each(|_| self.state(NODE).ledger.count_effective("reset"));
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
             match alarm {
-                Alarm::Correct(_) | Alarm::Resume(_) | Alarm::Mend(..) | Alarm::Unstall(..) => {
-                    self.ring(alarm).await
-                }
+                Alarm::CorrectConfig(_)
+                | Alarm::Resume(_)
+                | Alarm::HealLink(..)
+                | Alarm::EndDiskStall(..) => self.on_alarm(alarm).await,
                 Alarm::Start(_) => drop(self.alarms.insert(at, alarm)),
                 Alarm::Inject(_)
                 | Alarm::Restart(..)
-                | Alarm::Recall(..)
-                | Alarm::Unslow(_)
-                | Alarm::Empty(_)
-                | Alarm::Repair(_) => {}
+                | Alarm::EarlyShutdown(..)
+                | Alarm::EndSlowDisk(_)
+                | Alarm::FreeSpace(_)
+                | Alarm::RepairDisk(_) => {}
                 Alarm::RollBack => {}
             }
         }
@@ -125,7 +126,7 @@ impl Runner {
     }
 
     /// Returns whether the fault is already known to take effect.
-    async fn apply(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+    async fn apply(&mut self, fault: Fault, node: u32, client: Option<Endpoint>) -> bool {
         let now = self.now();
         let state = self.state(node);
 
@@ -140,7 +141,7 @@ impl Runner {
             Fault::Misconfigure { mistake, lasts } => {
                 return self.misconfigure(node, mistake, now + lasts);
             }
-            Fault::Pause(lasts) => self.pause(self.party(node).machine, now + lasts),
+            Fault::Pause(lasts) => self.pause(self.endpoint(node).machine, now + lasts),
             Fault::PauseClient(lasts) => {
                 return client.map(|client| self.pause(client.machine, now + lasts)).is_some();
             }
@@ -156,12 +157,12 @@ impl Runner {
                 return state.restart(injection::HALTED_DOWN);
             }
             Fault::KillMany { all, power, down } => {
-                let other = self.another(node);
+                let other = self.other_node(node);
                 for victim in
                     self.plan.nodes().filter(|victim| all || [node, other].contains(victim))
                 {
                     self.state(victim).down = self.rng.random_range(0..=down);
-                    self.go_down(victim, End::of_crash(power));
+                    self.end_incarnation(victim, End::of_crash(power));
                 }
             }
             Fault::Rolling { down } => {
@@ -211,7 +212,7 @@ impl Runner {
                 return false;
             }
             Fault::RebootInProposal { .. } | Fault::Garble { .. } | Fault::Relocate => {
-                unreachable!("a plan of whole nodes has none")
+                unreachable!("`Plan::for_madsim` removes these")
             }
         }
         true
@@ -224,8 +225,8 @@ impl Runner {
         let state = self.state(node);
         match fault {
             Fault::SlowDisk { factor, lasts } => {
-                state.host.pace().slow_down(f64::from(factor));
-                self.alarm(now + lasts, Alarm::Unslow(node));
+                state.host.latency().slow_down(f64::from(factor));
+                self.alarm(now + lasts, Alarm::EndSlowDisk(node));
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
                 let disk = usize::from(second && state.host.disks().len() > 1);
@@ -234,7 +235,7 @@ impl Runner {
                 } else {
                     Stall::Everything
                 }));
-                self.alarm(now + lasts, Alarm::Unstall(node, disk));
+                self.alarm(now + lasts, Alarm::EndDiskStall(node, disk));
             }
             Fault::FillDisk { left, lasts, files } => {
                 let disk = state.host.disks().remove(0);
@@ -244,7 +245,7 @@ impl Runner {
                     faults.capacity = (!files).then_some(used + left);
                 });
                 state.ledger.is_filled = true;
-                self.alarm(now + lasts, Alarm::Empty(node));
+                self.alarm(now + lasts, Alarm::FreeSpace(node));
             }
             Fault::BreakDisk { .. } | Fault::FillSecondDisk { .. }
                 if state.host.disks().len() < 2 =>
@@ -253,13 +254,13 @@ impl Runner {
             }
             Fault::BreakDisk { lasts } => {
                 state.host.disks()[1].faults(|faults| faults.broken = true);
-                state.ledger.wants_restart = true;
-                self.alarm(now + lasts, Alarm::Repair(node));
+                state.ledger.needs_restart = true;
+                self.alarm(now + lasts, Alarm::RepairDisk(node));
             }
             Fault::FillSecondDisk { lasts } => {
                 state.host.disks()[1].faults(|faults| faults.capacity = Some(0));
                 state.ledger.is_filled = true;
-                self.alarm(now + lasts, Alarm::Empty(node));
+                self.alarm(now + lasts, Alarm::FreeSpace(node));
             }
             Fault::NoSpaceFor { files, lasts, restarts } => {
                 state
@@ -268,7 +269,7 @@ impl Runner {
                     .iter()
                     .for_each(|disk| disk.deny_space_for(Some(files.pattern())));
                 state.ledger.is_filled = true;
-                self.alarm(now + lasts, Alarm::Empty(node));
+                self.alarm(now + lasts, Alarm::FreeSpace(node));
                 injection::spread(now, lasts, restarts)
                     .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
                 return false;
@@ -286,16 +287,16 @@ impl Runner {
         match fault {
             Fault::FailSync => {
                 let power = self.rng.random_ratio(1, 4);
-                self.state(node).ledger.disk_fault(power);
+                self.state(node).ledger.expect_halt(power);
                 disk.faults(|faults| faults.failing_syncs = 1);
             }
             Fault::FailWrite => {
-                state.ledger.disk_fault(false);
+                state.ledger.expect_halt(false);
                 disk.faults(|faults| faults.failing_writes = 1);
             }
             Fault::FailReads(count) => {
-                state.ledger.disk_fault(false);
-                state.ledger.wants_restart = true;
+                state.ledger.expect_halt(false);
+                state.ledger.needs_restart = true;
                 disk.faults(|faults| faults.failing_reads = count);
             }
             other => unreachable!("{other:?} is not an I/O error"),
@@ -304,9 +305,9 @@ impl Runner {
 
     /// Like `apply`, for a fault of the network.
     #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
-    fn apply_to_network(&mut self, fault: Fault, node: u32, client: Option<Party>) -> bool {
+    fn apply_to_network(&mut self, fault: Fault, node: u32, client: Option<Endpoint>) -> bool {
         let now = self.now();
-        let machine = self.party(node).machine;
+        let machine = self.endpoint(node).machine;
         match fault {
             Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
             Fault::Reset(count) => {
@@ -320,24 +321,41 @@ impl Runner {
             }
             Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
             Fault::SlowLink { by, lasts } => {
-                let other = self.another(node);
+                let other = self.other_node(node);
                 self.slow_link([(other, node), (node, other)], by, lasts);
             }
             Fault::OneWay(lasts) => {
-                let other = self.another(node);
-                self.hold(self.party(node), self.party(other), Barrier::Swallows, now + lasts);
+                let other = self.other_node(node);
+                self.hold(
+                    self.endpoint(node),
+                    self.endpoint(other),
+                    Barrier::Swallows,
+                    now + lasts,
+                );
             }
             Fault::Ring(lasts) => {
-                for (from, to) in injection::apart_in_ring(&self.plan, node)
+                for (from, to) in injection::partitioned_in_ring(&self.plan, node)
                     .flat_map(|(one, other)| [(one, other), (other, one)])
                 {
-                    self.hold(self.party(from), self.party(to), Barrier::Swallows, now + lasts);
+                    self.hold(
+                        self.endpoint(from),
+                        self.endpoint(to),
+                        Barrier::Swallows,
+                        now + lasts,
+                    );
                 }
             }
             Fault::Refuse(lasts) => {
                 for other in self.plan.nodes().filter(|other| *other != node) {
-                    weather::bar(self.party(other).machine, host::ip(node), Some(Barrier::Refuses));
-                    self.alarm(now + lasts, Alarm::Mend(self.party(node), self.party(other)));
+                    weather::bar(
+                        self.endpoint(other).machine,
+                        host::ip(node),
+                        Some(Barrier::Refuses),
+                    );
+                    self.alarm(
+                        now + lasts,
+                        Alarm::HealLink(self.endpoint(node), self.endpoint(other)),
+                    );
                 }
             }
             Fault::LateMetadata(lasts) => self.hold_metadata(node, 0..lasts),
@@ -357,11 +375,11 @@ impl Runner {
 
     /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
-        if !observe::oracle(|oracle| mistakes::can_be_noticed(oracle.image(), node)) {
+        if !observe::oracle(|oracle| mistakes::is_detectable(oracle.image(), node)) {
             return false;
         }
         self.reconfigure(node, Some(mistake));
-        self.alarm(until, Alarm::Correct(node));
+        self.alarm(until, Alarm::CorrectConfig(node));
         true
     }
 
@@ -378,7 +396,7 @@ impl Runner {
     pub(super) fn slow_link(&self, ways: [(u32, u32); 2], by: u64, lasts: u64) {
         let [by, lasts] = [by, lasts].map(Duration::from_nanos);
         for (from, to) in ways {
-            weather::slow_down(self.party(to).machine, host::ip(from), by, lasts);
+            weather::slow_down(self.endpoint(to).machine, host::ip(from), by, lasts);
         }
     }
 
@@ -392,36 +410,36 @@ impl Runner {
         };
         for (node, down) in downs {
             self.state(node).down = down;
-            self.go_down(node, End::Crash);
+            self.end_incarnation(node, End::Crash);
         }
-        self.state(NODE).ledger.bit(name);
+        self.state(NODE).ledger.count_effective(name);
         for copy in copies {
             let disks = self.state(copy.node).host.disks();
-            observe::oracle(|oracle| copy.put_back(&disks, oracle));
+            observe::oracle(|oracle| copy.restore_copy(&disks, oracle));
         }
     }
 
     /// Destroys all disks, or the second disk, of a random broker or voter, unless that would lose
     /// data permanently.
     async fn lose_disks(&mut self, fault: Fault, down: u64) -> bool {
-        let sights = self.sights().await;
-        let mut is_unsure = sights.0.len() < self.states.len();
+        let snapshots = self.snapshots().await;
+        let mut is_uncertain = snapshots.0.len() < self.states.len();
         for disk in self.states.values().flat_map(|state| state.host.disks()) {
-            disk.faults(|faults| is_unsure |= faults.broken);
+            disk.faults(|faults| is_uncertain |= faults.broken);
         }
         let mut spare: Vec<u32> = if matches!(fault, Fault::WipeVoter { .. }) {
             self.plan
                 .voters()
                 .filter(|node| {
-                    sights.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)
+                    snapshots.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)
                 })
                 .collect()
         } else {
             self.plan.brokers().collect()
         };
         spare.retain(|node| {
-            !is_unsure
-                && sights.can_spare(nodes::owner(*node).node)
+            !is_uncertain
+                && snapshots.can_spare(nodes::owner(*node).node)
                 && observe::oracle(|oracle| oracle.can_spare(*node))
         });
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
@@ -432,9 +450,9 @@ impl Runner {
             .host
             .disks()
             .get(1)
-            .map(|disk| sights.on_second_disk(nodes::owner(node).node, disk, &image))
+            .map(|disk| snapshots.on_second_disk(nodes::owner(node).node, disk, &image))
             .unwrap_or_default();
-        self.go_down(node, End::PowerLoss);
+        self.end_incarnation(node, End::PowerLoss);
         let (state, keeps_first) =
             (self.state(node), matches!(fault, Fault::LoseSecondDisk { .. }));
         *if keeps_first { &mut state.second_disks } else { &mut state.formats } += 1;
@@ -454,15 +472,15 @@ impl Runner {
             book.disks.insert(id, directories[0]);
             book.replaced.insert(id);
         }
-        host.exchange(
+        host.replace_disks(
             self.formatted(
                 node,
-                host.pace(),
+                host.latency(),
                 (0..).zip(directories).skip(usize::from(keeps_first)),
             )
             .await,
         );
-        self.state(node).ledger.another_disk(host.bites());
+        self.state(node).ledger.on_disk_replaced(host.fault_counts());
         true
     }
 
@@ -475,7 +493,7 @@ impl Runner {
 
     fn hold_fetches(&self, node: u32, (from, port): (u32, u16), during: Range<u64>) {
         let during = Duration::from_nanos(during.start)..Duration::from_nanos(during.end);
-        weather::hold_fetches(self.party(node).machine, (host::ip(from), port).into(), during);
+        weather::hold_fetches(self.endpoint(node).machine, (host::ip(from), port).into(), during);
     }
 
     pub(super) fn pause(&mut self, machine: NodeId, until: u64) {
@@ -486,14 +504,16 @@ impl Runner {
     /// Partitions a node from a client or, in a cluster, half of the time from another node.
     /// Messages sent meanwhile arrive when the partition heals. One partition in three is one-way,
     /// which still prevents new connections in both directions, because a handshake needs both.
-    fn cut(&mut self, node: u32, client: Option<Party>, until: u64) -> bool {
+    fn cut(&mut self, node: u32, client: Option<Endpoint>, until: u64) -> bool {
         let is_among_nodes = self.plan.nodes > 1 && self.rng.random_bool(0.5);
-        let Some(other) =
-            is_among_nodes.then(|| self.another(node)).map(|other| self.party(other)).or(client)
+        let Some(other) = is_among_nodes
+            .then(|| self.other_node(node))
+            .map(|other| self.endpoint(other))
+            .or(client)
         else {
             return false;
         };
-        let node = self.party(node);
+        let node = self.endpoint(node);
         let (is_one_way, is_refusing) = (self.cuts.random_ratio(1, 3), self.cuts.random_bool(0.5));
         let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
         let (from, to) = if self.cuts.random_bool(0.5) { (node, other) } else { (other, node) };
@@ -505,27 +525,27 @@ impl Runner {
     }
 
     /// Holds the messages from one party to the other, and prevents connections between them.
-    pub(super) fn hold(&mut self, from: Party, to: Party, barrier: Barrier, until: u64) {
+    pub(super) fn hold(&mut self, from: Endpoint, to: Endpoint, barrier: Barrier, until: u64) {
         weather::bar(from.machine, to.ip, Some(barrier));
         weather::bar(to.machine, from.ip, Some(barrier));
         NetSim::current().clog_link(from.machine, to.machine);
-        self.alarm(until, Alarm::Mend(from, to));
+        self.alarm(until, Alarm::HealLink(from, to));
     }
 
-    pub(super) fn mend(one: Party, other: Party) {
+    pub(super) fn heal_link(one: Endpoint, other: Endpoint) {
         for (from, to) in [(one, other), (other, one)] {
             weather::bar(from.machine, to.ip, None);
             NetSim::current().unclog_link(from.machine, to.machine);
         }
     }
 
-    fn another(&mut self, node: u32) -> u32 {
+    fn other_node(&mut self, node: u32) -> u32 {
         let others: Vec<u32> = self.plan.nodes().filter(|other| *other != node).collect();
         others[self.rng.random_range(0..others.len())]
     }
 
-    pub(super) fn party(&self, node: u32) -> Party {
-        Party { machine: self.states[&node].machine, ip: host::ip(node) }
+    pub(super) fn endpoint(&self, node: u32) -> Endpoint {
+        Endpoint { machine: self.states[&node].machine, ip: host::ip(node) }
     }
 }
 
@@ -557,25 +577,25 @@ impl NodeState {
             return false;
         }
         self.down = down;
-        self.host.pace().arm(after % CRASH_WITHIN, self.machine, power);
+        self.host.latency().arm(after % CRASH_WITHIN, self.machine, power);
         true
     }
 
     /// Asks the node to stop, and restarts it after `down`. Returns whether it was running.
     pub(super) fn restart(&mut self, down: u64) -> bool {
-        let Some(life) = self.alive else { return false };
+        let Some(incarnation) = self.alive else { return false };
         self.down = down;
-        self.host.stop(life);
+        self.host.stop(incarnation);
         true
     }
 
     fn heal(&mut self) {
-        self.host.pace().calm();
+        self.host.latency().heal();
         for disk in self.host.disks() {
             disk.heal();
-            self.ledger.wants_restart |= disk.restore("");
+            self.ledger.needs_restart |= disk.restore("");
         }
-        (self.ledger.is_filled, self.ledger.wants_restart) =
-            (false, self.ledger.wants_restart && self.alive.is_some());
+        (self.ledger.is_filled, self.ledger.needs_restart) =
+            (false, self.ledger.needs_restart && self.alive.is_some());
     }
 }

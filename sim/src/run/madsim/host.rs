@@ -1,12 +1,12 @@
 //! A node under test as a madsim machine: the state that survives its crashes, and what each
 //! incarnation starts with.
 
-use super::latency::Pace;
+use super::latency::Latency;
 use crate::check::at_rest::Resources;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::plan::{CLUSTER, LOG_DIRS, nodes};
 use crate::plan::{Mistake, Plan};
-use crate::world::disk::{Bites, Disk};
+use crate::world::disk::{Disk, FaultCounts};
 use klamm_core::broker::View;
 use klamm_net::config::given::Given;
 use klamm_net::config::{self, Config};
@@ -25,18 +25,18 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// A node that does not respond to an inspection within this time is paused.
-const SIGHT_WITHIN: Duration = Duration::from_millis(1);
+const INSPECTION_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// Small enough for a few large requests to exhaust.
 const REQUEST_MEMORY: usize = 300_000;
 
 /// A node event for the runner.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum NodeEvent {
     /// The node has reached the disk operation at which it crashes, and does nothing more.
     Crashed { node: u32, power: bool },
     /// An incarnation has exited on its own: on request, or with this error.
-    Ended { node: u32, life: u64, outcome: Result<(), String> },
+    Ended { node: u32, incarnation: u64, outcome: Result<(), String> },
 }
 
 /// Where clients and brokers reach a node.
@@ -68,14 +68,14 @@ pub(super) struct Host {
     disks: Mutex<Vec<Disk>>,
     /// The viewer of the last incarnation that started serving.
     viewer: Mutex<Option<Viewer>>,
-    pace: Arc<Pace>,
+    latency: Arc<Latency>,
     skew: Skew,
     wall_ms: AtomicI64,
     drift_ppm: AtomicI64,
-    lives: AtomicU64,
+    incarnations: AtomicU64,
     /// The last incarnation that was asked to stop.
     stop: watch::Sender<u64>,
-    tell: mpsc::UnboundedSender<News>,
+    sender: mpsc::UnboundedSender<NodeEvent>,
 }
 
 impl Host {
@@ -83,8 +83,8 @@ impl Host {
         plan: &Plan,
         number: u32,
         disks: Vec<Disk>,
-        pace: Arc<Pace>,
-        tell: mpsc::UnboundedSender<News>,
+        latency: Arc<Latency>,
+        sender: mpsc::UnboundedSender<NodeEvent>,
     ) -> Self {
         let sizes = Sizes {
             tail_bytes: plan.tail_bytes,
@@ -99,13 +99,13 @@ impl Host {
             bucket: None,
             disks: Mutex::new(disks),
             viewer: Mutex::default(),
-            pace,
+            latency,
             skew: Skew::default(),
             wall_ms: AtomicI64::new(0),
             drift_ppm: AtomicI64::new(0),
-            lives: AtomicU64::new(1),
+            incarnations: AtomicU64::new(1),
             stop: watch::Sender::new(0),
-            tell,
+            sender,
         }
     }
 
@@ -115,35 +115,35 @@ impl Host {
 
     /// Replaces the configuration file for the next start.
     pub(super) fn reconfigure(&self, plan: &Plan, mistake: Option<Mistake>) {
-        *self.config.lock().expect("nothing panics holding it") =
+        *self.config.lock().expect("the lock is not poisoned") =
             configure(plan, self.number, mistake);
     }
 
     /// The disks of the current or next incarnation.
     pub(super) fn disks(&self) -> Vec<Disk> {
-        self.disks.lock().expect("nothing panics holding it").clone()
+        self.disks.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Replaces its last disks with these.
-    pub(super) fn exchange(&self, others: Vec<Disk>) {
-        let mut disks = self.disks.lock().expect("nothing panics holding it");
+    pub(super) fn replace_disks(&self, others: Vec<Disk>) {
+        let mut disks = self.disks.lock().expect("the lock is not poisoned");
         let kept = disks.len() - others.len();
         disks.splice(kept.., others);
     }
 
     /// Inspects the node, if it is running.
-    pub(super) async fn look<T: Send + 'static>(
+    pub(super) async fn inspect<T: Send + 'static>(
         &self,
         with: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Option<T> {
-        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
-        tokio::time::timeout(SIGHT_WITHIN, viewer.look(with)).await.ok()?
+        let viewer = self.viewer.lock().expect("the lock is not poisoned").clone()?;
+        tokio::time::timeout(INSPECTION_TIMEOUT, viewer.look(with)).await.ok()?
     }
 
     pub(super) async fn resources(&self) -> Option<Resources> {
-        let viewer = self.viewer.lock().expect("nothing panics holding it").clone()?;
+        let viewer = self.viewer.lock().expect("the lock is not poisoned").clone()?;
         let mut resources =
-            tokio::time::timeout(SIGHT_WITHIN, viewer.look(Resources::of)).await.ok()??;
+            tokio::time::timeout(INSPECTION_TIMEOUT, viewer.look(Resources::of)).await.ok()??;
         resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
         (resources.budgeted_bytes, resources.disks) = (viewer.budgeted_bytes(), self.disks());
         Some(resources)
@@ -151,26 +151,26 @@ impl Host {
 
     /// Releases the disks and the viewer at the end of the run.
     pub(super) fn release(&self) {
-        self.disks.lock().expect("nothing panics holding it").clear();
-        self.viewer.lock().expect("nothing panics holding it").take();
+        self.disks.lock().expect("the lock is not poisoned").clear();
+        self.viewer.lock().expect("the lock is not poisoned").take();
     }
 
-    pub(super) fn bites(&self) -> Bites {
-        self.disks().iter().map(Disk::bites).fold(Bites::default(), Bites::and)
+    pub(super) fn fault_counts(&self) -> FaultCounts {
+        self.disks().iter().map(Disk::fault_counts).fold(FaultCounts::default(), FaultCounts::plus)
     }
 
-    pub(super) fn pace(&self) -> &Arc<Pace> {
-        &self.pace
+    pub(super) fn latency(&self) -> &Arc<Latency> {
+        &self.latency
     }
 
     /// The number of incarnations started.
-    pub(super) fn lives(&self) -> u64 {
-        self.lives.load(Ordering::Relaxed)
+    pub(super) fn incarnations(&self) -> u64 {
+        self.incarnations.load(Ordering::Relaxed)
     }
 
     /// Counts a new incarnation and returns its number.
-    pub(super) fn next_life(&self) -> u64 {
-        self.lives.fetch_add(1, Ordering::Relaxed) + 1
+    pub(super) fn next_incarnation(&self) -> u64 {
+        self.incarnations.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     /// After a power loss, randomly decides the fate of the data that the last incarnation left
@@ -178,14 +178,14 @@ impl Host {
     pub(super) fn crash(&self, power: bool) {
         self.disks
             .lock()
-            .expect("nothing panics holding it")
+            .expect("the lock is not poisoned")
             .iter_mut()
             .for_each(|disk| *disk = disk.crash(power));
     }
 
     /// Asks the node to stop cleanly, if this incarnation is still running.
-    pub(super) fn stop(&self, life: u64) {
-        self.stop.send_replace(life);
+    pub(super) fn stop(&self, incarnation: u64) {
+        self.stop.send_replace(incarnation);
     }
 
     /// Moves the wall clock by `by` ms.
@@ -204,19 +204,19 @@ impl Host {
     }
 
     /// Runs one incarnation.
-    async fn live(&self) {
-        let life = self.lives();
-        let outcome = self.serve(life).await;
-        drop(self.tell.send(News::Ended { node: self.number, life, outcome }));
+    async fn run_incarnation(&self) {
+        let incarnation = self.incarnations();
+        let outcome = self.serve(incarnation).await;
+        drop(self.sender.send(NodeEvent::Ended { node: self.number, incarnation, outcome }));
     }
 
-    async fn serve(&self, life: u64) -> Result<(), String> {
+    async fn serve(&self, incarnation: u64) -> Result<(), String> {
         self.skew.set_drift(self.drift_ppm.load(Ordering::Relaxed));
         let world = World {
             disks: self.disks(),
             cluster: CLUSTER.to_owned(),
             clock: Clock::skewed(self.skew.clone()),
-            seed: self.seed.wrapping_add(life),
+            seed: self.seed.wrapping_add(incarnation),
             sizes: self.sizes,
             run_store: Box::new(|store| {
                 tokio::spawn(store);
@@ -224,15 +224,15 @@ impl Host {
             }),
         };
         let mut stop = self.stop.subscribe();
-        let config = self.config.lock().expect("nothing panics holding it").clone();
+        let config = self.config.lock().expect("the lock is not poisoned").clone();
         let mut node =
             Node::start(&config, Security::load(&config)?, self.bucket.clone(), world).await?;
-        *self.viewer.lock().expect("nothing panics holding it") = Some(node.viewer());
+        *self.viewer.lock().expect("the lock is not poisoned") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
             stopped = node.stopped() => stopped,
             // The result holds a lock, on which a second stop request would block forever.
-            () = async { drop(stop.wait_for(|asked| *asked == life).await) } => {
+            () = async { drop(stop.wait_for(|asked| *asked == incarnation).await) } => {
                 node.stop();
                 node.stopped().await
             }
@@ -249,11 +249,11 @@ pub(super) fn build(madsim: &Handle, host: &Arc<Host>) -> NodeId {
     let (name, ip) = (name(host.number), ip(host.number));
     NetSim::current().add_dns_record(&name, ip);
     let host = Arc::clone(host);
-    let live = move || {
+    let run_incarnation = move || {
         let host = Arc::clone(&host);
-        async move { host.live().await }
+        async move { host.run_incarnation().await }
     };
-    madsim.create_node().name(name).ip(ip).init(live).build().id()
+    madsim.create_node().name(name).ip(ip).init(run_incarnation).build().id()
 }
 
 fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
@@ -292,7 +292,9 @@ fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
     for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");
     }
-    config::read(given).unwrap_or_else(|problems| panic!("properties of ours: {problems:?}")).config
+    config::read(given)
+        .unwrap_or_else(|problems| panic!("invalid generated properties: {problems:?}"))
+        .config
 }
 
 /// Nodes also authenticate to each other, and re-authenticate during a run.

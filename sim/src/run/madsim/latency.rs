@@ -1,8 +1,8 @@
 //! Disk latency in madsim's time, and the point at which a node crashes during its work.
 
 use super::SharedTrace;
-use super::host::{self, News};
-use crate::cluster::latency::Speed;
+use super::host::{self, NodeEvent};
+use crate::cluster::latency::LatencyModel;
 use crate::world::chance::Chance;
 use crate::world::disk::{self, Cost};
 use klamm_sys::clock::Clock;
@@ -24,61 +24,61 @@ struct Crash {
     power: bool,
 }
 
-/// The pace of a node's disk.
-pub(super) struct Pace {
+/// The latency of a node's disks.
+pub(super) struct Latency {
     /// The number of the node that owns the disk.
     number: u32,
-    speed: Mutex<Speed>,
+    model: Mutex<LatencyModel>,
     crash: Mutex<Option<Crash>>,
     clock: Clock,
     log: SharedTrace,
-    tell: mpsc::UnboundedSender<News>,
+    sender: mpsc::UnboundedSender<NodeEvent>,
 }
 
-impl Pace {
+impl Latency {
     pub(super) fn new(
         number: u32,
         chance: Chance,
         clock: Clock,
         log: SharedTrace,
-        tell: mpsc::UnboundedSender<News>,
+        sender: mpsc::UnboundedSender<NodeEvent>,
     ) -> Self {
         Self {
             number,
-            speed: Mutex::new(Speed::new(chance, number)),
+            model: Mutex::new(LatencyModel::new(chance, number)),
             crash: Mutex::default(),
             clock,
             log,
-            tell,
+            sender,
         }
     }
 
     /// Makes every operation `factor` times as slow as usual.
     pub(super) fn slow_down(&self, factor: f64) {
-        self.speed.lock().expect("nothing panics holding it").slow_down(factor);
+        self.model.lock().expect("the lock is not poisoned").slow_down(factor);
     }
 
     /// Crashes the node on `machine` at a later operation, after `after` others. With `power`, the
     /// machine loses power.
     pub(super) fn arm(&self, after: u64, machine: NodeId, power: bool) {
-        *self.crash.lock().expect("nothing panics holding it") =
+        *self.crash.lock().expect("the lock is not poisoned") =
             Some(Crash { after, machine, power });
     }
 
     /// Cancels the planned crash.
     pub(super) fn disarm(&self) {
-        *self.crash.lock().expect("nothing panics holding it") = None;
+        *self.crash.lock().expect("the lock is not poisoned") = None;
     }
 
     /// Ends all faults.
-    pub(super) fn calm(&self) {
+    pub(super) fn heal(&self) {
         self.slow_down(1.0);
         self.disarm();
     }
 
     /// Counts an operation, and returns the crash that is due at it.
     fn due(&self) -> Option<Crash> {
-        let mut crash = self.crash.lock().expect("nothing panics holding it");
+        let mut crash = self.crash.lock().expect("the lock is not poisoned");
         let left = &mut crash.as_mut()?.after;
         if *left == 0 {
             return crash.take();
@@ -88,14 +88,14 @@ impl Pace {
     }
 
     fn note(&self, cost: Cost) {
-        let mut log = self.log.lock().expect("nothing panics holding it");
-        log.trace.note(self.clock.now().at.0, self.number, "disk", &cost);
+        let mut log = self.log.lock().expect("the lock is not poisoned");
+        log.trace.record(self.clock.now().at.0, self.number, "disk", &cost);
         log.counts.effects += 1;
     }
 }
 
-impl disk::Pace for Pace {
-    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+impl disk::Latency for Latency {
+    fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         self.note(cost);
         if let Some(Crash { machine, power, .. }) = self.due() {
             if power {
@@ -103,10 +103,10 @@ impl disk::Pace for Pace {
             }
             // None of its tasks is polled again, including this one once it yields.
             Handle::current().kill(machine);
-            drop(self.tell.send(News::Crashed { node: self.number, power }));
+            drop(self.sender.send(NodeEvent::Crashed { node: self.number, power }));
             return Box::pin(std::future::pending());
         }
-        let nanos = self.speed.lock().expect("nothing panics holding it").duration(cost);
+        let nanos = self.model.lock().expect("the lock is not poisoned").duration(cost);
         Box::pin(sleep(Duration::from_nanos(nanos)))
     }
 }

@@ -21,8 +21,8 @@ use crate::check::Oracle;
 use crate::check::features::Features;
 use crate::cluster::mesh::{Counts, Swaps};
 use crate::plan::nodes;
-use crate::plan::{Plan, Spoilt};
-use crate::report::outcome::{Ending, Outcome};
+use crate::plan::{CorruptFile, Plan};
+use crate::report::outcome::{Outcome, RunEnd};
 use crate::report::{Recorder, Recording, State};
 use crate::run::injection::{self, Ledger};
 use crate::run::phases::Phases;
@@ -33,7 +33,7 @@ use crate::world::actor::ClientId;
 use crate::world::chance::Chance;
 use crate::world::disk::Disk;
 use crate::world::trace::Trace;
-use host::{Host, News};
+use host::{Host, NodeEvent};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Uuid;
@@ -42,10 +42,10 @@ use klamm_protocol::time::Instant;
 use klamm_store::MetaProperties;
 use klamm_sys::clock::Clock;
 use klamm_sys::net::weather;
-use latency::Pace;
+use latency::Latency;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
-use snapshot::{Sight, Sights};
+use snapshot::{ClusterSnapshot, NodeSnapshot};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -53,10 +53,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How often the runner checks the clients' progress.
-const LOOK: u64 = 50_000_000;
+const POLL_INTERVAL: u64 = 50_000_000;
 /// The delay between a kill and the next start, so that the remains of the killed incarnation are
 /// dropped.
-const GONE: u64 = 1_000_000;
+const RESTART_DELAY: u64 = 1_000_000;
 /// The probability that a message is lost once and retransmitted.
 const PACKET_LOSS: f64 = 0.0005;
 
@@ -79,7 +79,7 @@ pub fn run_plan(plan: Plan, recorder: &Recorder) -> Outcome {
 
 pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Features) {
     let recorder = recorder.clone();
-    let plan = plan.of_whole_nodes();
+    let plan = plan.for_madsim();
     let mut config = madsim::Config::default();
     config.net.send_latency =
         Duration::from_nanos(plan.delay.0)..Duration::from_nanos(plan.delay.1);
@@ -93,7 +93,7 @@ pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Fe
         let mut runner = Runner::new(plan, &notes, recorder).await;
         Box::pin(runner.run_phases()).await;
         let release = runner.release();
-        let outcome = runner.judge(&notes);
+        let outcome = runner.finish(&notes);
         release.await;
         (outcome, observe::oracle(Oracle::take_features))
     });
@@ -110,17 +110,17 @@ enum Alarm {
     /// A node stops, and stays down for this long.
     Restart(u32, u64),
     /// The same, just after it has started.
-    Recall(u32, u64),
+    EarlyShutdown(u32, u64),
     /// A node restarts with its correct configuration file.
-    Correct(u32),
+    CorrectConfig(u32),
     Resume(NodeId),
     /// Messages from one machine reach the other again.
-    Mend(Party, Party),
-    Unslow(u32),
-    Unstall(u32, usize),
-    Empty(u32),
+    HealLink(Endpoint, Endpoint),
+    EndSlowDisk(u32),
+    EndDiskStall(u32, usize),
+    FreeSpace(u32),
     /// A node's second disk works again.
-    Repair(u32),
+    RepairDisk(u32),
     RollBack,
 }
 
@@ -141,7 +141,7 @@ impl End {
 
 /// A machine, and its address.
 #[derive(Clone, Copy, Debug)]
-struct Party {
+struct Endpoint {
     machine: NodeId,
     ip: IpAddr,
 }
@@ -151,20 +151,20 @@ struct Runner {
     madsim: Handle,
     clock: Clock,
     log: SharedTrace,
-    news: mpsc::UnboundedReceiver<News>,
+    events: mpsc::UnboundedReceiver<NodeEvent>,
     /// By node.
     states: SortedMap<u32, NodeState>,
-    clients: SortedMap<ClientId, Party>,
+    clients: SortedMap<ClientId, Endpoint>,
     book: Book,
     /// The history of the non-idempotent producers, which only the broker's own invariants check.
     side: Book,
     alarms: BTreeMap<(u64, u64), Alarm>,
     next_alarm: u64,
     /// The files to corrupt on the next node that starts.
-    at_start: Vec<(Spoilt, u64)>,
+    at_start: Vec<(CorruptFile, u64)>,
     old_disks: injection::OldDisks,
     /// Connections that were reset.
-    torn: u64,
+    resets: u64,
     violations: Vec<String>,
     is_healed: bool,
     chance: Chance,
@@ -194,12 +194,12 @@ impl Runner {
     async fn new(plan: Plan, notes: &notes::Notes, recorder: Recorder) -> Self {
         let (clock, log) = (Clock::new(), SharedTrace::default());
         notes.begin(clock.clone());
-        let (tell, news) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let mut runner = Self {
             madsim: Handle::current(),
             clock,
             log,
-            news,
+            events,
             states: SortedMap::new(),
             clients: SortedMap::new(),
             book: Book::default(),
@@ -208,7 +208,7 @@ impl Runner {
             next_alarm: 0,
             at_start: Vec::new(),
             old_disks: injection::OldDisks::default(),
-            torn: 0,
+            resets: 0,
             violations: Vec::new(),
             is_healed: false,
             chance: Chance::of_seed(plan.seed),
@@ -217,7 +217,7 @@ impl Runner {
             recorder,
             plan,
         };
-        runner.recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
+        runner.recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
         oracle.follow_time(&runner.plan, runner.clock.now().wall);
@@ -230,11 +230,11 @@ impl Runner {
             Swaps::of_plan(&runner.plan, runner.chance.clone()),
         );
         for node in runner.plan.nodes() {
-            let state = runner.start_node(node, &tell).await;
-            notes.know(state.machine, node);
+            let state = runner.start_node(node, &sender).await;
+            notes.add_machine(state.machine, node);
             runner.states.insert(node, state);
             runner.note(node, "start", 1);
-            runner.turns(node, State::Up, "starts");
+            runner.record_state(node, State::Up, "starts");
         }
         let initial = clients::initial(
             &runner.plan,
@@ -251,23 +251,28 @@ impl Runner {
     }
 
     /// Creates a node on a newly formatted disk, and starts it.
-    async fn start_node(&mut self, node: u32, tell: &mpsc::UnboundedSender<News>) -> NodeState {
-        let pace = Arc::new(Pace::new(
+    async fn start_node(
+        &mut self,
+        node: u32,
+        sender: &mpsc::UnboundedSender<NodeEvent>,
+    ) -> NodeState {
+        let latency = Arc::new(Latency::new(
             node,
             Chance::of_seed(self.plan.seed),
             self.clock.clone(),
             self.log.clone(),
-            tell.clone(),
+            sender.clone(),
         ));
         let disks = self
-            .formatted(node, &pace, (0..).zip(nodes::directories(&self.plan, node, 0, 0)))
+            .formatted(node, &latency, (0..).zip(nodes::directories(&self.plan, node, 0, 0)))
             .await;
         observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
         self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
         let bucket = observe::oracle(|oracle| oracle.bucket().cloned())
             .map(|bucket| bucket::Client::of(bucket, &self.clock));
-        let host =
-            Arc::new(Host::new(&self.plan, node, disks, pace, tell.clone()).with_bucket(bucket));
+        let host = Arc::new(
+            Host::new(&self.plan, node, disks, latency, sender.clone()).with_bucket(bucket),
+        );
         observe::add_node(node, host.clone());
         let machine = host::build(&self.madsim, &host);
         NodeState {
@@ -286,12 +291,12 @@ impl Runner {
     async fn formatted(
         &self,
         node: u32,
-        pace: &Arc<Pace>,
+        latency: &Arc<Latency>,
         directories: impl Iterator<Item = (u32, Uuid)>,
     ) -> Vec<Disk> {
         let mut disks = Vec::new();
         for (number, directory) in directories {
-            let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, pace.clone());
+            let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, latency.clone());
             if let Some(bytes) = nodes::first_checkpoint(&self.plan, node)
                 .filter(|_| directory == nodes::directory(node))
             {
@@ -307,14 +312,18 @@ impl Runner {
         disks
     }
 
-    async fn sights(&self) -> Sights {
-        let mut sights = Sights::default();
+    async fn snapshots(&self) -> ClusterSnapshot {
+        let mut snapshots = ClusterSnapshot::default();
         for (node, state) in &self.states {
-            sights.0.extend(
-                state.host.look(Sight::of).await.map(|sight| (nodes::owner(*node).node, sight)),
+            snapshots.0.extend(
+                state
+                    .host
+                    .inspect(NodeSnapshot::of)
+                    .await
+                    .map(|snapshot| (nodes::owner(*node).node, snapshot)),
             );
         }
-        sights
+        snapshots
     }
 
     fn add_client(&mut self, id: ClientId, actor: BoxedActor) {
@@ -328,7 +337,7 @@ impl Runner {
     }
 
     fn state(&mut self, node: u32) -> &mut NodeState {
-        self.states.get_mut(&node).expect("a node of this run")
+        self.states.get_mut(&node).expect("the node belongs to this run")
     }
 
     fn now(&self) -> u64 {
@@ -341,7 +350,7 @@ impl Runner {
     }
 
     fn note(&self, node: u32, kind: &str, what: u64) {
-        self.log.lock().expect("nothing panics holding it").trace.note(
+        self.log.lock().expect("the lock is not poisoned").trace.record(
             self.now(),
             node,
             kind,
@@ -350,8 +359,8 @@ impl Runner {
     }
 
     /// Records a node's state change for the report.
-    fn turns(&self, node: u32, state: State, why: &str) {
-        self.recorder.keep(|recording| recording.turn(self.now(), node, state, why));
+    fn record_state(&self, node: u32, state: State, why: &str) {
+        self.recorder.record(|recording| recording.on_state_change(self.now(), node, state, why));
     }
 
     // --- phases ---
@@ -372,22 +381,22 @@ impl Runner {
     /// run.
     async fn step(&mut self, limit: u64) -> bool {
         let due = self.alarms.first_key_value().map_or(limit, |((at, _), _)| *at);
-        let until = due.min(limit).min(self.now() + LOOK);
+        let until = due.min(limit).min(self.now() + POLL_INTERVAL);
         tokio::select! {
             biased;
-            Some(news) = self.news.recv() => self.hear(news),
+            Some(event) = self.events.recv() => self.on_event(event),
             () = self.clock.sleep_until(Instant(until)) => {}
         }
         let now = self.now();
-        self.recorder.keep(|recording| recording.hear(now));
+        self.recorder.record(|recording| recording.check_client_violations(now));
         while let Some(entry) = self.alarms.first_entry()
             && entry.key().0 <= now
         {
             let alarm = entry.remove();
-            self.ring(alarm).await;
+            self.on_alarm(alarm).await;
         }
         for state in self.states.values_mut() {
-            state.ledger.count(state.host.bites());
+            state.ledger.count_io_errors(state.host.fault_counts());
         }
         self.violations.extend(observe::oracle(Oracle::found));
         [&self.book, &self.side]
@@ -396,27 +405,29 @@ impl Runner {
         self.violations.is_empty() && now < limit
     }
 
-    async fn ring(&mut self, alarm: Alarm) {
+    async fn on_alarm(&mut self, alarm: Alarm) {
         match alarm {
             Alarm::Inject(at) => self.inject(at).await,
             Alarm::Start(node) => self.start(node),
             Alarm::Restart(node, down) => drop(self.state(node).restart(down)),
-            Alarm::Recall(node, down) => {
+            Alarm::EarlyShutdown(node, down) => {
                 if self.state(node).restart(down) {
-                    self.state(node).ledger.bit("recall");
+                    self.state(node).ledger.count_effective("recall");
                 }
             }
             Alarm::RollBack => self.roll_back(),
-            Alarm::Correct(node) => self.reconfigure(node, None),
+            Alarm::CorrectConfig(node) => self.reconfigure(node, None),
             Alarm::Resume(machine) => self.madsim.resume(machine),
-            Alarm::Mend(one, other) => Self::mend(one, other),
-            Alarm::Unslow(node) => self.states[&node].host.pace().slow_down(1.0),
-            Alarm::Empty(node) => {
+            Alarm::HealLink(one, other) => Self::heal_link(one, other),
+            Alarm::EndSlowDisk(node) => self.states[&node].host.latency().slow_down(1.0),
+            Alarm::FreeSpace(node) => {
                 let state = self.state(node);
                 state.ledger.make_room(&state.host.disks());
             }
-            Alarm::Unstall(node, disk) => self.states[&node].host.disks()[disk].set_stall(None),
-            Alarm::Repair(node) => {
+            Alarm::EndDiskStall(node, disk) => {
+                self.states[&node].host.disks()[disk].set_stall(None)
+            }
+            Alarm::RepairDisk(node) => {
                 self.states[&node].host.disks()[1].faults(|faults| faults.broken = false)
             }
         }
@@ -427,19 +438,21 @@ impl Runner {
     fn start(&mut self, node: u32) {
         for fault in std::mem::take(&mut self.at_start) {
             let disks = self.state(node).host.disks();
-            if observe::oracle(|oracle| injection::spoil(&disks, fault, &self.plan, oracle, node)) {
-                self.state(node).ledger.bit("spoil");
+            if observe::oracle(|oracle| {
+                injection::corrupt_files(&disks, fault, &self.plan, oracle, node)
+            }) {
+                self.state(node).ledger.count_effective("spoil");
             }
         }
         let state = self.state(node);
-        assert!(state.alive.is_none(), "a node that is up is not started");
+        assert!(state.alive.is_none(), "cannot start a running node");
         // A second directory that has no space to replay its journal stays offline until the
         // operator restarts the node.
-        state.ledger.wants_restart |= state.ledger.is_filled && state.host.disks().len() > 1;
-        let (life, machine) = (state.host.next_life(), state.machine);
-        state.alive = Some(life);
-        self.note(node, "start", life);
-        self.turns(node, State::Up, "starts");
+        state.ledger.needs_restart |= state.ledger.is_filled && state.host.disks().len() > 1;
+        let (incarnation, machine) = (state.host.next_incarnation(), state.machine);
+        state.alive = Some(incarnation);
+        self.note(node, "start", incarnation);
+        self.record_state(node, State::Up, "starts");
         weather::lighten(host::ip(node));
         self.madsim.restart(machine);
         if !self.is_healed {
@@ -448,7 +461,7 @@ impl Runner {
     }
 
     /// Ends a node's incarnation, if it has not already ended.
-    fn go_down(&mut self, node: u32, end: End) {
+    fn end_incarnation(&mut self, node: u32, end: End) {
         let (state, power) = (self.state(node), end == End::PowerLoss);
         if state.alive.take().is_none() {
             return;
@@ -457,35 +470,37 @@ impl Runner {
         if power {
             observe::oracle(|oracle| oracle.without_power(node));
         }
-        state.host.pace().disarm();
+        state.host.latency().disarm();
         if power {
             weather::darken(host::ip(node));
         }
-        let (machine, down) = (state.machine, state.down.max(GONE));
+        let (machine, down) = (state.machine, state.down.max(RESTART_DELAY));
         // This also closes its sockets, however it ended.
         self.madsim.kill(machine);
         self.states[&node].host.crash(power);
         self.note(node, "down", u64::from(power));
-        self.turns(node, State::Down, if power { "lost power" } else { "process exited" });
+        self.record_state(node, State::Down, if power { "lost power" } else { "process exited" });
         let at = self.now() + down;
         self.alarm(at, Alarm::Start(node));
     }
 
-    fn hear(&mut self, news: News) {
-        match news {
-            News::Crashed { node, power } => self.go_down(node, End::of_crash(power)),
-            News::Ended { node, life, .. } if self.states[&node].alive != Some(life) => {}
-            News::Ended { node, outcome: Ok(()), .. } => self.go_down(node, End::Exit),
-            News::Ended { node, outcome: Err(why), .. } => {
+    fn on_event(&mut self, event: NodeEvent) {
+        match event {
+            NodeEvent::Crashed { node, power } => self.end_incarnation(node, End::of_crash(power)),
+            NodeEvent::Ended { node, incarnation, .. }
+                if self.states[&node].alive != Some(incarnation) => {}
+            NodeEvent::Ended { node, outcome: Ok(()), .. } => self.end_incarnation(node, End::Exit),
+            NodeEvent::Ended { node, outcome: Err(why), .. } => {
                 let state = self.state(node);
-                let (bites, is_restored) = (
-                    state.host.bites(),
+                let (fault_counts, is_restored) = (
+                    state.host.fault_counts(),
                     injection::restore_state_file(&state.host.disks()[0], &why),
                 );
-                match if is_restored { Ok(false) } else { state.ledger.halted(&why, bites) } {
+                match if is_restored { Ok(false) } else { state.ledger.on_halt(&why, fault_counts) }
+                {
                     Ok(power) => {
                         state.down = injection::HALTED_DOWN;
-                        self.go_down(node, if power { End::PowerLoss } else { End::Exit });
+                        self.end_incarnation(node, if power { End::PowerLoss } else { End::Exit });
                     }
                     Err(violation) => self.violations.push(format!("node {node}: {violation}")),
                 }
@@ -507,22 +522,22 @@ impl Runner {
         let hosts: Vec<Arc<Host>> = self.states.values().map(|state| state.host.clone()).collect();
         async move {
             machines.into_iter().for_each(|machine| Handle::current().kill(machine));
-            tokio::time::sleep(Duration::from_nanos(GONE)).await;
+            tokio::time::sleep(Duration::from_nanos(RESTART_DELAY)).await;
             hosts.iter().for_each(|host| host.release());
         }
     }
 
-    fn judge(self, notes: &notes::Notes) -> Outcome {
+    fn finish(self, notes: &notes::Notes) -> Outcome {
         let virtual_ns = self.now();
-        let log = std::mem::take(&mut *self.log.lock().expect("nothing panics holding it"));
-        let crashes = self.states.values().map(|state| state.host.lives() - 1).sum();
-        let may_lose_unsynced =
-            self.plan.nodes > 1 || self.states.values().any(|state| state.host.bites().has_lost());
-        let counts = Counts { resets: self.torn, crashes, ..log.counts };
-        self.recorder.keep(Recording::keep_histories);
+        let log = std::mem::take(&mut *self.log.lock().expect("the lock is not poisoned"));
+        let crashes = self.states.values().map(|state| state.host.incarnations() - 1).sum();
+        let may_lose_unsynced = self.plan.nodes > 1
+            || self.states.values().any(|state| state.host.fault_counts().has_lost());
+        let counts = Counts { resets: self.resets, crashes, ..log.counts };
+        self.recorder.record(Recording::copy_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());
         let side = std::mem::take(&mut *self.side.borrow_mut());
-        Outcome::of(Ending {
+        Outcome::of(RunEnd {
             seed: self.plan.seed,
             violations: self.violations,
             book,

@@ -32,13 +32,13 @@ impl Notes {
     }
 
     /// Attributes this machine's lines to a node.
-    pub(super) fn know(&self, machine: NodeId, node: u32) {
-        self.0.nodes.lock().expect("nothing panics holding it").insert(machine, node);
+    pub(super) fn add_machine(&self, machine: NodeId, node: u32) {
+        self.0.nodes.lock().expect("the lock is not poisoned").insert(machine, node);
     }
 
     /// The lines so far.
     pub(super) fn take(&self) -> Vec<Line> {
-        std::mem::take(&mut *self.0.lines.lock().expect("nothing panics holding it"))
+        std::mem::take(&mut *self.0.lines.lock().expect("the lock is not poisoned"))
     }
 }
 
@@ -53,7 +53,7 @@ impl Subscriber for Notes {
         let Some(clock) = self.0.clock.get() else { return };
         // Ignore the log lines of clients.
         let Some(node) =
-            self.0.nodes.lock().expect("nothing panics holding it").get(&plugin::node()).copied()
+            self.0.nodes.lock().expect("the lock is not poisoned").get(&plugin::node()).copied()
         else {
             return;
         };
@@ -64,7 +64,7 @@ impl Subscriber for Notes {
         };
         let mut text = Text::default();
         event.record(&mut text);
-        self.0.lines.lock().expect("nothing panics holding it").push((
+        self.0.lines.lock().expect("the lock is not poisoned").push((
             clock.now().at.0,
             node,
             level,

@@ -30,7 +30,7 @@ struct Observed {
 struct Node {
     host: Arc<Host>,
     /// The last incarnation that the oracle has seen.
-    life: u64,
+    incarnation: u64,
     broker_epoch: Option<i64>,
     /// The broker of this process has shut down, and its store is closing.
     is_closing: bool,
@@ -82,7 +82,7 @@ pub(super) fn delays<T>(with: impl FnOnce(&mut Delays) -> T) -> T {
 pub(super) fn add_node(node: u32, host: Arc<Host>) {
     let known = Node {
         host,
-        life: 0,
+        incarnation: 0,
         broker_epoch: None,
         is_closing: false,
         connections: 0,
@@ -134,10 +134,10 @@ impl Observed {
 
     fn on_step(&mut self, view: View<'_>, step: Activity<'_>) {
         let (node, oracle) = (view.id().0.cast_unsigned(), &mut self.oracle);
-        let known = self.nodes.get_mut(&node).expect("a node of this run");
-        let life = known.host.lives();
+        let known = self.nodes.get_mut(&node).expect("the node belongs to this run");
+        let incarnation = known.host.incarnations();
         oracle.advance(self.clock.now().at.0);
-        if std::mem::replace(&mut known.life, life) != life {
+        if std::mem::replace(&mut known.incarnation, incarnation) != incarnation {
             oracle.opened(node, &known.host.disks()[0]);
         }
         match step {
@@ -153,7 +153,7 @@ impl Observed {
             }
             Activity::Input(input) => oracle.input(node, input),
             Activity::Effect(effect) => {
-                oracle.on_effect(node, life, view, effect);
+                oracle.on_effect(node, incarnation, view, effect);
                 if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
                     known.is_closing = true;
                     oracle.see_clean_halt(node, view, &known.host.disks());
@@ -162,13 +162,13 @@ impl Observed {
                     && let Some((after, power)) =
                         self.swaps.as_ref().and_then(|swaps| swaps.crashes_in(node, op))
                 {
-                    known.host.pace().arm(after, madsim::plugin::node(), power);
+                    known.host.latency().arm(after, madsim::plugin::node(), power);
                     self.swapped += 1;
                 }
             }
             Activity::Settled { connections } => {
                 (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
-                oracle.look(node, life, view);
+                oracle.look(node, incarnation, view);
                 if let Some(log) = known.compacted.take() {
                     oracle.compare_files(node, view, &known.host.disks(), Some(log));
                 }

@@ -3,8 +3,8 @@
 //! fails.
 
 use super::host::{self, Host};
-use super::latency::Pace;
-use super::{GONE, Runner, bucket, observe};
+use super::latency::Latency;
+use super::{RESTART_DELAY, Runner, bucket, observe};
 use crate::check::restore::Expected;
 use crate::plan::Plan;
 use crate::plan::{SECOND, TieringKnobs, nodes};
@@ -51,20 +51,21 @@ impl Runner {
             rng::stream(self.plan.seed, "restore"),
         );
         let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
-        let (bucket, (tell, _news)) = (
+        let (bucket, (sender, _events)) = (
             bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock),
             mpsc::unbounded_channel(),
         );
-        let pace = Arc::new(Pace::new(
+        let latency = Arc::new(Latency::new(
             NODE,
             self.chance.clone(),
             self.clock.clone(),
             self.log.clone(),
-            tell.clone(),
+            sender.clone(),
         ));
-        let disks = self.formatted(NODE, &pace, [(0, nodes::directory(NODE))].into_iter()).await;
-        let host =
-            Arc::new(Host::new(&plan, NODE, disks, pace, tell).with_bucket(Some(bucket.clone())));
+        let disks = self.formatted(NODE, &latency, [(0, nodes::directory(NODE))].into_iter()).await;
+        let host = Arc::new(
+            Host::new(&plan, NODE, disks, latency, sender).with_bucket(Some(bucket.clone())),
+        );
         let (machine, crash_after) = (
             host::build(&self.madsim, &host),
             Duration::from_nanos(rng.random_range(0..4 * SECOND)),
@@ -88,12 +89,12 @@ impl Runner {
         sleep(crash_after).await;
         self.madsim.kill(machine);
         host.crash(true);
-        host.next_life();
-        sleep(Duration::from_nanos(GONE)).await;
+        host.next_incarnation();
+        sleep(Duration::from_nanos(RESTART_DELAY)).await;
         self.madsim.restart(machine);
         let verdict = task.await.expect("the operator is not killed");
         self.madsim.kill(machine);
-        sleep(Duration::from_nanos(GONE)).await;
+        sleep(Duration::from_nanos(RESTART_DELAY)).await;
         host.release();
         verdict
     }

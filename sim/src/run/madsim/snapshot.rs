@@ -14,7 +14,7 @@ use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The observed state of one node.
-pub(super) struct Sight {
+pub(super) struct NodeSnapshot {
     incarnation: Uuid,
     applied: Offset,
     image: Image,
@@ -24,7 +24,7 @@ pub(super) struct Sight {
     on_second_disk: BTreeSet<PartitionId>,
 }
 
-impl Sight {
+impl NodeSnapshot {
     pub(super) fn of(view: View<'_>) -> Self {
         let end = |partition: &Partition| Some((partition.id, partition.open_log()?.end()));
         Self {
@@ -44,9 +44,9 @@ impl Sight {
 
 /// The observed state of the running nodes.
 #[derive(Default)]
-pub(super) struct Sights(pub(super) SortedMap<BrokerId, Sight>);
+pub(super) struct ClusterSnapshot(pub(super) SortedMap<BrokerId, NodeSnapshot>);
 
-impl Sights {
+impl ClusterSnapshot {
     /// The replicas that a node has on `disk`, its second. One that is still starting has neither
     /// opened their logs nor applied `image`.
     pub(super) fn on_second_disk(
@@ -55,12 +55,12 @@ impl Sights {
         disk: &Disk,
         image: &Image,
     ) -> BTreeSet<PartitionId> {
-        let Some(sight) = self.0.get(&node) else { return BTreeSet::new() };
+        let Some(snapshot) = self.0.get(&node) else { return BTreeSet::new() };
         let files = disk.files();
         let has_folder = |folder: String| files.iter().any(|(path, _)| path.starts_with(&folder));
-        let unopened = partitions(image).filter(|(_, id, _)| !sight.ends.contains_key(id));
+        let unopened = partitions(image).filter(|(_, id, _)| !snapshot.ends.contains_key(id));
         let found = unopened.filter(|(topic, id, _)| has_folder(format!("{topic}-{}/", id.index)));
-        found.map(|(_, id, _)| id).chain(sight.on_second_disk.iter().copied()).collect()
+        found.map(|(_, id, _)| id).chain(snapshot.on_second_disk.iter().copied()).collect()
     }
 
     /// Whether each partition on that node has another ISR or ELR member whose log is open and
@@ -68,13 +68,14 @@ impl Sights {
     pub(super) fn can_spare(&self, node: BrokerId) -> bool {
         let Some(image) = self.newest() else { return false };
         let keeps = |id, decided: &Decided, member: &BrokerId| {
-            let Some((sight, known)) = self.0.get(member).zip(image.brokers().get(member)) else {
+            let Some((snapshot, known)) = self.0.get(member).zip(image.brokers().get(member))
+            else {
                 return false;
             };
-            let is_there = sight.incarnation == known.incarnation
-                && sight.ends.contains_key(&id)
+            let is_available = snapshot.incarnation == known.incarnation
+                && snapshot.ends.contains_key(&id)
                 && is_at_hand(image, decided, *member);
-            *member != node && is_there && !decided.removing.contains(member)
+            *member != node && is_available && !decided.removing.contains(member)
         };
         let mut held = partitions(image).filter(|(_, _, decided)| decided.replicas.contains(&node));
         held.all(|(_, id, decided)| {
@@ -85,16 +86,18 @@ impl Sights {
     /// Whether that node is one of at least three voters, and the voter set is known to all, is
     /// committed, and has the directory ids in `disks`.
     pub(super) fn can_spare_voter(&self, node: BrokerId, disks: &BTreeMap<BrokerId, Uuid>) -> bool {
-        let Some(Sight { voters, .. }) = self.0.get(&node) else { return false };
-        let is_committed =
-            self.0.values().any(|sight| sight.ends.get(&View::METADATA) == Some(&sight.applied));
-        let are_known = is_committed && self.0.values().all(|sight| sight.voters == *voters);
+        let Some(NodeSnapshot { voters, .. }) = self.0.get(&node) else { return false };
+        let is_committed = self
+            .0
+            .values()
+            .any(|snapshot| snapshot.ends.get(&View::METADATA) == Some(&snapshot.applied));
+        let are_known = is_committed && self.0.values().all(|snapshot| snapshot.voters == *voters);
         let have_disks = voters.iter().all(|(id, disk)| disks.get(id) == Some(disk));
         are_known && have_disks && voters.len() >= 3 && voters.iter().any(|(id, _)| *id == node)
     }
 
     fn newest(&self) -> Option<&Image> {
-        self.0.values().max_by_key(|sight| sight.applied).map(|sight| &sight.image)
+        self.0.values().max_by_key(|snapshot| snapshot.applied).map(|snapshot| &snapshot.image)
     }
 }
 

@@ -32,11 +32,11 @@ pub(super) fn start(madsim: &Handle, plan: &Plan, node: IpAddr) -> JoinHandle<Ou
         idle_max: host::idle_max(plan),
     };
     machine.spawn(async move {
-        client.trickles().await?;
-        client.reads_late().await?;
-        client.closes_at_once().await?;
-        client.announces_too_much().await?;
-        client.says_nothing().await
+        client.trickle_frames().await?;
+        client.read_late().await?;
+        client.close_at_once().await?;
+        client.announce_oversized_frame().await?;
+        client.stay_idle().await
     })
 }
 
@@ -58,7 +58,7 @@ impl Client {
     }
 
     /// A frame that has hardly begun must not take the memory that other requests need.
-    async fn trickles(&self) -> Outcome {
+    async fn trickle_frames(&self) -> Outcome {
         let mut slow = Vec::new();
         for _ in 0..4 {
             let (incoming, mut writer) = self.connect().await?;
@@ -78,7 +78,7 @@ impl Client {
 
     /// The node stops reading while its responses are not read, and then answers everything in
     /// order. Requests with acks=0 get no response.
-    async fn reads_late(&self) -> Outcome {
+    async fn read_late(&self) -> Outcome {
         let (mut incoming, mut writer) = self.connect().await?;
         let frames = (0..PIPELINED)
             .flat_map(|id| [produce(-1, 0, 8), frame(id, 3, api_versions())])
@@ -105,7 +105,7 @@ impl Client {
     }
 
     /// Requests with acks=0 that were sent before the connection closed are all appended.
-    async fn closes_at_once(&self) -> Outcome {
+    async fn close_at_once(&self) -> Outcome {
         let Some(before) = self.append().await? else { return Ok(()) };
         let (incoming, mut writer) = self.connect().await?;
         send(&mut writer, &vec![produce(-1, 0, 8); PIPELINED as usize].concat()).await?;
@@ -146,7 +146,7 @@ impl Client {
             .map_err(|_| "a request after one with acks=0 is not answered".to_owned())
     }
 
-    async fn announces_too_much(&self) -> Outcome {
+    async fn announce_oversized_frame(&self) -> Outcome {
         let (mut incoming, mut writer) = self.connect().await?;
         send(&mut writer, &[&i32::MAX.to_be_bytes()[..], &[0; 64]].concat()).await?;
         require(
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// To the node this is the same as a half-open connection.
-    async fn says_nothing(&self) -> Outcome {
+    async fn stay_idle(&self) -> Outcome {
         let Some(limit) = self.idle_max else { return Ok(()) };
         let ((mut incoming, _writer), since) = (self.connect().await?, Instant::now());
         let closed = timeout(limit.mul_f64(1.3) + self.slack, incoming.next()).await;

@@ -14,9 +14,9 @@ use klamm_sys::net::weather::{self, Barrier};
 use std::time::Duration;
 
 /// The victim stays down for longer than the run lasts.
-const FOR_GOOD: u64 = 1_000 * SECOND;
+const PERMANENT: u64 = 1_000 * SECOND;
 /// A broker that restarts is unfenced within this.
-const COMING_BACK: u64 = 20 * SECOND;
+const REJOIN_LIMIT: u64 = 20 * SECOND;
 
 impl Tier for Runner {
     const HAS_DRIVER: bool = true;
@@ -36,7 +36,7 @@ impl Tier for Runner {
     ) -> Option<T> {
         let host = &self.states[&node].host;
         let disks = host.disks();
-        host.look(move |view| observe::oracle(|oracle| with(oracle, view, &disks))).await
+        host.inspect(move |view| observe::oracle(|oracle| with(oracle, view, &disks))).await
     }
 
     async fn step(&mut self, limit: u64) -> bool {
@@ -62,7 +62,7 @@ impl Tier for Runner {
     }
 
     fn take_restart_request(&mut self, node: u32) -> bool {
-        std::mem::take(&mut self.state(node).ledger.wants_restart)
+        std::mem::take(&mut self.state(node).ledger.needs_restart)
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
@@ -79,12 +79,12 @@ impl Tier for Runner {
         let until = self.now() + lasts;
         match disruption {
             Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
-            Disruption::Pause => self.pause(self.party(node).machine, until),
+            Disruption::Pause => self.pause(self.endpoint(node).machine, until),
             Disruption::Cut { other, refuses } => {
                 for (from, to) in [(node, other), (other, node)] {
                     self.hold(
-                        self.party(from),
-                        self.party(to),
+                        self.endpoint(from),
+                        self.endpoint(to),
                         if refuses { Barrier::Refuses } else { Barrier::Swallows },
                         until,
                     );
@@ -132,8 +132,8 @@ impl Tier for Runner {
         self.state(node).down = down;
         match exit {
             Exit::Shutdown => _ = self.state(node).restart(down),
-            Exit::Crash => self.go_down(node, End::Crash),
-            Exit::PowerLoss => self.go_down(node, End::PowerLoss),
+            Exit::Crash => self.end_incarnation(node, End::Crash),
+            Exit::PowerLoss => self.end_incarnation(node, End::PowerLoss),
         }
     }
 
@@ -145,7 +145,7 @@ impl Tier for Runner {
                 oracle.image().brokers().get(&id).filter(|it| it.is_active()).map(|it| it.epoch)
             })
         };
-        let (before, limit) = (active_epoch(), self.now() + COMING_BACK);
+        let (before, limit) = (active_epoch(), self.now() + REJOIN_LIMIT);
         self.state(victim).restart(SECOND / 10);
         // Leaders add it to their ISRs as soon as it is unfenced.
         while active_epoch() <= before {
@@ -157,7 +157,7 @@ impl Tier for Runner {
     }
 
     async fn inject(&mut self, outage: Outage) {
-        let until = self.now() + FOR_GOOD;
+        let until = self.now() + PERMANENT;
         let (one, others) = match outage {
             Outage::Cut(one, other) => (one, vec![other]),
             Outage::Isolation(victim) => {
@@ -167,19 +167,19 @@ impl Tier for Runner {
                 (victim, self.plan.brokers().filter(|node| *node != victim).collect())
             }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
-            Outage::Pause(victim) => return self.pause(self.party(victim).machine, until),
+            Outage::Pause(victim) => return self.pause(self.endpoint(victim).machine, until),
             Outage::Crash(victim)
             | Outage::CrashWhileJoining(victim)
             | Outage::PowerLoss(victim) => {
-                self.state(victim).down = FOR_GOOD;
-                return self.go_down(
+                self.state(victim).down = PERMANENT;
+                return self.end_incarnation(
                     victim,
                     if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash },
                 );
             }
         };
         for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {
-            self.hold(self.party(from), self.party(to), Barrier::Swallows, until);
+            self.hold(self.endpoint(from), self.endpoint(to), Barrier::Swallows, until);
         }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
     }
     let (trace, after) = (runner.mesh.trace().digest(), Duration::from_nanos(runner.mesh.now()));
     let counts = injection::totals(runner.states.into_values().map(|state| state.ledger));
-    Ok(Ended { trace, after, faults: counts.values().map(|(_, bit)| bit).sum() })
+    Ok(Ended { trace, after, faults: counts.values().map(|(_, effective)| effective).sum() })
 }
 
 impl Runner {

@@ -16,50 +16,53 @@ use klamm_protocol::id::PartitionId;
 const LIMIT: u64 = 3 * SECOND / 2;
 /// An unresponsive controller is replaced within this time: `controller.quorum.fetch.timeout.ms`,
 /// plus an election that may have to be repeated.
-const SUCCESSION: u64 = 6 * SECOND;
+const ELECTION_LIMIT: u64 = 6 * SECOND;
 /// Within this time a leader proposes a restarted broker for an ISR, unless the broker has no
 /// replica that another broker leads.
-const COMING_BACK: u64 = 10 * SECOND;
+const REJOIN_LIMIT: u64 = 10 * SECOND;
 /// The victim stays down for longer than the checks last.
-const FOR_GOOD: u64 = 1_000 * SECOND;
+const PERMANENT: u64 = 1_000 * SECOND;
 
 impl Runner {
     /// Starts the outage, and waits until other brokers serve all of the victim's partitions.
     pub(super) fn fail_over(&mut self, outage: Outage) {
         let since = self.mesh.now();
         match outage {
-            Outage::Cut(one, other) => self.mesh.cut_nodes(one, other, since + FOR_GOOD),
+            Outage::Cut(one, other) => self.mesh.cut_nodes(one, other, since + PERMANENT),
             Outage::Isolation(victim) => {
                 self.plan
                     .nodes()
                     .filter(|node| *node != victim)
-                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
+                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + PERMANENT));
             }
             Outage::Unreachable(victim) => {
                 return self
                     .plan
                     .brokers()
                     .filter(|node| *node != victim)
-                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + FOR_GOOD));
+                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + PERMANENT));
             }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
-            Outage::Pause(victim) => self.mesh.pause(victim, since + FOR_GOOD),
+            Outage::Pause(victim) => self.mesh.pause(victim, since + PERMANENT),
             Outage::Crash(victim)
             | Outage::CrashWhileJoining(victim)
             | Outage::PowerLoss(victim) => {
-                self.state(victim).down = FOR_GOOD;
+                self.state(victim).down = PERMANENT;
                 self.mesh.crash(victim, outage == Outage::PowerLoss(victim));
             }
         }
         let Some(victim) = outage.victim() else { return };
         let mut held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
         let is_silent = !matches!(outage, Outage::Crash(_) | Outage::CrashWhileJoining(_));
-        let limit =
-            if is_silent { SUCCESSION + self.plan.session_ms * 1_000_000 + LIMIT } else { LIMIT };
+        let limit = if is_silent {
+            ELECTION_LIMIT + self.plan.session_ms * 1_000_000 + LIMIT
+        } else {
+            LIMIT
+        };
         let is_measured = !held.is_empty() && outage == Outage::Crash(victim);
         while !held.is_empty() && self.step(since + limit) {
             while held.pop_if(|id| self.is_served_by_others(*id, victim)).is_some() {}
-            if is_silent && let Some(other) = self.fenced_voter_beside(victim) {
+            if is_silent && let Some(other) = self.other_fenced_voter(victim) {
                 return self.violations.push(format!(
                     "liveness: node {victim} of a healthy cluster stopped responding, and broker \
                      {other} was fenced"
@@ -82,7 +85,7 @@ impl Runner {
 
     /// A voter is notified of an election immediately. Other brokers have to discover the new
     /// controller, which may take longer than these short sessions.
-    fn fenced_voter_beside(&self, victim: u32) -> Option<BrokerId> {
+    fn other_fenced_voter(&self, victim: u32) -> Option<BrokerId> {
         let mut others = self
             .plan
             .voters()
@@ -99,13 +102,13 @@ impl Runner {
 
     /// Restarts a broker, and runs until a leader asks the controller to add it to an ISR. Then
     /// breaks that leader's connections to the controllers. Returns whether that point was reached.
-    pub(super) fn come_back(&mut self, victim: u32) -> bool {
+    pub(super) fn restart_until_proposed(&mut self, victim: u32) -> bool {
         self.state(victim).down = SECOND / 10;
         self.mesh.stop(victim);
-        let limit = self.mesh.now() + COMING_BACK;
+        let limit = self.mesh.now() + REJOIN_LIMIT;
         while self.step(limit) {
-            if let Some(leader) = self.asks_for(victim) {
-                self.mesh.hang_up_on_controllers(leader);
+            if let Some(leader) = self.proposer_of(victim) {
+                self.mesh.reset_controller_connections(leader);
                 return true;
             }
         }
@@ -113,7 +116,7 @@ impl Runner {
     }
 
     /// The leader that is asking the controller to add this broker to an ISR.
-    fn asks_for(&self, broker: u32) -> Option<u32> {
+    fn proposer_of(&self, broker: u32) -> Option<u32> {
         let broker = BrokerId(broker as i32);
         let joins = |isr: &Isr| {
             isr.proposed().is_some_and(|proposed| proposed.contains(&broker))

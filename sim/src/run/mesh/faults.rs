@@ -1,42 +1,42 @@
 //! Injects the plan's faults into the mesh, and counts those that take effect.
 
-use super::{Alarm, NodeState, Runner, formatted, with_second};
+use super::{Alarm, NodeState, Runner, formatted, with_new_second_disk};
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, SECOND, mistakes, nodes};
 use crate::random::Random as _;
 use crate::run::injection::{
-    self, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Relay, Rollback,
+    self, FollowUpCrash, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Rollback,
 };
 use crate::world::actor::ClientId;
 use crate::world::chance::Matter;
-use crate::world::disk::{Bites, Stall};
+use crate::world::disk::{FaultCounts, Stall};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_protocol::id::{DirId, Offset};
 
 impl Runner {
     pub(super) fn inject(&mut self, at: usize) {
         let (time, fault) = self.plan.faults[at];
-        (self.fault_time, self.rng) = (time, self.chance.rng(Matter::Strike { at: time }));
+        (self.fault_time, self.rng) = (time, self.chance.rng(Matter::FaultParameters { at: time }));
         let now = self.mesh.now();
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         // The metadata of the active controller is never stale.
         let is_exempt =
             matches!(fault, Fault::Laggards { .. }) && self.active_controller() == Some(node);
-        let node = if is_exempt { self.another(node) } else { node };
-        self.state(node).ledger.planned(fault.name());
+        let node = if is_exempt { self.other_node(node) } else { node };
+        self.state(node).ledger.count_planned(fault.name());
         if self.healed {
             return;
         }
-        self.mesh.befell(node, format!("fault {}", fault.words()));
+        self.mesh.log_event(node, format!("fault {}", fault.describe()));
         self.mesh.oracle().health().on_fault(now, node, fault);
         let until = now + fault.lasts().unwrap_or(0);
-        self.recorder.keep(|recording| {
-            recording.band((now, until), (node, None), fault.name(), fault.words())
+        self.recorder.record(|recording| {
+            recording.on_fault((now, until), (node, None), fault.name(), fault.describe())
         });
         let client = self.some_client();
         if self.apply(fault, node, client) {
-            self.state(node).ledger.bit(fault.name());
+            self.state(node).ledger.count_effective(fault.name());
         }
     }
 
@@ -136,14 +136,14 @@ impl Runner {
         let now = self.mesh.now();
         match fault {
             Fault::SlowDisk { factor, lasts } => {
-                self.mesh.node(node).pace().slow_down(f64::from(factor));
-                self.alarm(now + lasts, Alarm::Unslow(node));
+                self.mesh.node(node).latency().slow_down(f64::from(factor));
+                self.alarm(now + lasts, Alarm::EndSlowDisk(node));
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
                 let disk = usize::from(second && self.plan.disks > 1);
                 let stall = if only_syncs { Stall::Syncs } else { Stall::Everything };
                 self.mesh.node(node).disks()[disk].set_stall(Some(stall));
-                self.alarm(now + lasts, Alarm::Unstall(node, disk));
+                self.alarm(now + lasts, Alarm::EndDiskStall(node, disk));
             }
             Fault::FailSync => {
                 let power = self.rng.random_ratio(1, 4);
@@ -155,7 +155,7 @@ impl Runner {
                 return false;
             }
             Fault::FailReads(count) => {
-                self.state(node).ledger.wants_restart = true;
+                self.state(node).ledger.needs_restart = true;
                 self.fail(node, false, |faults| faults.failing_reads = count);
                 return false;
             }
@@ -176,7 +176,7 @@ impl Runner {
                     disk.deny_space_for(Some(files.pattern()));
                 }
                 self.state(node).ledger.is_filled = true;
-                self.alarm(now + lasts, Alarm::Empty(node));
+                self.alarm(now + lasts, Alarm::FreeSpace(node));
                 for at in injection::spread(now, lasts, restarts) {
                     self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN));
                 }
@@ -194,10 +194,10 @@ impl Runner {
     #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
     fn apply_to_cluster(&mut self, fault: Fault, node: u32) -> bool {
         let now = self.mesh.now();
-        let other = self.another(node);
+        let other = self.other_node(node);
         match fault {
             Fault::OneWay(lasts) => self.mesh.cut_one_way(node, other, now + lasts),
-            Fault::Ring(lasts) => injection::apart_in_ring(&self.plan, node)
+            Fault::Ring(lasts) => injection::partitioned_in_ring(&self.plan, node)
                 .for_each(|(one, other)| self.mesh.cut_nodes(one, other, now + lasts)),
             Fault::Stall(lasts) => return self.mesh.stall_one(now + lasts, &mut self.rng),
             Fault::LateMetadata(lasts) => {
@@ -237,7 +237,7 @@ impl Runner {
                 return false;
             }
             Fault::LoseSecondDisk { within, down } => {
-                self.second_disk_goes = Some((now + within, down));
+                self.second_disk_loss = Some((now + within, down));
                 return false;
             }
             Fault::Rolling { down } => {
@@ -270,12 +270,12 @@ impl Runner {
 
     /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
-        if !mistakes::can_be_noticed(self.mesh.oracle().image(), node) {
+        if !mistakes::is_detectable(self.mesh.oracle().image(), node) {
             return false;
         }
         self.mesh.set_mistake(node, Some(mistake));
         self.restart(node, injection::HALTED_DOWN);
-        self.alarm(until, Alarm::Correct(node));
+        self.alarm(until, Alarm::CorrectConfig(node));
         true
     }
 
@@ -292,8 +292,8 @@ impl Runner {
         let Some(disk) = self.mesh.node(node).disks().get(1) else { return false };
         disk.faults(|faults| faults.broken = true);
         self.has_two_losses |= self.is_up(node) && self.mesh.oracle().is_loss_untold(node);
-        self.state(node).ledger.wants_restart = true;
-        self.alarm(until, Alarm::Mend(node));
+        self.state(node).ledger.needs_restart = true;
+        self.alarm(until, Alarm::RepairDisk(node));
         true
     }
 
@@ -322,15 +322,15 @@ impl Runner {
             return;
         }
         self.mesh.crash(node, true);
-        self.count_bites(node);
+        self.count_disk_faults(node);
         let state = self.state(node);
         (state.down, state.formats) = (down, state.formats + 1);
-        state.ledger.another_disk(Bites::default());
+        state.ledger.on_disk_replaced(FaultCounts::default());
         let formats = state.formats;
         self.mesh.replace(node, formatted(&self.plan, &self.chance, node, formats));
         self.mesh.oracle().formatted(node, nodes::metadata_directory(node, formats));
-        self.tell_disk(node, formats);
-        self.state(node).ledger.bit(name);
+        self.publish_directory_id(node, formats);
+        self.state(node).ledger.count_effective(name);
     }
 
     /// Puts the copies of disks back, as soon as the cluster can survive that.
@@ -347,20 +347,20 @@ impl Runner {
             self.state(node).down = down;
             self.mesh.crash(node, false);
         }
-        self.state(NODE).ledger.bit(name);
+        self.state(NODE).ledger.count_effective(name);
         for copy in copies {
             let disks = self.mesh.node(copy.node).disks().to_vec();
-            self.mesh.befell(copy.node, "has an earlier copy of its disks".to_owned());
-            copy.put_back(&disks, self.mesh.oracle());
+            self.mesh.log_event(copy.node, "has an earlier copy of its disks".to_owned());
+            copy.restore_copy(&disks, self.mesh.oracle());
         }
     }
 
     /// Destroys a second disk when a replica has moved to it and the move has not been reported
     /// yet.
     pub(super) fn lose_second_disk(&mut self) {
-        let Some((until, down)) = self.second_disk_goes else { return };
+        let Some((until, down)) = self.second_disk_loss else { return };
         if self.healed || self.mesh.now() > until {
-            self.second_disk_goes = None;
+            self.second_disk_loss = None;
             return;
         }
         let has_moved = |node: &u32| {
@@ -373,7 +373,7 @@ impl Runner {
         if !self.can_spare(node) {
             return;
         }
-        self.second_disk_goes = None;
+        self.second_disk_loss = None;
         let lost = self
             .mesh
             .node(node)
@@ -387,17 +387,23 @@ impl Runner {
             nodes::directories(&self.plan, node, formats, second_disks)[1],
             lost,
         );
-        self.count_bites(node);
+        self.count_disk_faults(node);
         let state = self.state(node);
         (state.down, state.second_disks) = (down, state.second_disks + 1);
-        let seconds = state.second_disks;
-        state.ledger.bit(Fault::LoseSecondDisk { within: 0, down }.name());
-        self.mesh.befell(node, "lost its second disk".to_owned());
-        let anew =
-            with_second(&self.plan, &self.chance, node, self.mesh.node(node), formats, seconds);
-        self.mesh.replace(node, anew);
-        let left = self.mesh.node(node).bites();
-        self.state(node).ledger.another_disk(left);
+        let second_disks = state.second_disks;
+        state.ledger.count_effective(Fault::LoseSecondDisk { within: 0, down }.name());
+        self.mesh.log_event(node, "lost its second disk".to_owned());
+        let replacement = with_new_second_disk(
+            &self.plan,
+            &self.chance,
+            node,
+            self.mesh.node(node),
+            formats,
+            second_disks,
+        );
+        self.mesh.replace(node, replacement);
+        let left = self.mesh.node(node).fault_counts();
+        self.state(node).ledger.on_disk_replaced(left);
     }
 
     /// Injects the faults that were waiting for a node to start.
@@ -405,14 +411,20 @@ impl Runner {
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
                 let disks = self.mesh.node(node).disks().to_vec();
-                if !injection::spoil(&disks, (what, pick), &self.plan, self.mesh.oracle(), node) {
+                if !injection::corrupt_files(
+                    &disks,
+                    (what, pick),
+                    &self.plan,
+                    self.mesh.oracle(),
+                    node,
+                ) {
                     continue;
                 }
             } else {
                 self.mesh.relocate(node);
             }
-            self.mesh.befell(node, format!("applied fault {}", fault.words()));
-            self.state(node).ledger.bit(fault.name());
+            self.mesh.log_event(node, format!("applied fault {}", fault.describe()));
+            self.state(node).ledger.count_effective(fault.name());
         }
     }
 
@@ -425,12 +437,12 @@ impl Runner {
 
     /// Asks a node to stop, and to start again after `down`.
     pub(super) fn restart(&mut self, node: u32, down: u64) -> bool {
-        let is_there = self.is_up(node) && !self.healed;
-        if is_there {
+        let is_available = self.is_up(node) && !self.healed;
+        if is_available {
             self.state(node).down = down;
             self.mesh.stop(node);
         }
-        is_there
+        is_available
     }
 
     /// Makes the node's disks, from the given one on, full until the given time.
@@ -446,7 +458,7 @@ impl Runner {
             disk.faults(|faults| fill(faults, used));
         }
         self.state(node).ledger.is_filled = true;
-        self.alarm(until, Alarm::Empty(node));
+        self.alarm(until, Alarm::FreeSpace(node));
     }
 
     /// The offset up to which the log in that folder has an intact copy on another node.
@@ -475,34 +487,36 @@ impl Runner {
     }
 
     /// Crashes one or all other nodes while a restarted node has not caught up yet.
-    pub(super) fn pass_on(&mut self, node: u32) {
+    pub(super) fn inject_follow_up_crashes(&mut self, node: u32) {
         if self.healed || self.mesh.now() < SECOND {
             return;
         }
-        let Some(Relay { victims, after, power, down }) =
-            injection::relay(&self.plan, &self.chance, node)
+        let Some(FollowUpCrash { victims, after, power, down }) =
+            injection::follow_up_crash(&self.plan, &self.chance, node)
         else {
             return;
         };
         for other in victims {
             self.state(other).down = down;
-            self.state(other).ledger.planned("relay");
+            self.state(other).ledger.count_planned("relay");
             if self.mesh.node(other).broker().is_some() {
-                self.state(other).ledger.bit("relay");
+                self.state(other).ledger.count_effective("relay");
                 self.mesh.crash_after(other, after, power);
             }
         }
     }
 
     /// Asks a restarted node to stop again, possibly before it has loaded its logs.
-    pub(super) fn recall(&mut self, node: u32) {
+    pub(super) fn early_shutdown(&mut self, node: u32) {
         let now = self.mesh.now();
         if self.healed || now < SECOND {
             return;
         }
-        let Some((wait, down)) = injection::recall(&self.plan, &self.chance, node) else { return };
-        self.state(node).ledger.planned("recall");
-        self.alarm(now + wait, Alarm::Recall(node, down));
+        let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.chance, node) else {
+            return;
+        };
+        self.state(node).ledger.count_planned("recall");
+        self.alarm(now + wait, Alarm::EarlyShutdown(node, down));
     }
 
     /// A random node.
@@ -513,7 +527,7 @@ impl Runner {
     }
 
     /// A different node, unless the plan was shrunk to one node.
-    fn another(&mut self, node: u32) -> u32 {
+    fn other_node(&mut self, node: u32) -> u32 {
         let drawn =
             (node + self.rng.random_range(1..self.plan.nodes.max(2)) - 1) % self.plan.nodes + 1;
         self.victim(drawn, |other| other != node)
@@ -554,14 +568,14 @@ impl Runner {
     fn fail(
         &mut self,
         node: u32,
-        anew: bool,
+        power: bool,
         change: impl FnOnce(&mut crate::world::disk::Faults),
     ) {
         let second = self.plan.disks > 1 && self.rng.random_bool(0.5);
         if second {
-            self.state(node).ledger.wants_restart = true;
+            self.state(node).ledger.needs_restart = true;
         } else {
-            self.state(node).ledger.disk_fault(anew);
+            self.state(node).ledger.expect_halt(power);
         }
         self.mesh.node(node).disks()[usize::from(second)].faults(change);
     }

@@ -60,7 +60,7 @@ pub(crate) fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u6
             phases.settle_replicas().await
         });
     }
-    large.runner.judge()
+    large.runner.finish()
 }
 
 struct Large<'a> {

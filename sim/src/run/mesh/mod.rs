@@ -10,15 +10,15 @@ mod tier;
 
 use crate::check::Oracle;
 use crate::check::features::Features;
-use crate::cluster::latency::DiskPace;
+use crate::cluster::latency::MeshLatency;
 use crate::cluster::mesh::kafka_dialect::KafkaDialect;
-use crate::cluster::mesh::{Counts, Mesh, Step, Swaps, Weather};
+use crate::cluster::mesh::{Counts, Mesh, NetworkConfig, Step, Swaps};
 use crate::cluster::node::{Node, Spec};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
 use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
 use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
-use crate::report::outcome::{Ending, Outcome};
+use crate::report::outcome::{Outcome, RunEnd};
 use crate::run::injection::{self, Ledger, OldDisks};
 use crate::workload::Book;
 use crate::workload::clients;
@@ -45,16 +45,16 @@ use std::task::{Context, Poll, Waker};
 enum Alarm {
     Inject(usize),
     Start(u32),
-    Unslow(u32),
-    Unstall(u32, usize),
-    Empty(u32),
-    Mend(u32),
+    EndSlowDisk(u32),
+    EndDiskStall(u32, usize),
+    FreeSpace(u32),
+    RepairDisk(u32),
     Restart(u32, u64),
-    Recall(u32, u64),
-    Correct(u32),
+    EarlyShutdown(u32, u64),
+    CorrectConfig(u32),
     Reboot,
     RollBack,
-    Look,
+    DumpState,
 }
 
 struct Runner {
@@ -79,7 +79,7 @@ struct Runner {
     fault_time: u64,
     /// The time until which a second disk may be lost with a replica that has just moved to it, and
     /// the node's downtime in that case.
-    second_disk_goes: Option<(u64, u64)>,
+    second_disk_loss: Option<(u64, u64)>,
     /// A planned power loss of a broker that is about to rejoin an ISR, or has just rejoined one.
     reboot: Option<Reboot>,
     old_disks: OldDisks,
@@ -137,15 +137,15 @@ pub(crate) fn run_with_features(
     runner.load();
     runner.run_phases(async |phases| phases.run().await);
     let features = runner.mesh.oracle().take_features();
-    (runner.judge(), features)
+    (runner.finish(), features)
 }
 
 impl Runner {
     fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
-        let weather = Weather { delay: plan.delay, bytes: plan.codec, ..Default::default() };
+        let config = NetworkConfig { delay: plan.delay, bytes: plan.codec, ..Default::default() };
         let mut mesh = Mesh::new(
             chance.clone(),
-            weather,
+            config,
             Oracle::new(nodes::first_voters(&plan), plan.durability),
         );
         let (mut states, mut old_disks) = (SortedMap::new(), OldDisks::default());
@@ -166,9 +166,9 @@ impl Runner {
             violations: Vec::new(),
             healed: false,
             is_stranded: false,
-            rng: chance.rng(Matter::Strike { at: 0 }),
+            rng: chance.rng(Matter::FaultParameters { at: 0 }),
             fault_time: 0,
-            second_disk_goes: None,
+            second_disk_loss: None,
             reboot: None,
             old_disks,
             at_start: Vec::new(),
@@ -192,9 +192,9 @@ impl Runner {
             runner.mesh.use_kafka_dialect(dialect);
         }
         runner.mesh.record(recorder.clone());
-        recorder.keep(|recording| recording.open_books([&runner.book, &runner.side]));
-        runner.mesh.die_in_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
-        runner.plan.nodes().for_each(|node| runner.tell_disk(node, 0));
+        recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
+        runner.mesh.set_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
+        runner.plan.nodes().for_each(|node| runner.publish_directory_id(node, 0));
         if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
             // Otherwise the first address that a node gives up would be its host name.
             runner.plan.nodes().for_each(|node| runner.mesh.relocate(node));
@@ -205,7 +205,7 @@ impl Runner {
             runner.alarm(*time, Alarm::Inject(at));
         }
         if let Some(at) = runner.plan.look_at {
-            runner.alarm(at, Alarm::Look);
+            runner.alarm(at, Alarm::DumpState);
         }
         runner
     }
@@ -217,7 +217,7 @@ impl Runner {
     }
 
     /// Gives the operators the node's directory id after `formats` reformats.
-    fn tell_disk(&mut self, node: u32, formats: u32) {
+    fn publish_directory_id(&mut self, node: u32, formats: u32) {
         let (mut book, id) = (self.book.borrow_mut(), BrokerId(node as i32));
         book.disks.insert(id, nodes::metadata_directory(node, formats));
         if formats > 0 {
@@ -247,7 +247,7 @@ impl Runner {
     /// the run.
     fn step(&mut self, limit: u64) -> bool {
         match self.mesh.step(limit) {
-            Step::Idle if self.mesh.is_dead() => {
+            Step::Idle if self.mesh.has_no_events() => {
                 let nodes: Vec<String> =
                     self.plan.nodes().map(|node| self.mesh.node(node).describe()).collect();
                 self.violations.push(format!(
@@ -265,22 +265,23 @@ impl Runner {
                 let is_offline = opened
                     .broker()
                     .is_some_and(|broker| !broker.view().offline_directories().is_empty());
-                let was_full = opened.disks().get(1).is_some_and(|disk| disk.bites().full > 0);
-                self.state(node).ledger.wants_restart |= is_offline && was_full;
-                self.pass_on(node);
-                self.recall(node);
+                let was_full =
+                    opened.disks().get(1).is_some_and(|disk| disk.fault_counts().full > 0);
+                self.state(node).ledger.needs_restart |= is_offline && was_full;
+                self.inject_follow_up_crashes(node);
+                self.early_shutdown(node);
             }
             Step::Due(number) => {
                 if let Some(alarm) = self.alarms.remove(&number) {
-                    self.ring(alarm);
+                    self.on_alarm(alarm);
                 }
             }
             Step::Halted(node, why) => self.halted(node, &why),
         }
-        self.recorder.keep(|recording| recording.hear(self.mesh.now()));
+        self.recorder.record(|recording| recording.check_client_violations(self.mesh.now()));
         self.lose_second_disk();
-        self.look_for_joiner();
-        self.look_at_nodes();
+        self.check_for_joiner();
+        self.update_ledgers_and_restarts();
         self.violations.extend(self.mesh.oracle().found());
         for book in [&self.book, &self.side] {
             self.violations.append(&mut book.borrow_mut().violations);
@@ -289,32 +290,32 @@ impl Runner {
     }
 
     fn state(&mut self, node: u32) -> &mut NodeState {
-        self.states.get_mut(&node).expect("a node of this run")
+        self.states.get_mut(&node).expect("the node belongs to this run")
     }
 
     /// Counts the injected errors of a node's disks. This must happen before they are replaced.
-    fn count_bites(&mut self, node: u32) {
-        let bites = self.mesh.node(node).bites();
-        self.state(node).ledger.count(bites);
+    fn count_disk_faults(&mut self, node: u32) {
+        let fault_counts = self.mesh.node(node).fault_counts();
+        self.state(node).ledger.count_io_errors(fault_counts);
     }
 
     /// Schedules restarts for the nodes that are down, and counts the faults that took effect.
-    fn look_at_nodes(&mut self) {
+    fn update_ledgers_and_restarts(&mut self) {
         let now = self.mesh.now();
         let before = std::mem::replace(&mut self.counted, self.mesh.counts());
         for _ in before.swaps..self.counted.swaps {
             let ledger = &mut self.state(NODE).ledger;
-            ledger.planned("swap");
-            ledger.bit("swap");
+            ledger.count_planned("swap");
+            ledger.count_effective("swap");
         }
-        for _ in before.ambushes..self.counted.ambushes {
-            self.state(NODE).ledger.bit("ambush");
+        for _ in before.triggered_crashes..self.counted.triggered_crashes {
+            self.state(NODE).ledger.count_effective("ambush");
         }
         for _ in 0..self.mesh.delays().take_count() {
-            self.state(NODE).ledger.bit("delay-message");
+            self.state(NODE).ledger.count_effective("delay-message");
         }
         for _ in before.garbled..self.counted.garbled {
-            self.state(NODE).ledger.bit("garble");
+            self.state(NODE).ledger.count_effective("garble");
         }
         for node in self.mesh.take_stopped() {
             let is_down = self.mesh.node(node).is_down();
@@ -326,7 +327,7 @@ impl Runner {
         }
     }
 
-    fn ring(&mut self, alarm: Alarm) {
+    fn on_alarm(&mut self, alarm: Alarm) {
         match alarm {
             Alarm::Inject(at) => self.inject(at),
             Alarm::Start(node) => {
@@ -337,30 +338,30 @@ impl Runner {
                 }
             }
             Alarm::Restart(node, down) => drop(self.restart(node, down)),
-            Alarm::Recall(node, down) => {
+            Alarm::EarlyShutdown(node, down) => {
                 if self.restart(node, down) {
-                    self.state(node).ledger.bit("recall");
+                    self.state(node).ledger.count_effective("recall");
                 }
             }
-            Alarm::Correct(node) => self.correct(node),
-            Alarm::Reboot => self.go_on_to_reboot(),
+            Alarm::CorrectConfig(node) => self.correct(node),
+            Alarm::Reboot => self.advance_reboot(),
             Alarm::RollBack => self.roll_back(),
-            Alarm::Look => {
-                let stands: Vec<(u32, String)> =
-                    self.plan.nodes().map(|node| (node, self.stands(node))).collect();
-                stands.into_iter().for_each(|(node, text)| self.mesh.befell(node, text));
+            Alarm::DumpState => {
+                let describe_node: Vec<(u32, String)> =
+                    self.plan.nodes().map(|node| (node, self.describe_node(node))).collect();
+                describe_node.into_iter().for_each(|(node, text)| self.mesh.log_event(node, text));
             }
-            Alarm::Unslow(node) => self.mesh.node(node).pace().slow_down(1.0),
-            Alarm::Unstall(node, disk) => {
+            Alarm::EndSlowDisk(node) => self.mesh.node(node).latency().slow_down(1.0),
+            Alarm::EndDiskStall(node, disk) => {
                 super::phases::tier::Tier::set_stall(self, node, disk, None)
             }
-            Alarm::Mend(node) => self
+            Alarm::RepairDisk(node) => self
                 .mesh
                 .node(node)
                 .disks()
                 .iter()
                 .for_each(|disk| disk.faults(|faults| faults.broken = false)),
-            Alarm::Empty(node) => {
+            Alarm::FreeSpace(node) => {
                 let disks = self.mesh.node(node).disks().to_vec();
                 self.state(node).ledger.make_room(&disks);
             }
@@ -372,11 +373,15 @@ impl Runner {
         if why == "stopped" {
             return;
         }
-        let (bites, is_restored) = (
-            self.mesh.node(node).bites(),
+        let (fault_counts, is_restored) = (
+            self.mesh.node(node).fault_counts(),
             injection::restore_state_file(self.mesh.node(node).disk(), why),
         );
-        match if is_restored { Ok(false) } else { self.state(node).ledger.halted(why, bites) } {
+        match if is_restored {
+            Ok(false)
+        } else {
+            self.state(node).ledger.on_halt(why, fault_counts)
+        } {
             Err(violation) => self.violations.push(format!("node {node}: {violation}")),
             Ok(power) => {
                 self.state(node).down = injection::HALTED_DOWN;
@@ -390,7 +395,7 @@ impl Runner {
     // --- end of the run ---
 
     /// Describes a node's state.
-    fn stands(&self, node: u32) -> String {
+    fn describe_node(&self, node: u32) -> String {
         let summary = self
             .mesh
             .node(node)
@@ -404,25 +409,25 @@ impl Runner {
         format!("{summary}\n  quorum voters {}", show::voters(&voters))
     }
 
-    fn judge(mut self) -> Outcome {
-        self.mesh.look_at_everything();
+    fn finish(mut self) -> Outcome {
+        self.mesh.inspect_all_fully();
         self.violations.extend(self.mesh.oracle().found());
-        self.plan.nodes().for_each(|node| self.count_bites(node));
+        self.plan.nodes().for_each(|node| self.count_disk_faults(node));
         let mut notes = self.mesh.notes().to_vec();
         // Record the nodes' states for `--notes` of a failed run.
         for node in self.plan.nodes().filter(|_| !self.violations.is_empty()) {
-            notes.push((self.mesh.now(), node, Level::Info, self.stands(node)));
+            notes.push((self.mesh.now(), node, Level::Info, self.describe_node(node)));
         }
-        self.recorder.keep(crate::report::Recording::keep_histories);
+        self.recorder.record(crate::report::Recording::copy_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());
         let side = std::mem::take(&mut *self.side.borrow_mut());
-        Outcome::of(Ending {
+        Outcome::of(RunEnd {
             seed: self.plan.seed,
             violations: self.violations,
             book,
             side,
             may_lose_unsynced: self.plan.nodes > 1
-                || self.plan.nodes().any(|node| self.mesh.node(node).bites().has_lost()),
+                || self.plan.nodes().any(|node| self.mesh.node(node).fault_counts().has_lost()),
             is_unread: self.is_stranded,
             trace: *self.mesh.trace(),
             virtual_ns: self.mesh.now(),
@@ -436,14 +441,14 @@ impl Runner {
 
 /// A node whose disks have been reformatted `formats` times.
 fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
-    let pace = DiskPace::new(chance.clone(), node);
+    let latency = MeshLatency::new(chance.clone(), node);
     let disks: Vec<Disk> = (0..plan.disks)
-        .map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(pace.clone())))
+        .map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(latency.clone())))
         .collect();
     let directories = nodes::directories(plan, node, formats, 0);
     // After a reformat it has to join the quorum like a new node, if it is made a voter.
     let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
-    wait_for(&pace, async {
+    wait_for(&latency, async {
         if let Some(bytes) = checkpoint {
             klamm_store::put_checkpoint(&disks[0], bytes).await
         } else {
@@ -453,12 +458,12 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
     disks
         .iter()
         .zip(&directories)
-        .for_each(|(disk, directory)| format(node, *directory, disk, &pace));
-    Node::new(spec(plan, node, &directories), disks, pace)
+        .for_each(|(disk, directory)| format(node, *directory, disk, &latency));
+    Node::new(spec(plan, node, &directories), disks, latency)
 }
 
 /// A node whose second disk has been replaced the given number of times.
-fn with_second(
+fn with_new_second_disk(
     plan: &Plan,
     chance: &Chance,
     number: u32,
@@ -466,11 +471,11 @@ fn with_second(
     formats: u32,
     seconds: u32,
 ) -> Node {
-    let (pace, directories) =
-        (node.pace().clone(), nodes::directories(plan, number, formats, seconds));
-    let second = Disk::new(chance.clone(), number, 1, Arc::new(pace.clone()));
-    format(number, directories[1], &second, &pace);
-    Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], pace)
+    let (latency, directories) =
+        (node.latency().clone(), nodes::directories(plan, number, formats, seconds));
+    let second = Disk::new(chance.clone(), number, 1, Arc::new(latency.clone()));
+    format(number, directories[1], &second, &latency);
+    Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], latency)
 }
 
 fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
@@ -504,8 +509,8 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
         Vec::new()
     };
     let id = BrokerId(node as i32);
-    let mut broker =
-        BrokerConfig::new(id, CLUSTER, clients, dirs, fixed).expect("properties of ours");
+    let mut broker = BrokerConfig::new(id, CLUSTER, clients, dirs, fixed)
+        .expect("the generated properties are valid");
     broker.unadvertised.extend(broker.endpoints.get(1).map(|sasl| sasl.name.clone()));
     if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
         broker.controllers = vec![controller_endpoint(node)];
@@ -523,20 +528,22 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
 }
 
 /// Formats a disk before the run starts.
-fn format(node: u32, directory: Uuid, disk: &Disk, pace: &DiskPace) {
+fn format(node: u32, directory: Uuid, disk: &Disk, latency: &MeshLatency) {
     let properties = MetaProperties { directory, ..nodes::meta(node) };
-    wait_for(pace, klamm_store::format(disk, &properties));
+    wait_for(latency, klamm_store::format(disk, &properties));
 }
 
 /// Runs disk operations without advancing time.
-pub(crate) fn wait_for(pace: &DiskPace, work: impl Future<Output = std::io::Result<()>>) {
+pub(crate) fn wait_for(latency: &MeshLatency, work: impl Future<Output = std::io::Result<()>>) {
     let mut work = Box::pin(work);
     let mut cx = Context::from_waker(Waker::noop());
     let done = loop {
         match work.as_mut().poll(&mut cx) {
             Poll::Ready(done) => break done,
-            Poll::Pending => pace.begun().into_iter().for_each(|(number, _)| pace.finish(number)),
+            Poll::Pending => {
+                latency.take_started().into_iter().for_each(|(number, _)| latency.finish(number))
+            }
         }
     };
-    done.expect("a new disk takes what a format writes");
+    done.expect("formatting a new disk succeeds");
 }

@@ -4,8 +4,8 @@
 //! in neither the ISR nor the ELR, so the partition epoch still matches the request.
 //!
 //! ```text
-//!   leader ── take in broker, of epoch 7 ──┤ held ├──────────────────────────────► controller   must be refused
-//!   broker  ✗ power    starts    registers, of epoch 9    is unfenced ┘
+//!   leader ── add broker with epoch 7 ── ──┤ held ├──────────────────────────────► controller   must be refused
+//!   broker  ✗ power    starts    registers in epoch 9     is unfenced ┘
 //! ```
 
 use super::{Alarm, Runner};
@@ -28,11 +28,11 @@ const HELD_MAX: u64 = 3 * SECOND;
 const FETCHES_WITHIN: u64 = SECOND / 2;
 /// How often to check whether the broker is back, and how much longer each check holds the
 /// messages.
-const LOOK_EVERY: u64 = SECOND / 1_000;
-const HOLD_FOR: u64 = 3 * LOOK_EVERY;
+const POLL_INTERVAL: u64 = SECOND / 1_000;
+const HOLD_FOR: u64 = 3 * POLL_INTERVAL;
 /// How long the broker and the leader stay partitioned afterwards: a resent request needs a retry,
 /// a few messages and a commit.
-const APART: u64 = SECOND / 2;
+const PARTITION_AFTER: u64 = SECOND / 2;
 
 /// The progress of the fault.
 #[derive(Clone, Copy, Debug)]
@@ -68,16 +68,16 @@ impl Runner {
             first: self.rng.random_range(0..self.plan.nodes),
             tries: 0,
         });
-        self.go_on_to_reboot();
+        self.advance_reboot();
     }
 
     /// Makes another broker join, or holds the request for longer.
-    pub(super) fn go_on_to_reboot(&mut self) {
+    pub(super) fn advance_reboot(&mut self) {
         match self.reboot {
             Some(Reboot::Awaited { away, down, is_lost, first, tries }) if tries < TRIES => {
                 self.reboot =
                     Some(Reboot::Awaited { away, down, is_lost, first, tries: tries + 1 });
-                self.have_one_join(first + tries, away);
+                self.restart_some_broker(first + tries, away);
                 self.alarm(self.mesh.now() + away + TRY_EVERY, Alarm::Reboot);
             }
             Some(Reboot::Held { joiner, until, is_lost }) => {
@@ -89,7 +89,7 @@ impl Runner {
 
     /// Restarts a broker that is not on the active controller's node. It is a different one each
     /// time, because that node may lead the partitions that the broker joins.
-    fn have_one_join(&mut self, number: u32, away: u64) {
+    fn restart_some_broker(&mut self, number: u32, away: u64) {
         let controller = self.active_controller();
         let others: Vec<u32> =
             self.plan.brokers().filter(|node| Some(*node) != controller).collect();
@@ -102,7 +102,7 @@ impl Runner {
     }
 
     /// Checks whether a leader has proposed a broker that may lose power.
-    pub(super) fn look_for_joiner(&mut self) {
+    pub(super) fn check_for_joiner(&mut self) {
         let Some(Reboot::Awaited { down, is_lost, .. }) = self.reboot else { return };
         if self.healed {
             self.reboot = None;
@@ -113,7 +113,7 @@ impl Runner {
             return;
         };
         self.mesh.watch_proposals(false);
-        self.mesh.befell(
+        self.mesh.log_event(
             joiner.leader,
             format!(
                 "holding back the AlterPartition request that adds broker {} (broker epoch {}, \
@@ -126,14 +126,14 @@ impl Runner {
         self.mesh.crash(joiner.broker, true);
         self.state(joiner.broker)
             .ledger
-            .bit(Fault::RebootInProposal { away: 0, down, is_lost }.name());
+            .count_effective(Fault::RebootInProposal { away: 0, down, is_lost }.name());
     }
 
     /// The proposed broker, if only its broker epoch will show that it has restarted. A member of
     /// the ISR or ELR is removed when it registers again, which bumps the partition epoch.
     fn joiner_of(&mut self, proposal: &Proposal) -> Option<Joiner> {
-        let Proposal { leader, controller, ref asked } = *proposal;
-        let all = asked
+        let Proposal { leader, controller, ref request } = *proposal;
+        let all = request
             .topics
             .iter()
             .flat_map(|topic| topic.partitions.iter().map(|data| (topic.topic_id, data)));
@@ -191,7 +191,7 @@ impl Runner {
     fn hold_proposal(&mut self, joiner: Joiner, mut until: u64, is_lost: bool) {
         let Joiner { leader, controller, broker, .. } = joiner;
         let now = self.mesh.now();
-        let is_back = self.is_in_next_life(joiner);
+        let is_back = self.has_new_incarnation(joiner);
         if is_back {
             until = until.min(now + FETCHES_WITHIN);
         }
@@ -200,17 +200,17 @@ impl Runner {
             self.healed || now > until || (is_back && (!is_lost || self.has_fetched_again(joiner)));
         // The new incarnation's fetch requests may reach the leader unless `is_lost` is set, but
         // the responses may not arrive.
-        let apart_until = now + if is_over { APART } else { HOLD_FOR };
+        let apart_until = now + if is_over { PARTITION_AFTER } else { HOLD_FOR };
         self.mesh.cut_one_way(leader, broker, apart_until);
         if !is_lost {
             self.mesh.cut_one_way(broker, leader, apart_until);
         }
         if !is_over {
             self.mesh.stall_control(leader, controller, now + HOLD_FOR);
-            return self.alarm(now + LOOK_EVERY, Alarm::Reboot);
+            return self.alarm(now + POLL_INTERVAL, Alarm::Reboot);
         }
         self.reboot = None;
-        self.mesh.befell(
+        self.mesh.log_event(
             leader,
             format!("the AlterPartition request was {}", if is_lost { "lost" } else { "released" }),
         );
@@ -220,7 +220,7 @@ impl Runner {
     }
 
     /// Whether the broker has registered again and is unfenced.
-    fn is_in_next_life(&mut self, joiner: Joiner) -> bool {
+    fn has_new_incarnation(&mut self, joiner: Joiner) -> bool {
         let registered = self.mesh.oracle().image().brokers().get(&BrokerId(joiner.broker as i32));
         registered.is_some_and(|known| known.epoch > joiner.epoch && !known.is_fenced)
     }

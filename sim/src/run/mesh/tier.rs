@@ -69,29 +69,29 @@ impl Tier for Runner {
     }
 
     fn log_action(&mut self, node: u32, action: &str) {
-        self.mesh.befell(node, action.to_owned());
+        self.mesh.log_event(node, action.to_owned());
     }
 
     async fn end_faults(&mut self) -> bool {
         self.plan.nodes().for_each(|node| self.correct(node));
         self.healed = true;
         self.at_start.clear();
-        self.mesh.die_in_swaps(None);
+        self.mesh.set_swaps(None);
         for node in self.plan.nodes() {
             self.mesh.drift(node, 0);
             self.mesh.disarm(node);
-            self.mesh.node(node).pace().slow_down(1.0);
+            self.mesh.node(node).latency().slow_down(1.0);
             self.mesh.node(node).disks().iter().for_each(Disk::heal);
             self.mesh.poll_store(node);
             let is_down = self.mesh.node(node).is_down();
             let ledger = &mut self.state(node).ledger;
-            (ledger.is_filled, ledger.wants_restart) = (false, ledger.wants_restart && !is_down);
+            (ledger.is_filled, ledger.needs_restart) = (false, ledger.needs_restart && !is_down);
         }
         self.has_two_losses
     }
 
     fn take_restart_request(&mut self, node: u32) -> bool {
-        std::mem::take(&mut self.state(node).ledger.wants_restart)
+        std::mem::take(&mut self.state(node).ledger.needs_restart)
     }
 
     fn add_client(&mut self, id: ClientId, actor: Box<dyn Actor>) {
@@ -109,7 +109,7 @@ impl Tier for Runner {
 
     fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {
         let until = self.mesh.now() + lasts;
-        self.mesh.befell(node, format!("{disruption:?} for {} s", lasts / crate::plan::SECOND));
+        self.mesh.log_event(node, format!("{disruption:?} for {} s", lasts / crate::plan::SECOND));
         match disruption {
             Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
             Disruption::Pause => self.mesh.pause(node, until),
@@ -145,15 +145,19 @@ impl Tier for Runner {
         } else {
             self.mesh.crash(node, exit == Exit::PowerLoss);
         }
-        self.look_at_nodes();
+        self.update_ledgers_and_restarts();
     }
 
     async fn prepare(&mut self, outage: Outage) -> bool {
-        if let Outage::CrashWhileJoining(victim) = outage { self.come_back(victim) } else { true }
+        if let Outage::CrashWhileJoining(victim) = outage {
+            self.restart_until_proposed(victim)
+        } else {
+            true
+        }
     }
 
     async fn inject(&mut self, outage: Outage) {
-        self.mesh.befell(
+        self.mesh.log_event(
             outage.victim().unwrap_or(crate::plan::NODE),
             format!("outage: {}", outage.describe()),
         );

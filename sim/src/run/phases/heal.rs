@@ -2,7 +2,7 @@
 //! (docs/internals/simulator-checks.md#phases-of-a-run).
 
 use super::tier::{Exit, Tier};
-use super::{POLL, Patience, Phases, REPLICAS_LIMIT, SNAPSHOTS_LIMIT, UP_LIMIT};
+use super::{POLL, Phases, ProgressDeadline, REPLICAS_LIMIT, SNAPSHOTS_LIMIT, UP_LIMIT};
 use crate::check::{Oracle, Progress};
 use crate::plan::SECOND;
 use crate::run::injection;
@@ -37,7 +37,7 @@ impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn heal(&mut self) -> Option<()> {
         self.report([])?;
         self.tier.oracle(Oracle::end_load);
-        let may_strand = self.tier.end_faults().await;
+        let may_be_stranded = self.tier.end_faults().await;
         self.restart_as_needed().await;
         self.require_success(u64::MAX);
         let healed = self.tier.now() + HEALED_AFTER;
@@ -48,7 +48,7 @@ impl<T: Tier> Phases<'_, T> {
             self.await_start().await?;
         }
         self.await_registration().await?;
-        self.await_re_replication(may_strand).await?;
+        self.await_re_replication(may_be_stranded).await?;
         if self.is_stranded {
             return Some(());
         }
@@ -108,7 +108,7 @@ impl<T: Tier> Phases<'_, T> {
     /// As in Kafka, a process on a new disk can register only after the session of its predecessor,
     /// which a new controller renews once.
     async fn await_registration(&mut self) -> Option<()> {
-        let is_wiped = self.plan.faults.iter().any(|(_, fault)| fault.takes_a_disk());
+        let is_wiped = self.plan.faults.iter().any(|(_, fault)| fault.destroys_disk());
         let session = if is_wiped { self.plan.session_ms * 1_000_000 } else { SECOND };
         let (brokers, limit) = (self.plan.brokers().collect(), 2 * session + HEALED_AFTER);
         self.await_nodes(
@@ -152,22 +152,22 @@ impl<T: Tier> Phases<'_, T> {
     ///
     /// With small fetch sizes, or a segment for each record, a follower might never catch up under
     /// full load, so producers slow down after a while.
-    async fn await_re_replication(&mut self, may_strand: bool) -> Option<()> {
+    async fn await_re_replication(&mut self, may_be_stranded: bool) -> Option<()> {
         let (brokers, mut elected): (Vec<u32>, _) =
             (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
-        let (mut patience, mut progress) = (
-            Patience::new(began, REPLICAS_LIMIT),
+        let (mut deadline, mut progress) = (
+            ProgressDeadline::new(began, REPLICAS_LIMIT),
             self.tier.oracle(|it| Progress::towards(it.ends())),
         );
         loop {
             self.elect_without_loss(&mut elected, until > began + OPERATOR_AFTER);
-            self.is_stranded = may_strand
+            self.is_stranded = may_be_stranded
                 && self
                     .tier
                     .oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
             let is_stalled = until
-                >= patience.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+                >= deadline.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
             if is_stalled && !self.is_stranded {
                 let incomplete = self.tier.oracle(|oracle| oracle.incomplete(&brokers));
                 self.report(
@@ -178,7 +178,7 @@ impl<T: Tier> Phases<'_, T> {
             }
             let is_done = self.is_stranded
                 || is_stalled
-                || !self.plan.fills_anew()
+                || !self.plan.may_re_replicate()
                 || self.is_repaired(&brokers).await;
             let rolls_always = self
                 .plan

@@ -71,13 +71,13 @@ impl<T: Tier> Phases<'_, T> {
 
 /// A deadline that restarts whenever there is progress.
 #[derive(Debug)]
-struct Patience {
+struct ProgressDeadline {
     lasts: u64,
     reached: usize,
     until: u64,
 }
 
-impl Patience {
+impl ProgressDeadline {
     fn new(now: u64, lasts: u64) -> Self {
         Self { lasts, reached: 0, until: now + lasts }
     }
@@ -97,11 +97,11 @@ mod tests {
 
     #[test]
     fn only_progress_restarts_the_deadline() {
-        let mut patience = Patience::new(100, 60);
-        assert_eq!(patience.until(100, 0), 160);
-        assert_eq!(patience.until(150, 1), 210);
-        assert_eq!(patience.until(200, 1), 210);
-        assert_eq!(patience.until(209, 0), 210);
-        assert_eq!(patience.until(209, 2), 269);
+        let mut deadline = ProgressDeadline::new(100, 60);
+        assert_eq!(deadline.until(100, 0), 160);
+        assert_eq!(deadline.until(150, 1), 210);
+        assert_eq!(deadline.until(200, 1), 210);
+        assert_eq!(deadline.until(209, 0), 210);
+        assert_eq!(deadline.until(209, 2), 269);
     }
 }

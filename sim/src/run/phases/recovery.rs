@@ -2,7 +2,7 @@
 //! settle, and replicas and their files agree.
 
 use super::tier::Tier;
-use super::{POLL, Patience, Phases, REPLICAS_LIMIT};
+use super::{POLL, Phases, ProgressDeadline, REPLICAS_LIMIT};
 use crate::check::{Oracle, Progress};
 use crate::plan::SECOND;
 use crate::workload::final_clients;
@@ -46,11 +46,11 @@ impl<T: Tier> Phases<'_, T> {
             final_clients::last_readers(&self.plan, &self.addresses, &self.book, &self.side);
         let all = self.finished_readers() + readers.len() as u32;
         readers.into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
-        let mut patience = Patience::new(self.tier.now(), READ_LIMIT);
+        let mut deadline = ProgressDeadline::new(self.tier.now(), READ_LIMIT);
         while self.finished_readers() < all {
             if !self
                 .tier
-                .step(patience.until(self.tier.now(), final_clients::shown(&self.book, &self.side)))
+                .step(deadline.until(self.tier.now(), final_clients::shown(&self.book, &self.side)))
                 .await
             {
                 return self.report([final_clients::unshown(&self.book, &self.side)]);
@@ -79,8 +79,8 @@ impl<T: Tier> Phases<'_, T> {
             .into_iter()
             .for_each(|(id, actor)| self.tier.add_client(id, actor));
         let mut until = self.tier.now();
-        let (mut patience, mut progress) = (
-            Patience::new(until, REPLICAS_LIMIT),
+        let (mut deadline, mut progress) = (
+            ProgressDeadline::new(until, REPLICAS_LIMIT),
             self.tier.oracle(|it| Progress::towards(it.ends())),
         );
         let (mut reached, mut is_catching_up) =
@@ -88,7 +88,7 @@ impl<T: Tier> Phases<'_, T> {
         loop {
             if !is_catching_up {
                 let unsettled = self.unsettled().await;
-                if unsettled.is_empty() || until >= patience.until(until, reached) {
+                if unsettled.is_empty() || until >= deadline.until(until, reached) {
                     let replayed = self.tier.oracle(|oracle| oracle.replayed());
                     return self.report(
                         unsettled

@@ -24,7 +24,7 @@ impl Disk {
     }
 
     /// Restores a snapshot. No process may be using the disk.
-    pub(crate) fn put_back(&self, copy: DiskCopy) {
+    pub(crate) fn restore_copy(&self, copy: DiskCopy) {
         let mut state = self.lock_state();
         (state.inodes, state.names, state.durable, state.changes) =
             (copy.inodes, copy.names, copy.durable, copy.changes);

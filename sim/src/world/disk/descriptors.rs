@@ -23,7 +23,7 @@ pub(super) struct Descriptor(Descriptors, Ino);
 
 impl Descriptors {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().expect("nothing panics holding it")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     pub(super) fn open(&self, ino: Ino, path: &str) -> Descriptor {

@@ -3,7 +3,7 @@
 
 use super::descriptors::{Descriptor, Descriptors};
 use super::watch::Change;
-use super::{Bites, Cost, Faults, Ino, NameChange, Pace, State, below, folder_of};
+use super::{Cost, FaultCounts, Faults, Ino, Latency, NameChange, State, below, folder_of};
 use crate::world::chance::{Chance, Matter};
 use crate::world::disk::inode::{Inode, SECTOR};
 use bytes::Bytes;
@@ -22,9 +22,9 @@ const UNBOUNDED_BYTES: u64 = 1 << 50;
 #[derive(Clone)]
 pub struct Disk {
     pub(super) state: Arc<Mutex<State>>,
-    pace: Arc<dyn Pace>,
+    latency: Arc<dyn Latency>,
     /// The incarnation that this handle belongs to. A crash invalidates it.
-    life: u64,
+    incarnation: u64,
     descriptors: Descriptors,
     /// The threads for `together`. `None` on one of them.
     threads: Option<Arc<Semaphore>>,
@@ -50,7 +50,7 @@ struct Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         let mut state = self.disk.lock_state();
-        if state.life == self.disk.life {
+        if state.incarnation == self.disk.incarnation {
             state.locked.remove(&self.path);
         }
     }
@@ -58,19 +58,21 @@ impl Drop for Lock {
 
 impl std::fmt::Debug for Disk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Disk(life {})", self.life)
+        write!(f, "Disk(life {})", self.incarnation)
     }
 }
 
 impl Disk {
     /// Creates the empty disk number `disk` of `node`.
-    pub fn new(chance: Chance, node: u32, disk: u32, pace: Arc<dyn Pace>) -> Self {
-        let (loss, torn) =
-            (chance.about(Matter::Loss { node, disk }), chance.about(Matter::Torn { node, disk }));
+    pub fn new(chance: Chance, node: u32, disk: u32, latency: Arc<dyn Latency>) -> Self {
+        let (loss, torn) = (
+            chance.stream_of(Matter::Loss { node, disk }),
+            chance.stream_of(Matter::Torn { node, disk }),
+        );
         Self {
             state: Arc::new(Mutex::new(State::new(loss, torn))),
-            pace,
-            life: 0,
+            latency,
+            incarnation: 0,
             descriptors: Descriptors::default(),
             threads: threads(),
             operations: Arc::default(),
@@ -83,10 +85,10 @@ impl Disk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn pass(&self, cost: Cost) {
+    async fn delay(&self, cost: Cost) {
         self.operations.fetch_add(1, Ordering::Relaxed);
-        self.pace.pass(cost).await;
-        self.unstalled(cost).await;
+        self.latency.delay(cost).await;
+        self.until_unstalled(cost).await;
     }
 
     /// Crashes the node. With `power`, the machine loses power too, and any unsynced data may be
@@ -95,7 +97,7 @@ impl Disk {
         let mut state = self.lock_state();
         state.crash(!power);
         Self {
-            life: state.life,
+            incarnation: state.incarnation,
             descriptors: Descriptors::default(),
             threads: threads(),
             ..self.clone()
@@ -132,8 +134,8 @@ impl Disk {
     }
 
     /// How often faults took effect.
-    pub fn bites(&self) -> Bites {
-        self.lock_state().bites
+    pub fn fault_counts(&self) -> FaultCounts {
+        self.lock_state().fault_counts
     }
 
     /// Bytes that are in use.
@@ -251,39 +253,39 @@ impl Disk {
 
     /// The same for one of the byte's eight bits.
     pub(crate) fn rot_bit(&self, path: &str, at: u64, bit: u64) {
-        self.spoil(path, |inode| inode.rot(at, 1 << bit));
+        self.inject_corruption(path, |inode| inode.rot(at, 1 << bit));
     }
 
     /// Flips a bit while no process runs. Like an edit, this does not count as rot.
-    pub(crate) fn spoil_bit(&self, path: &str, at: usize, bit: u64) {
+    pub(crate) fn corrupt_bit(&self, path: &str, at: usize, bit: u64) {
         self.edit(path, |bytes| bytes[at] ^= 1 << bit);
         let mut state = self.lock_state();
         let ino = state.file(path).expect("it was just edited");
-        state.change_file(ino, |inode| inode.spoilt.push((at, 1 << bit)));
+        state.change_file(ino, |inode| inode.corrupted_offline.push((at, 1 << bit)));
     }
 
-    /// Whether `spoil_bit` has changed the file.
+    /// Whether `corrupt_bit` has changed the file.
     pub(crate) fn is_spoilt(&self, path: &str) -> bool {
         !self.spoilt_bytes(path).is_empty()
     }
 
-    /// The positions that `spoil_bit` has changed.
+    /// The positions that `corrupt_bit` has changed.
     pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
         state
             .file(path)
             .iter()
-            .flat_map(|ino| &state.inodes[*ino].spoilt)
+            .flat_map(|ino| &state.inodes[*ino].corrupted_offline)
             .map(|(at, _)| *at)
             .collect()
     }
 
-    /// Undoes `spoil_bit` in a file that has not been written since.
-    pub(crate) fn unspoil(&self, path: &str) {
+    /// Undoes `corrupt_bit` in a file that has not been written since.
+    pub(crate) fn undo_corruption(&self, path: &str) {
         let mut state = self.lock_state();
-        let ino = state.file(path).expect("a file that is there");
+        let ino = state.file(path).expect("the file exists");
         state.change_file(ino, |inode| {
-            std::mem::take(&mut inode.spoilt)
+            std::mem::take(&mut inode.corrupted_offline)
                 .into_iter()
                 .for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
         });
@@ -293,7 +295,7 @@ impl Disk {
     /// checks make allowances.
     pub fn edit(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock_state();
-        let ino = state.file(path).expect("a file that is there");
+        let ino = state.file(path).expect("the file exists");
         state.change_file(ino, |inode| inode.edit(change));
         state.notify(path, Change::Tampered);
     }
@@ -302,12 +304,12 @@ impl Disk {
     /// become durable.
     pub fn forget_writes(&self, path: &str) {
         let mut state = self.lock_state();
-        let ino = state.file(path).expect("a file that is there");
+        let ino = state.file(path).expect("the file exists");
         state.change_file(ino, |inode| inode.synced(inode.changes(), true));
     }
 
     /// Removes a file while no process runs, and syncs its folder.
-    pub fn take_away(&self, path: &str) {
+    pub fn remove_externally(&self, path: &str) {
         let mut state = self.lock_state();
         state.notify(path, Change::Tampered);
         state.change(NameChange::Remove { path: path.to_owned() });
@@ -316,29 +318,29 @@ impl Disk {
 
     /// Makes the next `reads` reads of the file return another sector.
     pub fn misdirect(&self, path: &str, reads: u32) {
-        self.spoil(path, |inode| inode.misreads = Some(reads));
+        self.inject_corruption(path, |inode| inode.misreads = Some(reads));
     }
 
-    fn spoil(&self, path: &str, how: impl FnOnce(&mut Inode)) {
+    fn inject_corruption(&self, path: &str, corrupt: impl FnOnce(&mut Inode)) {
         let mut state = self.lock_state();
         let Some(Some(ino)) = state.names.get(path).copied() else { return };
-        how(&mut state.inodes[ino]);
-        state.bites.rotten += 1;
+        corrupt(&mut state.inodes[ino]);
+        state.fault_counts.rotten += 1;
     }
 
     /// Undoes bit rot in the files whose paths begin with `prefix`. Returns whether there was any.
     pub fn restore(&self, prefix: &str) -> bool {
         let State { names, inodes, .. } = &mut *self.lock_state();
-        let meant =
+        let matching =
             names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
-        meant.filter(|ino| inodes[*ino].restore()).count() > 0
+        matching.filter(|ino| inodes[*ino].restore()).count() > 0
     }
 
     /// Whether any file still has a flipped bit or a pending misdirected read.
     #[must_use]
     pub(crate) fn is_rotten(&self) -> bool {
         let state = self.lock_state();
-        state.bites.rotten > 0
+        state.fault_counts.rotten > 0
             && state.names.values().flatten().any(|ino| state.inodes[*ino].is_rotten())
     }
 
@@ -354,9 +356,9 @@ impl Disk {
             .collect()
     }
 
-    fn alive(&self) -> Result<MutexGuard<'_, State>> {
+    fn checked_state(&self) -> Result<MutexGuard<'_, State>> {
         let state = self.lock_state();
-        if state.life != self.life {
+        if state.incarnation != self.incarnation {
             return Err(Error::other("the node has crashed"));
         }
         if state.faults.broken { Err(io_error()) } else { Ok(state) }
@@ -381,36 +383,36 @@ impl State {
         }
     }
 
-    fn make(&mut self, path: &str) -> Result<Ino> {
+    fn create_file(&mut self, path: &str) -> Result<Ino> {
         let folder = folder_of(path);
         if !folder.is_empty() && self.names.get(folder) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
-        self.find_room_for(path)?;
+        self.check_space_for(path)?;
         let ino = self.inodes.len();
         self.inodes.push(Inode::default());
         self.change(NameChange::Add { path: path.to_owned(), ino: Some(ino) });
         Ok(ino)
     }
 
-    fn find_room_for(&mut self, path: &str) -> Result<()> {
+    fn check_space_for(&mut self, path: &str) -> Result<()> {
         let is_denied = self
             .no_space_for
             .is_some_and(|pattern| path.contains(pattern) && !path.starts_with(METADATA_FOLDER));
         self.has_denied |= is_denied;
         if self.faults.no_new_files || is_denied {
-            self.bites.full += 1;
+            self.fault_counts.full += 1;
             return Err(ErrorKind::StorageFull.into());
         }
         Ok(())
     }
 
     /// Counts down a fault. Returns whether it takes effect.
-    fn bites(&mut self, which: fn(&mut Faults) -> &mut u32) -> bool {
+    fn consume_fault(&mut self, which: fn(&mut Faults) -> &mut u32) -> bool {
         let left = which(&mut self.faults);
         let hit = *left > 0;
         *left -= u32::from(hit);
-        self.bites.io_errors += u64::from(hit);
+        self.fault_counts.io_errors += u64::from(hit);
         hit
     }
 
@@ -443,27 +445,27 @@ impl Fs for Disk {
         work(Self { threads: None, ..self.clone() }).await
     }
 
-    async fn open(&self, path: &str, how: Open) -> Result<Handle> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
-        let there = state.file(path);
-        let ino = match (how, there) {
+    async fn open(&self, path: &str, mode: Open) -> Result<Handle> {
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
+        let existing = state.file(path);
+        let ino = match (mode, existing) {
             (Open::Existing | Open::Empty, Ok(ino)) => ino,
             (Open::New, Ok(_)) => return Err(ErrorKind::AlreadyExists.into()),
             (Open::New | Open::Empty, Err(e)) if e.kind() == ErrorKind::NotFound => {
-                state.make(path)?
+                state.create_file(path)?
             }
             (_, Err(e)) => return Err(e),
         };
-        if how == Open::Empty {
+        if mode == Open::Empty {
             state.write_file(ino, 0, |inode| inode.set_len(0)).expect("a name has its inode");
         }
         Ok(self.handle(ino, path))
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<()> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
         if !state.names.contains_key(from) {
             return Err(ErrorKind::NotFound.into());
         }
@@ -477,16 +479,16 @@ impl Fs for Disk {
     }
 
     async fn remove_file(&self, path: &str) -> Result<()> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
         state.file(path)?;
         state.change(NameChange::Remove { path: path.to_owned() });
         Ok(())
     }
 
     async fn create_dir(&self, path: &str) -> Result<()> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
         if state.names.contains_key(path) {
             return Err(ErrorKind::AlreadyExists.into());
         }
@@ -494,14 +496,14 @@ impl Fs for Disk {
         if !folder.is_empty() && state.names.get(folder) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
-        state.find_room_for(path)?;
+        state.check_space_for(path)?;
         state.change(NameChange::Add { path: path.to_owned(), ino: None });
         Ok(())
     }
 
     async fn remove_dir(&self, path: &str) -> Result<()> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
         if state.names.get(path) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
@@ -513,8 +515,8 @@ impl Fs for Disk {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<Entry>> {
-        self.pass(Cost::Meta).await;
-        let state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let state = self.checked_state()?;
         if !path.is_empty() && state.names.get(path) != Some(&None) {
             return Err(ErrorKind::NotFound.into());
         }
@@ -533,10 +535,10 @@ impl Fs for Disk {
     }
 
     async fn sync_dir(&self, path: &str) -> Result<()> {
-        let count = self.alive()?.changes.get(path).map_or(0, Vec::len);
-        self.pass(Cost::Sync(64 * count as u64)).await;
-        let mut state = self.alive()?;
-        if state.bites(|faults| &mut faults.failing_syncs) {
+        let count = self.checked_state()?.changes.get(path).map_or(0, Vec::len);
+        self.delay(Cost::Sync(64 * count as u64)).await;
+        let mut state = self.checked_state()?;
+        if state.consume_fault(|faults| &mut faults.failing_syncs) {
             return Err(io_error());
         }
         state.sync_names(path);
@@ -549,17 +551,17 @@ impl Fs for Disk {
     }
 
     async fn space(&self) -> Result<Space> {
-        self.pass(Cost::Meta).await;
-        let state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let state = self.checked_state()?;
         Ok(Space { total: state.faults.capacity.unwrap_or(UNBOUNDED_BYTES), free: state.free() })
     }
 
     async fn lock(&self, path: &str) -> Result<Handle> {
-        self.pass(Cost::Meta).await;
-        let mut state = self.alive()?;
+        self.delay(Cost::Meta).await;
+        let mut state = self.checked_state()?;
         let ino = match state.file(path) {
             Ok(ino) => ino,
-            Err(_) => state.make(path)?,
+            Err(_) => state.create_file(path)?,
         };
         if !state.locked.insert(path.to_owned()) {
             return Err(ErrorKind::WouldBlock.into());
@@ -583,8 +585,8 @@ impl File for Handle {
     async fn write_at(&self, at: u64, pieces: &[Bytes]) -> Result<()> {
         let mut bytes = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
         pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
-        self.disk.descriptors.while_writing(self.disk.pass(Cost::Write(bytes.len() as u64))).await;
-        let mut state = self.disk.alive()?;
+        self.disk.descriptors.while_writing(self.disk.delay(Cost::Write(bytes.len() as u64))).await;
+        let mut state = self.disk.checked_state()?;
         let size = self.inode(&mut state)?.size();
         let growth = (at + bytes.len() as u64).saturating_sub(size);
         let free = state.free();
@@ -595,7 +597,7 @@ impl File for Handle {
             1
         };
         if growth > free {
-            state.bites.full += 1;
+            state.fault_counts.full += 1;
             // The part that fits is written.
             let kept = bytes.len().saturating_sub((growth - free) as usize);
             bytes.truncate(kept - kept % unit);
@@ -604,8 +606,8 @@ impl File for Handle {
             }
             return Err(ErrorKind::StorageFull.into());
         }
-        if state.bites(|faults| &mut faults.failing_writes) {
-            let kept = state.torn.part_of(bytes.len());
+        if state.consume_fault(|faults| &mut faults.failing_writes) {
+            let kept = state.torn.fraction_of(bytes.len());
             bytes.truncate(kept - kept % unit);
             self.change(&mut state, at, |inode| inode.write(at, bytes))?;
             return Err(io_error());
@@ -614,9 +616,9 @@ impl File for Handle {
     }
 
     async fn read_at(&self, at: u64, len: usize) -> Result<Bytes> {
-        self.disk.pass(Cost::Read(len as u64)).await;
-        let mut state = self.disk.alive()?;
-        if state.bites(|faults| &mut faults.failing_reads) {
+        self.disk.delay(Cost::Read(len as u64)).await;
+        let mut state = self.disk.checked_state()?;
+        if state.consume_fault(|faults| &mut faults.failing_reads) {
             return Err(io_error());
         }
         Ok(self.inode(&mut state)?.read(at, len).into())
@@ -628,32 +630,32 @@ impl File for Handle {
     }
 
     async fn warm(&self, _at: u64, len: usize) -> Result<()> {
-        self.disk.pass(Cost::Read(len as u64)).await;
-        self.disk.alive().map(drop)
+        self.disk.delay(Cost::Read(len as u64)).await;
+        self.disk.checked_state().map(drop)
     }
 
     async fn set_len(&self, len: u64) -> Result<()> {
-        self.disk.pass(Cost::Meta).await;
-        let mut state = self.disk.alive()?;
+        self.disk.delay(Cost::Meta).await;
+        let mut state = self.disk.checked_state()?;
         self.change(&mut state, len, |inode| inode.set_len(len))
     }
 
     async fn sync(&self) -> Result<()> {
         let (count, dirty) = {
-            let mut state = self.disk.alive()?;
+            let mut state = self.disk.checked_state()?;
             let inode = self.inode(&mut state)?;
             (inode.changes(), inode.dirty())
         };
-        self.disk.pass(Cost::Sync(dirty)).await;
-        let mut state = self.disk.alive()?;
-        let failed = state.bites(|faults| &mut faults.failing_syncs);
+        self.disk.delay(Cost::Sync(dirty)).await;
+        let mut state = self.disk.checked_state()?;
+        let failed = state.consume_fault(|faults| &mut faults.failing_syncs);
         self.inode(&mut state)?.synced(count, failed);
         if failed { Err(io_error()) } else { Ok(()) }
     }
 
     async fn size(&self) -> Result<u64> {
-        self.disk.pass(Cost::Meta).await;
-        let mut state = self.disk.alive()?;
+        self.disk.delay(Cost::Meta).await;
+        let mut state = self.disk.checked_state()?;
         Ok(self.inode(&mut state)?.size())
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Inode {
     /// The name by which the running process finds it.
     pub(super) path: Option<Arc<str>>,
     durable: Vec<u8>,
-    seen: Vec<u8>,
+    cached: Vec<u8>,
     /// Numbered in order.
     unsynced: Vec<(u64, Change)>,
     changes: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Inode {
     rotten: Vec<(u64, u8)>,
     /// The same for the bits that were flipped while no process ran. They stay listed when they are
     /// overwritten, since a node may write back what it read.
-    pub(super) spoilt: Vec<(usize, u8)>,
+    pub(super) corrupted_offline: Vec<(usize, u8)>,
     /// The remaining misdirected reads, if any were ever injected.
     pub(super) misreads: Option<u32>,
 }
@@ -79,16 +79,16 @@ fn tear(write: Range<usize>, kept: usize, file: &[u8]) -> usize {
 
 impl Inode {
     pub(super) fn size(&self) -> u64 {
-        self.seen.len() as u64
+        self.cached.len() as u64
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        &self.seen
+        &self.cached
     }
 
     /// The bytes without the bits that have rotted.
     pub(crate) fn written_bytes(&self) -> Vec<u8> {
-        let mut bytes = self.seen.clone();
+        let mut bytes = self.cached.clone();
         self.rotten
             .iter()
             .filter(|(at, _)| *at < self.size())
@@ -109,7 +109,7 @@ impl Inode {
             found == bytes
                 || (0..bytes.len()).all(|index| found[index] == bytes[index] || has_rotted(index))
         };
-        [&self.durable, &self.seen]
+        [&self.durable, &self.cached]
             .into_iter()
             .all(|file| file.get(at..at + bytes.len()).is_some_and(matches))
     }
@@ -121,19 +121,19 @@ impl Inode {
 
     /// Whether a fault has flipped a bit in it, or misdirected its reads.
     pub(crate) fn is_corrupted(&self) -> bool {
-        self.is_misdirected() || self.has_flipped() || !self.spoilt.is_empty()
+        self.is_misdirected() || self.has_flipped() || !self.corrupted_offline.is_empty()
     }
 
     /// Reads up to `len` bytes at `at`. A misdirected read starts one sector later, and returns
     /// zeros past the end of the file.
     pub(super) fn read(&mut self, at: u64, len: usize) -> Vec<u8> {
-        let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.seen.len());
-        let to = from.saturating_add(len).min(self.seen.len());
+        let from = usize::try_from(at).unwrap_or(usize::MAX).min(self.cached.len());
+        let to = from.saturating_add(len).min(self.cached.len());
         let Some(left) = self.misreads.as_mut().filter(|left| **left > 0) else {
-            return self.seen[from..to].to_vec();
+            return self.cached[from..to].to_vec();
         };
         *left -= 1;
-        (from..to).map(|at| self.seen.get(at + SECTOR).copied().unwrap_or(0)).collect()
+        (from..to).map(|at| self.cached.get(at + SECTOR).copied().unwrap_or(0)).collect()
     }
 
     pub(super) fn write(&mut self, at: u64, bytes: Vec<u8>) {
@@ -151,7 +151,7 @@ impl Inode {
     }
 
     fn change(&mut self, change: Change) {
-        apply(&mut self.seen, &change);
+        apply(&mut self.cached, &change);
         self.unsynced.push((self.changes, change));
         self.changes += 1;
     }
@@ -182,11 +182,11 @@ impl Inode {
     }
 
     /// Simulates a power loss: keeps the durable bytes and a random part of the unsynced changes.
-    pub(super) fn crash(&mut self, chance: impl FnOnce() -> Rng) -> Lost {
+    pub(super) fn crash(&mut self, make_rng: impl FnOnce() -> Rng) -> Lost {
         let changes: Vec<Change> = self.unsynced.drain(..).map(|(_, change)| change).collect();
         let mut lost = Lost::default();
         if !changes.is_empty() {
-            let rng = &mut chance();
+            let rng = &mut make_rng();
             // A separate stream, so that this choice does not shift the draws of
             // `keep_some_writes`.
             let by_sector = &mut rng::stream(rng.clone().random(), "sectors");
@@ -196,7 +196,7 @@ impl Inode {
                 self.keep_some_writes(changes, rng)
             };
         }
-        self.seen.clone_from(&self.durable);
+        self.cached.clone_from(&self.durable);
         lost
     }
 
@@ -260,8 +260,8 @@ impl Inode {
 
     /// Changes and syncs the file from outside the process.
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
-        change(&mut self.seen);
-        self.durable.clone_from(&self.seen);
+        change(&mut self.cached);
+        self.durable.clone_from(&self.cached);
         self.unsynced.clear();
     }
 
@@ -286,7 +286,7 @@ impl Inode {
             Change::Write { at: start, bytes } => Some((bytes, at.checked_sub(*start)?)),
             Change::SetLen(_) => None,
         });
-        for (bytes, at) in writes.chain([(&mut self.durable, at), (&mut self.seen, at)]) {
+        for (bytes, at) in writes.chain([(&mut self.durable, at), (&mut self.cached, at)]) {
             if let Some(byte) = bytes.get_mut(at as usize) {
                 *byte ^= mask;
             }

@@ -47,9 +47,9 @@ pub enum Cost {
 }
 
 /// Simulates the latency of a disk. Each tier has an implementation.
-pub trait Pace: Send + Sync + 'static {
+pub trait Latency: Send + Sync + 'static {
     /// Completes when an operation of that cost is done.
-    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+    fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// Faults that are switched on. All off by default.
@@ -78,7 +78,7 @@ impl Faults {
 
 /// How often each fault took effect, and what was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Bites {
+pub struct FaultCounts {
     /// Crashes that lost at least one unsynced write.
     pub lost_writes: u64,
     /// Writes that a crash tore.
@@ -93,10 +93,10 @@ pub struct Bites {
     pub rotten: u64,
 }
 
-impl Bites {
+impl FaultCounts {
     /// The sum of the counts of two disks.
     #[must_use]
-    pub fn and(self, other: Self) -> Self {
+    pub fn plus(self, other: Self) -> Self {
         Self {
             lost_writes: self.lost_writes + other.lost_writes,
             torn_writes: self.torn_writes + other.torn_writes,
@@ -133,7 +133,7 @@ struct State {
     /// Decides how much of a failed write takes effect.
     torn: DecisionStream,
     /// Incremented by each crash, which invalidates older handles.
-    life: u64,
+    incarnation: u64,
     /// Every file that was ever created.
     inodes: Vec<Inode>,
     /// The inode of each path, as the running process sees it. Folders have none.
@@ -149,7 +149,7 @@ struct State {
     no_space_for: Option<&'static str>,
     /// Whether that has failed a creation since the last `take_denial`.
     has_denied: bool,
-    bites: Bites,
+    fault_counts: FaultCounts,
     /// The total size of all linked files. Cached, because every write to a nearly full disk needs
     /// it.
     used: u64,
@@ -197,7 +197,7 @@ impl State {
         Self {
             loss,
             torn,
-            life: 0,
+            incarnation: 0,
             inodes: Vec::new(),
             names: SortedMap::new(),
             durable: SortedMap::new(),
@@ -207,7 +207,7 @@ impl State {
             gate: stall::Gate::default(),
             no_space_for: None,
             has_denied: false,
-            bites: Bites::default(),
+            fault_counts: FaultCounts::default(),
             used: 0,
             watcher: None,
         }
@@ -291,11 +291,11 @@ impl State {
     /// Makes a folder's pending changes durable.
     fn sync_names(&mut self, folder: &str) {
         for change in self.changes.remove(folder).unwrap_or_default() {
-            self.settle(change);
+            self.make_durable(change);
         }
     }
 
-    fn settle(&mut self, change: NameChange) {
+    fn make_durable(&mut self, change: NameChange) {
         match change {
             NameChange::Add { path, ino } => drop(self.durable.insert(path, ino)),
             NameChange::Remove { path } => drop(self.durable.remove(&path)),
@@ -309,7 +309,7 @@ impl State {
     /// Simulates a power loss: keeps the durable state and a random part of the rest. With
     /// `keep_all`, only the process crashes and nothing is lost.
     fn crash(&mut self, keep_all: bool) {
-        self.life += 1;
+        self.incarnation += 1;
         self.locked.clear();
         if keep_all {
             // The page cache outlives the process, but the crash makes nothing durable.
@@ -327,15 +327,15 @@ impl State {
         for folder in folders {
             let mut changes = self.changes.remove(&folder).expect("listed above");
             let kept = rng::stream(salt, &format!("{folder}/")).random_range(0..=changes.len());
-            self.bites.lost_names += (changes.len() - kept) as u64;
+            self.fault_counts.lost_names += (changes.len() - kept) as u64;
             changes.truncate(kept);
-            changes.into_iter().for_each(|change| self.settle(change));
+            changes.into_iter().for_each(|change| self.make_durable(change));
         }
         for (ino, inode) in self.inodes.iter_mut().enumerate() {
             let lost =
                 inode.crash(|| rng::stream(salt, paths.get(&ino).map_or("", String::as_str)));
-            self.bites.lost_writes += u64::from(lost.writes > 0);
-            self.bites.torn_writes += lost.torn;
+            self.fault_counts.lost_writes += u64::from(lost.writes > 0);
+            self.fault_counts.torn_writes += lost.torn;
         }
         // Drop the names whose folder was lost.
         let names = std::mem::take(&mut self.durable);
@@ -390,23 +390,23 @@ mod tests {
     use std::sync::Arc;
     use std::task::{Context, Poll, Waker};
 
-    struct AtOnce;
+    struct NoLatency;
 
-    impl Pace for AtOnce {
-        fn pass(&self, _: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    impl Latency for NoLatency {
+        fn delay(&self, _: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
             Box::pin(std::future::ready(()))
         }
     }
 
-    fn now<T>(work: impl Future<Output = T>) -> T {
+    fn block_on<T>(work: impl Future<Output = T>) -> T {
         match std::pin::pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,
-            Poll::Pending => panic!("nothing takes time here"),
+            Poll::Pending => panic!("the disk has no latency"),
         }
     }
 
     fn disk(seed: u64) -> Disk {
-        Disk::new(Chance::of_seed(seed), 1, 0, Arc::new(AtOnce))
+        Disk::new(Chance::of_seed(seed), 1, 0, Arc::new(NoLatency))
     }
 
     /// Creates a file `a` with the durable bytes `synced`, followed by the unsynced bytes
@@ -433,8 +433,8 @@ mod tests {
         let mut seen = SortedSet::new();
         for seed in 0..40 {
             let disk = disk(seed);
-            now(written(&disk, false));
-            let after = now(content(&disk.crash(true)));
+            block_on(written(&disk, false));
+            let after = block_on(content(&disk.crash(true)));
             assert!(after.starts_with(b"synced "));
             seen.insert(after);
         }
@@ -445,48 +445,48 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_use_is_counted_as_it_changes() {
+    fn used_bytes_follow_every_change() {
         let disk = disk(1);
         let used = |disk: &Disk| {
             let state = disk.lock_state();
             assert_eq!(state.used, state.count_used());
             state.used
         };
-        let file = now(written(&disk, false));
+        let file = block_on(written(&disk, false));
         assert_eq!(used(&disk), 15);
-        now(disk.rename("a", "b")).unwrap();
-        now(file.set_len(9)).unwrap();
+        block_on(disk.rename("a", "b")).unwrap();
+        block_on(file.set_len(9)).unwrap();
         assert_eq!(used(&disk), 9);
-        let other = now(disk.open("c", Open::New)).unwrap();
-        now(other.write_at(0, &[Bytes::from_static(b"four")])).unwrap();
-        now(disk.rename("c", "b")).unwrap();
-        now(file.write_at(0, &[Bytes::from_static(b"nobody has a name for this")])).unwrap();
+        let other = block_on(disk.open("c", Open::New)).unwrap();
+        block_on(other.write_at(0, &[Bytes::from_static(b"four")])).unwrap();
+        block_on(disk.rename("c", "b")).unwrap();
+        block_on(file.write_at(0, &[Bytes::from_static(b"the file has been unlinked")])).unwrap();
         assert_eq!(used(&disk), 4);
-        now(disk.remove_file("b")).unwrap();
+        block_on(disk.remove_file("b")).unwrap();
         assert_eq!(used(&disk), 0);
         used(&disk.crash(true));
     }
 
     #[test]
-    fn a_process_that_dies_loses_nothing() {
+    fn a_process_crash_loses_nothing() {
         let disk = disk(1);
-        now(written(&disk, false));
-        assert_eq!(now(content(&disk.crash(false))), "synced unsynced");
+        block_on(written(&disk, false));
+        assert_eq!(block_on(content(&disk.crash(false))), "synced unsynced");
     }
 
     #[test]
-    fn what_a_failed_sync_covered_never_becomes_durable() {
+    fn writes_covered_by_a_failed_sync_never_become_durable() {
         for seed in 0..40 {
             let disk = disk(seed);
-            let file = now(written(&disk, true));
-            assert_eq!(now(content(&disk)), "synced unsynced", "still readable");
-            now(file.sync()).unwrap();
+            let file = block_on(written(&disk, true));
+            assert_eq!(block_on(content(&disk)), "synced unsynced", "still readable");
+            block_on(file.sync()).unwrap();
             assert_eq!(
-                now(content(&disk.crash(false))),
+                block_on(content(&disk.crash(false))),
                 "synced unsynced",
                 "the page cache outlives the process"
             );
-            assert_eq!(now(content(&disk.crash(true))), "synced ");
+            assert_eq!(block_on(content(&disk.crash(true))), "synced ");
         }
     }
 
@@ -494,31 +494,31 @@ mod tests {
     fn a_name_is_durable_when_its_folder_is_synced() {
         let mut lost = 0;
         for seed in 0..40 {
-            let loser = disk(seed);
-            now(written(&loser, false));
-            now(loser.rename("a", "b")).unwrap();
+            let unsynced_disk = disk(seed);
+            block_on(written(&unsynced_disk, false));
+            block_on(unsynced_disk.rename("a", "b")).unwrap();
             let names: Vec<String> =
-                loser.crash(true).files().into_iter().map(|(name, _)| name).collect();
+                unsynced_disk.crash(true).files().into_iter().map(|(name, _)| name).collect();
             assert!(names == ["a"] || names == ["b"], "{names:?}");
             lost += usize::from(names == ["a"]);
             let disk = disk(seed);
-            now(written(&disk, false));
-            now(disk.rename("a", "b")).unwrap();
-            now(disk.sync_dir("")).unwrap();
+            block_on(written(&disk, false));
+            block_on(disk.rename("a", "b")).unwrap();
+            block_on(disk.sync_dir("")).unwrap();
             assert_eq!(disk.crash(true).files()[0].0, "b");
         }
         assert!(lost > 0 && lost < 40);
     }
 
     #[test]
-    fn a_full_disk_takes_what_fits_and_a_dead_handle_takes_nothing() {
+    fn a_full_disk_writes_what_fits_and_a_stale_handle_fails() {
         let disk = disk(1);
         disk.faults(|faults| faults.capacity = Some(10));
-        let file = now(disk.open("a", Open::New)).unwrap();
-        let error = now(file.write_at(0, &[Bytes::from_static(b"twelve bytes")])).unwrap_err();
+        let file = block_on(disk.open("a", Open::New)).unwrap();
+        let error = block_on(file.write_at(0, &[Bytes::from_static(b"twelve bytes")])).unwrap_err();
         assert!(klamm_sys::fs::is_full(&error));
         assert_eq!(disk.used(), 10);
         disk.crash(false);
-        now(file.write_at(0, &[Bytes::new()])).unwrap_err();
+        block_on(file.write_at(0, &[Bytes::new()])).unwrap_err();
     }
 }

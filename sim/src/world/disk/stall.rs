@@ -27,7 +27,7 @@ impl Disk {
     }
 
     /// Completes when an operation of that cost is no longer blocked.
-    pub(super) fn unstalled(&self, cost: Cost) -> impl Future<Output = ()> {
+    pub(super) fn until_unstalled(&self, cost: Cost) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let gate = &mut self.lock_state().gate;
             if gate

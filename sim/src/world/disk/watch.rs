@@ -54,7 +54,7 @@ impl<'a> Image<'a> {
 
     /// How often bit rot or misdirected reads were injected.
     pub(crate) fn corruptions(self) -> u64 {
-        self.0.bites.rotten
+        self.0.fault_counts.rotten
     }
 }
 
@@ -70,7 +70,7 @@ impl<W: Watcher> Watched<W> {
     }
 
     pub(crate) fn with<T>(&self, call: impl FnOnce(&mut W, Image<'_>) -> T) -> T {
-        let mut state = self.0.lock().expect("no operation panics while it holds the disk");
+        let mut state = self.0.lock().expect("the lock is not poisoned");
         let result = state.with_watcher(|watcher, image| {
             (watcher as &mut dyn Any).downcast_mut().map(|watcher| call(watcher, image))
         });

@@ -1,6 +1,6 @@
 //! Async wrappers around the producer and consumer state machines, for applications.
 
-use super::runtime::{Handle, Shell};
+use super::runtime::{Handle, ProcessRuntime};
 use klamm_client::GroupOffsets;
 use klamm_client::consumer::{self, Command, Event};
 use klamm_client::producer::{self, Failure, NewRecord, Token};
@@ -21,15 +21,15 @@ const RECORDS_MAX: usize = 500;
 pub struct Producer {
     handle: Handle<producer::Producer>,
     next: Cell<u64>,
-    settled: RefCell<SortedMap<Token, Result<Option<Offset>, Failure>>>,
+    results: RefCell<SortedMap<Token, Result<Option<Offset>, Failure>>>,
 }
 
 impl Producer {
-    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: producer::Producer) -> Self {
+    pub(super) fn new(runtime: &Rc<RefCell<ProcessRuntime>>, machine: producer::Producer) -> Self {
         Self {
-            handle: Handle::new(shell, machine),
+            handle: Handle::new(runtime, machine),
             next: Cell::new(0),
-            settled: RefCell::default(),
+            results: RefCell::default(),
         }
     }
 
@@ -49,10 +49,10 @@ impl Producer {
         value: &str,
     ) -> Result<Option<Offset>, Failure> {
         let token = Token(self.next.replace(self.next.get() + 1));
-        self.handle.tell(producer::Command::Send(record(token, topic, key, value)));
+        self.handle.send_command(producer::Command::Send(record(token, topic, key, value)));
         poll_fn(|cx| {
             self.take_events();
-            match self.settled.borrow_mut().remove(&token) {
+            match self.results.borrow_mut().remove(&token) {
                 Some(outcome) => Poll::Ready(outcome),
                 None => {
                     self.handle.wait(cx.waker());
@@ -64,18 +64,18 @@ impl Producer {
     }
 
     fn take_events(&self) {
-        let mut settled = self.settled.borrow_mut();
+        let mut results = self.results.borrow_mut();
         while let Some(event) = self.handle.take_event() {
             match event {
                 producer::Event::Settled { records, outcome, .. } => {
                     let at =
                         |at: i64| outcome.map(|written| written.base.map(|base| base.plus(at)));
-                    settled.extend(
+                    results.extend(
                         records.into_iter().zip(0..).map(|(token, number)| (token, at(number))),
                     );
                 }
                 producer::Event::Rejected { record, why } => {
-                    settled.insert(record, Err(Failure { why, maybe_written: false }));
+                    results.insert(record, Err(Failure { why, maybe_written: false }));
                 }
                 producer::Event::Flushed { .. } => {}
             }
@@ -117,13 +117,13 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: consumer::Consumer) -> Self {
-        Self { handle: Handle::new(shell, machine), next: 0 }
+    pub(super) fn new(runtime: &Rc<RefCell<ProcessRuntime>>, machine: consumer::Consumer) -> Self {
+        Self { handle: Handle::new(runtime, machine), next: 0 }
     }
 
     /// Subscribes to `topics`. The group assigns the partitions.
     pub fn subscribe(&mut self, topics: &[&str]) {
-        self.handle.tell(Command::Subscribe {
+        self.handle.send_command(Command::Subscribe {
             topics: topics.iter().map(|topic| Topic::from(*topic)).collect(),
         });
     }
@@ -135,7 +135,7 @@ impl Consumer {
     /// Returns the event that prevents reading: a partition has no position, a batch is corrupt,
     /// the group rejected this member, or the consumer is closed.
     pub async fn poll(&mut self) -> Result<Vec<Received>, Event> {
-        self.handle.tell(Command::Poll { max_records: RECORDS_MAX });
+        self.handle.send_command(Command::Poll { max_records: RECORDS_MAX });
         loop {
             match self.event().await {
                 Event::Records { records } => {
@@ -160,11 +160,11 @@ impl Consumer {
     /// was not reached in time.
     pub async fn commit(&mut self) -> Result<(), ErrorCode> {
         self.next += 1;
-        let own = Token(self.next);
-        self.handle.tell(Command::Commit { token: own, offsets: None });
+        let expected = Token(self.next);
+        self.handle.send_command(Command::Commit { token: expected, offsets: None });
         loop {
             if let Event::Committed { token, outcome } = self.event().await
-                && token == own
+                && token == expected
             {
                 return outcome;
             }
@@ -181,14 +181,14 @@ impl Consumer {
 
     /// Leaves the group, so that the other members need not wait for the session to time out.
     pub async fn close(mut self) {
-        self.handle.tell(Command::Close);
+        self.handle.send_command(Command::Close);
         while self.event().await != Event::Closed {}
     }
 
     /// Sends any command to the underlying state machine. Read the results with
     /// [`event`](Self::event).
     pub fn tell(&mut self, command: Command) {
-        self.handle.tell(command);
+        self.handle.send_command(command);
     }
 
     /// Waits for the next event of the underlying state machine.

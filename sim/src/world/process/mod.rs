@@ -18,7 +18,7 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::rng;
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use runtime::Shell;
+use runtime::ProcessRuntime;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -30,7 +30,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 /// The entry point of a process.
-pub(crate) type Main = Box<dyn Fn(Process) -> MainFuture>;
+pub(crate) type MainFn = Box<dyn Fn(Process) -> MainFuture>;
 /// Whether processes may start.
 pub(crate) type Gate = Box<dyn Fn() -> bool>;
 type MainFuture = Pin<Box<dyn Future<Output = ()>>>;
@@ -46,40 +46,40 @@ const START_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// [`World::topic`](crate::app::World::topic).
 #[derive(Clone)]
 pub struct Process {
-    shell: Rc<RefCell<Shell>>,
+    runtime: Rc<RefCell<ProcessRuntime>>,
     seed: u64,
-    at: Vec<Address>,
-    life: u32,
+    addresses: Vec<Address>,
+    incarnation: u32,
 }
 
 impl Process {
     /// The number of times that the process has started: 1 before its first crash.
     #[must_use]
     pub fn life(&self) -> u32 {
-        self.life
+        self.incarnation
     }
 
     /// The simulated wall-clock time.
     #[must_use]
     pub fn time(&self) -> Timestamp {
-        self.shell.borrow().now().wall
+        self.runtime.borrow().now().wall
     }
 
     /// The simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        Duration::from_nanos(self.shell.borrow().now().at.0)
+        Duration::from_nanos(self.runtime.borrow().now().at.0)
     }
 
     /// Sleeps for the given amount of simulated time.
     pub async fn sleep(&self, duration: Duration) {
-        let until = self.shell.borrow().now().at.after(duration);
+        let until = self.runtime.borrow().now().at.after(duration);
         poll_fn(|cx| {
-            let mut shell = self.shell.borrow_mut();
-            if shell.now().at >= until {
+            let mut runtime = self.runtime.borrow_mut();
+            if runtime.now().at >= until {
                 return Poll::Ready(());
             }
-            shell.wait(cx.waker(), Some(until));
+            runtime.wait(cx.waker(), Some(until));
             Poll::Pending
         })
         .await;
@@ -91,12 +91,12 @@ impl Process {
         self.producer_with(|_| {})
     }
 
-    /// Creates a producer whose default configuration is modified by `set`.
+    /// Creates a producer whose default configuration is modified by `configure`.
     #[must_use]
-    pub fn producer_with(&self, set: impl FnOnce(&mut producer::Config)) -> Producer {
+    pub fn producer_with(&self, configure: impl FnOnce(&mut producer::Config)) -> Producer {
         let mut config = producer::Config::new(self.common());
-        set(&mut config);
-        Producer::new(&self.shell, producer::Producer::new(config, self.next_seed()))
+        configure(&mut config);
+        Producer::new(&self.runtime, producer::Producer::new(config, self.next_seed()))
     }
 
     /// Creates a transactional producer with Kafka's defaults. It fences all earlier producers with
@@ -106,20 +106,20 @@ impl Process {
         self.transactional_producer_with(transactional_id, |_| {})
     }
 
-    /// Creates a transactional producer whose default configuration is modified by `set`.
+    /// Creates a transactional producer whose default configuration is modified by `configure`.
     #[must_use]
     pub fn transactional_producer_with(
         &self,
         transactional_id: &str,
-        set: impl FnOnce(&mut producer::transactional::Config),
+        configure: impl FnOnce(&mut producer::transactional::Config),
     ) -> TransactionalProducer {
         let mut config = producer::transactional::Config::new(
             producer::Config::new(self.common()),
             transactional_id,
         );
-        set(&mut config);
+        configure(&mut config);
         TransactionalProducer::new(
-            &self.shell,
+            &self.runtime,
             producer::transactional::TransactionalProducer::new(config, self.next_seed()),
         )
     }
@@ -140,14 +140,14 @@ impl Process {
         self.consumer_with(|config| config.group = Some(group_config(group)))
     }
 
-    /// Creates a consumer whose default configuration is modified by `set`. Unless `set` gives it a
+    /// Creates a consumer whose default configuration is modified by `configure`. Unless `configure` gives it a
     /// group, assign its partitions with [`Consumer::tell`].
     #[must_use]
-    pub fn consumer_with(&self, set: impl FnOnce(&mut consumer::Config)) -> Consumer {
+    pub fn consumer_with(&self, configure: impl FnOnce(&mut consumer::Config)) -> Consumer {
         let mut config =
             consumer::Config { reset: Reset::Earliest, ..consumer::Config::new(self.common()) };
-        set(&mut config);
-        Consumer::new(&self.shell, consumer::Consumer::new(config, self.next_seed()))
+        configure(&mut config);
+        Consumer::new(&self.runtime, consumer::Consumer::new(config, self.next_seed()))
     }
 
     /// Creates a member of a share group that subscribes to `topics`. Set the group's configs with
@@ -156,17 +156,17 @@ impl Process {
     pub fn share_consumer(&self, group: &str, topics: &[&str]) -> ShareConsumer {
         let config = klamm_client::share::Config::new(self.common(), group, topics.iter().copied());
         ShareConsumer::new(
-            &self.shell,
+            &self.runtime,
             klamm_client::share::ShareConsumer::new(config, self.next_seed()),
         )
     }
 
     fn common(&self) -> Common {
-        Common { auto_create_topics: false, ..Common::new(self.at.clone()) }
+        Common { auto_create_topics: false, ..Common::new(self.addresses.clone()) }
     }
 
     fn next_seed(&self) -> u64 {
-        self.seed.wrapping_add(self.shell.borrow().next())
+        self.seed.wrapping_add(self.runtime.borrow().next())
     }
 }
 
@@ -198,8 +198,8 @@ enum State {
 
 /// Runs one process.
 pub(crate) struct Supervisor {
-    main: Main,
-    may_start: Gate,
+    main: MainFn,
+    can_start: Gate,
     process: Process,
     state: State,
     /// The time and downtime of each remaining crash, with the next one last.
@@ -212,10 +212,10 @@ impl Supervisor {
     /// Creates a supervisor whose process crashes at random times before `until`.
     pub(crate) fn new(
         name: &str,
-        main: Main,
+        main: MainFn,
         (seed, until): (u64, u64),
-        at: Vec<Address>,
-        may_start: Gate,
+        addresses: Vec<Address>,
+        can_start: Gate,
     ) -> Self {
         let mut rng = rng::stream(seed, &format!("process {name}"));
         let count = if until == 0 { 0 } else { rng.random_range(0..=CRASHES_MAX) };
@@ -224,11 +224,12 @@ impl Supervisor {
         };
         let mut crashes: Vec<(Instant, Duration)> = (0..count).map(crash).collect();
         crashes.shared_sort_by(|one, other| other.cmp(one));
-        let process = Process { shell: Rc::default(), seed: rng.random(), at, life: 0 };
+        let process =
+            Process { runtime: Rc::default(), seed: rng.random(), addresses, incarnation: 0 };
         let wake_flag = Arc::new(WakeFlag(AtomicBool::new(false)));
         Self {
             main,
-            may_start,
+            can_start,
             process,
             state: State::Down(Instant::default()),
             crashes,
@@ -238,10 +239,10 @@ impl Supervisor {
     }
 
     fn start(&mut self, now: Now) {
-        let shell = Shell::new(now, self.process.shell.borrow().next());
+        let runtime = ProcessRuntime::new(now, self.process.runtime.borrow().next());
         self.process = Process {
-            shell: Rc::new(RefCell::new(shell)),
-            life: self.process.life + 1,
+            runtime: Rc::new(RefCell::new(runtime)),
+            incarnation: self.process.incarnation + 1,
             ..self.process.clone()
         };
         self.state = State::Up((self.main)(self.process.clone()));
@@ -250,19 +251,19 @@ impl Supervisor {
 
     /// Terminates the current incarnation and enters `state`.
     fn end(&mut self, state: State) {
-        let shell = self.process.shell.clone();
-        self.out.append(&mut shell.borrow_mut().terminate());
+        let runtime = self.process.runtime.clone();
+        self.out.append(&mut runtime.borrow_mut().terminate());
         self.state = state;
         // Discard any output that its destructors produced.
-        shell.borrow_mut().terminate();
+        runtime.borrow_mut().terminate();
     }
 
     /// Polls the process until it blocks.
     fn run_until_blocked(&mut self) {
         let waker = Waker::from(self.wake_flag.clone());
         while self.wake_flag.0.swap(false, Ordering::Relaxed) {
-            let State::Up(life) = &mut self.state else { return };
-            if life.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
+            let State::Up(main) = &mut self.state else { return };
+            if main.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
                 return self.end(State::Finished);
             }
         }
@@ -277,16 +278,16 @@ impl Actor for Supervisor {
             }
         }
         match self.state {
-            State::Down(at) if at <= now.at && (self.may_start)() => self.start(now),
+            State::Down(at) if at <= now.at && (self.can_start)() => self.start(now),
             State::Down(at) => self.state = State::Down(at.max(now.at.after(START_CHECK_INTERVAL))),
-            State::Up(_) => self.process.shell.borrow_mut().handle_input(now, input),
+            State::Up(_) => self.process.runtime.borrow_mut().handle_input(now, input),
             State::Finished => {}
         }
         self.run_until_blocked();
     }
 
     fn poll(&mut self) -> Option<FromClient> {
-        self.out.pop_front().or_else(|| self.process.shell.borrow_mut().poll())
+        self.out.pop_front().or_else(|| self.process.runtime.borrow_mut().poll())
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -294,7 +295,7 @@ impl Actor for Supervisor {
             State::Down(at) => Some(at),
             State::Up(_) => self
                 .process
-                .shell
+                .runtime
                 .borrow()
                 .deadline()
                 .into_iter()

@@ -72,7 +72,7 @@ impl<M: Machine> AnyMachine for Slot<M> {
 
 /// All resources of a running process.
 #[derive(Default)]
-pub(super) struct Shell {
+pub(super) struct ProcessRuntime {
     now: Now,
     next: u64,
     machines: SortedMap<u64, Rc<RefCell<dyn AnyMachine>>>,
@@ -82,7 +82,7 @@ pub(super) struct Shell {
     out: VecDeque<FromClient>,
 }
 
-impl Shell {
+impl ProcessRuntime {
     /// Numbers its machines after `next`, so that no number is reused across incarnations.
     pub(super) fn new(now: Now, next: u64) -> Self {
         Self { now, next, ..Self::default() }
@@ -109,15 +109,15 @@ impl Shell {
             }
             ToClient::Answer { call, .. } => call.0 >> BITS,
         };
-        let own = |id: u64| id & ((1 << BITS) - 1);
+        let local = |id: u64| id & ((1 << BITS) - 1);
         self.dispatch(
             number,
             match input {
                 ToClient::Tick => ToClient::Tick,
-                ToClient::Connected { conn } => ToClient::Connected { conn: ConnId(own(conn.0)) },
-                ToClient::Closed { conn } => ToClient::Closed { conn: ConnId(own(conn.0)) },
+                ToClient::Connected { conn } => ToClient::Connected { conn: ConnId(local(conn.0)) },
+                ToClient::Closed { conn } => ToClient::Closed { conn: ConnId(local(conn.0)) },
                 ToClient::Answer { call, response } => {
-                    ToClient::Answer { call: CallId(own(call.0)), response }
+                    ToClient::Answer { call: CallId(local(call.0)), response }
                 }
             },
         );
@@ -210,35 +210,35 @@ impl Shell {
 /// An application's handle to one of its machines. Dropping it removes the machine and closes its
 /// connections.
 pub(super) struct Handle<M: Machine> {
-    shell: Rc<RefCell<Shell>>,
+    runtime: Rc<RefCell<ProcessRuntime>>,
     number: u64,
     slot: Rc<RefCell<Slot<M>>>,
 }
 
 impl<M: Machine + 'static> Handle<M> {
-    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: M) -> Self {
+    pub(super) fn new(runtime: &Rc<RefCell<ProcessRuntime>>, machine: M) -> Self {
         let slot = Rc::new(RefCell::new(Slot {
             machine,
-            now: shell.borrow().now,
+            now: runtime.borrow().now,
             events: VecDeque::new(),
         }));
         let number = {
-            let mut shell = shell.borrow_mut();
-            shell.next += 1;
-            let number = shell.next;
-            shell.machines.insert(number, slot.clone());
+            let mut runtime = runtime.borrow_mut();
+            runtime.next += 1;
+            let number = runtime.next;
+            runtime.machines.insert(number, slot.clone());
             number
         };
-        let handle = Self { shell: shell.clone(), number, slot };
-        handle.shell.borrow_mut().dispatch(number, ToClient::Tick);
+        let handle = Self { runtime: runtime.clone(), number, slot };
+        handle.runtime.borrow_mut().dispatch(number, ToClient::Tick);
         handle
     }
 
     /// Sends a command to the machine.
-    pub(super) fn tell(&self, command: M::Command) {
-        let mut shell = self.shell.borrow_mut();
-        self.slot.borrow_mut().machine.handle(shell.now, Input::App(command));
-        shell.drain(self.number);
+    pub(super) fn send_command(&self, command: M::Command) {
+        let mut runtime = self.runtime.borrow_mut();
+        self.slot.borrow_mut().machine.handle(runtime.now, Input::App(command));
+        runtime.drain(self.number);
     }
 
     /// Takes the next pending event, if any.
@@ -264,25 +264,25 @@ impl<M: Machine + 'static> Handle<M> {
 
     /// Registers `waker` to be woken on the next input.
     pub(super) fn wait(&self, waker: &Waker) {
-        self.shell.borrow_mut().wait(waker, None);
+        self.runtime.borrow_mut().wait(waker, None);
     }
 }
 
 impl<M: Machine> Drop for Handle<M> {
     fn drop(&mut self) {
-        // The shell is borrowed while the process terminates, and then releases everything itself.
-        let Ok(mut shell) = self.shell.try_borrow_mut() else { return };
-        shell.machines.remove(&self.number);
+        // The runtime is borrowed while the process terminates, and then releases everything itself.
+        let Ok(mut runtime) = self.runtime.try_borrow_mut() else { return };
+        runtime.machines.remove(&self.number);
         let (ends, number) = (self.number << BITS, self.number);
-        let conns: Vec<ConnId> = shell
+        let conns: Vec<ConnId> = runtime
             .conns
             .range(ConnId(ends)..)
             .take_while(|conn| conn.0 >> BITS == number)
             .copied()
             .collect();
         for conn in conns {
-            shell.conns.remove(&conn);
-            shell.out.push_back(FromClient::Close { conn });
+            runtime.conns.remove(&conn);
+            runtime.out.push_back(FromClient::Close { conn });
         }
     }
 }

@@ -1,6 +1,6 @@
 //! An application's share consumer.
 
-use super::runtime::{Handle, Shell};
+use super::runtime::{Handle, ProcessRuntime};
 use klamm_client::producer::Token;
 use klamm_client::share::{self, Acknowledgement, Command, Delivery, Event};
 use klamm_protocol::error::ErrorCode;
@@ -15,8 +15,11 @@ pub struct ShareConsumer {
 }
 
 impl ShareConsumer {
-    pub(super) fn new(shell: &Rc<RefCell<Shell>>, machine: share::ShareConsumer) -> Self {
-        Self { handle: Handle::new(shell, machine), last_token: 0 }
+    pub(super) fn new(
+        runtime: &Rc<RefCell<ProcessRuntime>>,
+        machine: share::ShareConsumer,
+    ) -> Self {
+        Self { handle: Handle::new(runtime, machine), last_token: 0 }
     }
 
     /// Waits for records and returns up to `max_records`. Records that are not acknowledged before
@@ -25,7 +28,7 @@ impl ShareConsumer {
     /// # Errors
     /// The group or a topic cannot be used, or records are corrupt.
     pub async fn poll(&mut self, max_records: usize) -> Result<Vec<Delivery>, Event> {
-        self.handle.tell(Command::Poll { max_records });
+        self.handle.send_command(Command::Poll { max_records });
         loop {
             match self.handle.event().await {
                 Event::Records(deliveries) => return Ok(deliveries),
@@ -48,7 +51,8 @@ impl ShareConsumer {
     ) -> Result<(), ErrorCode> {
         self.last_token += 1;
         let acknowledgements = deliveries.iter().map(|delivery| (delivery.receipt, kind)).collect();
-        self.handle.tell(Command::Acknowledge { token: Token(self.last_token), acknowledgements });
+        self.handle
+            .send_command(Command::Acknowledge { token: Token(self.last_token), acknowledgements });
         loop {
             if let Event::Acknowledged { token, failed } = self.handle.event().await
                 && token.0 == self.last_token
@@ -60,7 +64,7 @@ impl ShareConsumer {
 
     /// Releases the acquired records and leaves the group.
     pub async fn close(self) {
-        self.handle.tell(Command::Close);
+        self.handle.send_command(Command::Close);
         while self.handle.event().await != Event::Closed {}
     }
 }

@@ -1,7 +1,7 @@
 //! An async wrapper around the transactional producer state machine, for applications.
 
 use super::client::record;
-use super::runtime::{Handle, Shell};
+use super::runtime::{Handle, ProcessRuntime};
 use klamm_client::GroupOffsets;
 use klamm_client::producer::Token;
 use klamm_client::producer::transactional::{self, Command, Event, TransactionError};
@@ -17,10 +17,10 @@ pub struct TransactionalProducer {
 
 impl TransactionalProducer {
     pub(super) fn new(
-        shell: &Rc<RefCell<Shell>>,
+        runtime: &Rc<RefCell<ProcessRuntime>>,
         machine: transactional::TransactionalProducer,
     ) -> Self {
-        Self { handle: Handle::new(shell, machine) }
+        Self { handle: Handle::new(runtime, machine) }
     }
 
     /// Waits until earlier producers with this id are fenced and their transactions have ended.
@@ -49,7 +49,7 @@ impl TransactionalProducer {
             room > 2 * (key.map_or(0, str::len) + value.len()) + 200,
             "the producer's buffer is full: commit more often"
         );
-        self.handle.tell(Command::Send(record(Token(0), topic, key, value)));
+        self.handle.send_command(Command::Send(record(Token(0), topic, key, value)));
     }
 
     /// Commits the transaction, together with a consumer's [`offsets`](super::Consumer::offsets).
@@ -70,7 +70,7 @@ impl TransactionalProducer {
     }
 
     async fn end(&mut self, command: Command) -> Result<(), TransactionError> {
-        self.handle.tell(command);
+        self.handle.send_command(command);
         loop {
             if let Event::Ended(outcome) = self.handle.event().await {
                 return outcome;

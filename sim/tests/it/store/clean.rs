@@ -30,7 +30,7 @@ const OPTIONS: Options =
 
 /// Statistics of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Stats {
     pub(crate) cleanings: u64,
     pub(crate) crashes: u64,
     /// Crashes during a compaction.
@@ -40,7 +40,7 @@ pub(crate) struct Seen {
     pub(crate) empty_batches: u64,
 }
 
-impl Seen {
+impl Stats {
     pub(crate) fn add(&mut self, other: &Self) {
         self.cleanings += other.cleanings;
         self.crashes += other.crashes;
@@ -75,14 +75,14 @@ struct World {
     may_go: BTreeSet<i64>,
     time: i64,
     sequence: i32,
-    seen: Seen,
+    stats: Stats,
     journal_bytes: u64,
 }
 
 /// Runs a seed, and returns the first violation, if any.
-pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
+pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     let owner = Identity { cluster: String::new(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,
@@ -105,19 +105,24 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
         may_go: BTreeSet::new(),
         time: 1000,
         sequence: 0,
-        seen: Seen::default(),
+        stats: Stats::default(),
         journal_bytes,
     };
-    for life in 0..6 {
-        world.life(&slow, &owner, life)?;
+    for incarnation in 0..6 {
+        world.run_incarnation(&slow, &owner, incarnation)?;
     }
-    Ok(world.seen)
+    Ok(world.stats)
 }
 
 impl World {
-    fn life(&mut self, slow: &Slow, owner: &Identity, life: u32) -> Result<(), String> {
+    fn run_incarnation(
+        &mut self,
+        slow: &Slow,
+        owner: &Identity,
+        incarnation: u32,
+    ) -> Result<(), String> {
         // Recovery can be interrupted too.
-        while life > 0 && self.rng.random_bool(0.3) {
+        while incarnation > 0 && self.rng.random_bool(0.3) {
             let most = self.rng.random_range(0..60);
             let _ = slow.run(open(vec![(DIR, self.disk.clone())], owner, OPTIONS), most);
             self.disk = self.disk.crash(true);
@@ -129,14 +134,14 @@ impl World {
         self.store = Some(store);
         let found = dirs.remove(0).1.map_err(|why| why.to_string())?;
         match found.logs.first() {
-            None if life == 0 => {
+            None if incarnation == 0 => {
                 let create = StoreOp::Create {
                     log: self.log,
                     dir: DIR,
                     name: "t-0".to_owned(),
                     topic: Uuid([2; 16]),
                 };
-                self.ask(slow, create)?;
+                self.execute(slow, create)?;
             }
             None => return Err("the log is gone".to_owned()),
             Some(log) => {
@@ -171,16 +176,16 @@ impl World {
         }
         self.store = None;
         self.disk = self.disk.crash(power);
-        self.seen.crashes += 1;
+        self.stats.crashes += 1;
         self.kept = if power { self.synced } else { self.end };
         Ok(())
     }
 
-    fn ask(&mut self, slow: &Slow, op: StoreOp) -> Result<Stored, String> {
-        self.ask_within(slow, op, u64::MAX)?.ok_or_else(|| "no answer".to_owned())
+    fn execute(&mut self, slow: &Slow, op: StoreOp) -> Result<Stored, String> {
+        self.execute_within(slow, op, u64::MAX)?.ok_or_else(|| "no answer".to_owned())
     }
 
-    fn ask_within(
+    fn execute_within(
         &mut self,
         slow: &Slow,
         op: StoreOp,
@@ -203,7 +208,7 @@ impl World {
             self.history.insert(batch.header().base_offset.0, batch.clone());
             batches.push(batch);
         }
-        self.ask(slow, StoreOp::Append { log: self.log, at, batches })?;
+        self.execute(slow, StoreOp::Append { log: self.log, at, batches })?;
         if self.rng.random_bool(0.5) {
             self.sync(slow)?;
         }
@@ -242,7 +247,7 @@ impl World {
     }
 
     fn sync(&mut self, slow: &Slow) -> Result<(), String> {
-        let Stored::Synced { end } = self.ask(slow, StoreOp::Sync { log: self.log })? else {
+        let Stored::Synced { end } = self.execute(slow, StoreOp::Sync { log: self.log })? else {
             return Err("no sync".to_owned());
         };
         self.synced = self.synced.max(end.0);
@@ -252,7 +257,7 @@ impl World {
     fn roll(&mut self, slow: &Slow) -> Result<(), String> {
         if self.active < self.end {
             self.active = self.end;
-            self.ask(slow, StoreOp::Roll { log: self.log, at: Offset(self.end) })?;
+            self.execute(slow, StoreOp::Roll { log: self.log, at: Offset(self.end) })?;
         }
         Ok(())
     }
@@ -292,11 +297,11 @@ impl World {
             peers_cleaned: Offset(i64::MAX),
             terms: Box::new(terms),
         };
-        match self.ask_within(slow, op, completions)? {
+        match self.execute_within(slow, op, completions)? {
             Some(Stored::Cleaned(cleaned)) => self.cleaned(slow, &cleaned),
             Some(other) => Err(format!("{other:?}")),
             None => {
-                self.seen.cut_short += 1;
+                self.stats.cut_short += 1;
                 Ok(())
             }
         }
@@ -306,7 +311,7 @@ impl World {
         if cleaned.fault.is_some() || cleaned.dirty < self.dirty {
             return Err(format!("{cleaned:?} after {}", self.dirty));
         }
-        self.seen.cleanings += 1;
+        self.stats.cleanings += 1;
         self.dirty = cleaned.dirty;
         let mut keys = BTreeSet::new();
         let left = self.read(slow)?;
@@ -336,7 +341,7 @@ impl World {
         }
         if recovered.cleaned < self.dirty {
             return Err(format!(
-                "it is said to be clean below {}, and was below {}",
+                "the cleaned offset is {}, but was {}",
                 recovered.cleaned, self.dirty
             ));
         }
@@ -365,8 +370,10 @@ impl World {
         let mut next = Offset::ZERO;
         loop {
             let max_bytes = self.rng.random_range(1..2000);
-            let Stored::Loaded(batches) =
-                self.ask(slow, StoreOp::Load { log: self.log, from: next, until: ALL, max_bytes })?
+            let Stored::Loaded(batches) = self.execute(
+                slow,
+                StoreOp::Load { log: self.log, from: next, until: ALL, max_bytes },
+            )?
             else {
                 return Err("nothing was loaded".to_owned());
             };
@@ -393,7 +400,7 @@ impl World {
     /// Compares the whole log with what was written.
     fn compare(&mut self, slow: &Slow, recovered: Option<&Recovered>) -> Result<(), String> {
         let batches = self.read_batches(slow)?;
-        self.seen.empty_batches +=
+        self.stats.empty_batches +=
             batches.iter().filter(|batch| batch.header().records == 0).count() as u64;
         let read: BTreeMap<i64, Record> =
             batches.iter().flat_map(records_of).map(|record| (record.offset.0, record)).collect();
@@ -402,7 +409,7 @@ impl World {
         for record in self.records() {
             match read.get(&record.offset.0) {
                 Some(held) if *held != record => {
-                    return Err(format!("{held:?} stands where {record:?} was written"));
+                    return Err(format!("{held:?} was found where {record:?} was written"));
                 }
                 Some(_) => {}
                 None => gone += 1,
@@ -428,8 +435,8 @@ impl World {
                 return Err(format!("{older:?} is back: {record:?} is gone"));
             }
         }
-        (self.seen.records_gone, self.seen.tombstones_gone) =
-            (gone, self.seen.tombstones_gone.max(tombstones_gone));
+        (self.stats.records_gone, self.stats.tombstones_gone) =
+            (gone, self.stats.tombstones_gone.max(tombstones_gone));
         recovered.map_or(Ok(()), |recovered| segments_are(&batches, recovered))?;
         self.search(slow, &read)
     }
@@ -444,7 +451,7 @@ impl World {
                 .map(|(_, record)| record)
                 .find(|record| record.timestamp >= time);
             let Stored::Found(found) =
-                self.ask(slow, StoreOp::FindTime { log: self.log, time, from, until: ALL })?
+                self.execute(slow, StoreOp::FindTime { log: self.log, time, from, until: ALL })?
             else {
                 return Err("a search failed".to_owned());
             };

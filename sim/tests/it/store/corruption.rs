@@ -47,7 +47,7 @@ impl Node {
     }
 
     fn empty_on(slow: Slow, folder: &str) -> Self {
-        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
+        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
@@ -56,7 +56,7 @@ impl Node {
         let Opened { store, .. } =
             slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
         let mut node = Self { slow, disk, store: Some(store), log: LogId(0) };
-        node.ask(StoreOp::Create {
+        node.execute(StoreOp::Create {
             log: node.log,
             dir: DIR,
             name: folder.to_owned(),
@@ -74,10 +74,10 @@ impl Node {
     fn fill(&mut self) {
         for base in (0..60).step_by(10) {
             if base > 0 && base % 20 == 0 {
-                self.ask(StoreOp::Roll { log: self.log, at: Offset(base) });
+                self.execute(StoreOp::Roll { log: self.log, at: Offset(base) });
             }
             self.append(base);
-            self.ask(StoreOp::Sync { log: self.log });
+            self.execute(StoreOp::Sync { log: self.log });
         }
     }
 
@@ -88,18 +88,18 @@ impl Node {
     }
 
     fn append(&mut self, base: i64) {
-        self.ask(StoreOp::Append {
+        self.execute(StoreOp::Append {
             log: self.log,
             at: Offset(base),
             batches: vec![contract::batch(base, EPOCH, 10, 1000, 2)],
         });
     }
 
-    fn ask(&mut self, op: StoreOp) -> Stored {
-        self.try_ask(op).expect("the operation succeeds")
+    fn execute(&mut self, op: StoreOp) -> Stored {
+        self.try_execute(op).expect("the operation succeeds")
     }
 
-    fn try_ask(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
+    fn try_execute(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         let store = self.store.as_mut().expect("it runs");
         store.start(Ticket(1), op);
         self.slow.block_on(store.completion()).1
@@ -157,9 +157,12 @@ impl Node {
         self.crash(true);
         let found = self.start().state.expect("the repaired log opens");
         let (mut from, mut bases) = (found.start, Vec::new());
-        while let Stored::Loaded(batches) =
-            self.ask(StoreOp::Load { log: self.log, from, until: found.end, max_bytes: 1 << 20 })
-            && let Some(last) = batches.last()
+        while let Stored::Loaded(batches) = self.execute(StoreOp::Load {
+            log: self.log,
+            from,
+            until: found.end,
+            max_bytes: 1 << 20,
+        }) && let Some(last) = batches.last()
         {
             from = last.header().next_offset();
             bases.extend(batches.iter().map(|batch| batch.header().base_offset.0));
@@ -169,7 +172,7 @@ impl Node {
     }
 
     fn remove_folder(&self) {
-        self.disk.contents("t-0").iter().for_each(|(path, _)| self.disk.take_away(path));
+        self.disk.contents("t-0").iter().for_each(|(path, _)| self.disk.remove_externally(path));
         self.slow.block_on(self.disk.remove_dir("t-0")).expect("empty");
     }
 }
@@ -209,13 +212,13 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
         ),
         (
             "no last segment",
-            |node| node.disk.take_away(&segment(40)),
+            |node| node.disk.remove_externally(&segment(40)),
             &[(40, 60)],
             &[0, 10, 20, 30, 59, 60],
         ),
         (
             "no first segment",
-            |node| node.disk.take_away(&segment(0)),
+            |node| node.disk.remove_externally(&segment(0)),
             &[(0, 20)],
             &[20, 30, 40, 50, 60],
         ),
@@ -234,14 +237,14 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
 fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
     type Case = (fn(&Node), i64);
     let cases: [Case; 2] = [
-        (|node| node.disk.take_away(&segment(20)), 20),
+        (|node| node.disk.remove_externally(&segment(20)), 20),
         (|node| node.disk.edit(&segment(20), |it| it.truncate(it.len() / 2)), 30),
     ];
     for (damage, from) in cases {
         let mut node = Node::killed();
         damage(&node);
         node.start();
-        let read = node.try_ask(StoreOp::Locate {
+        let read = node.try_execute(StoreOp::Locate {
             log: node.log,
             from: Offset(from),
             until: Offset(60),
@@ -259,9 +262,9 @@ fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
 #[test]
 fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
     let mut node = Node::filled("t-0");
-    node.ask(StoreOp::Roll { log: node.log, at: Offset(70) });
+    node.execute(StoreOp::Roll { log: node.log, at: Offset(70) });
     node.crash(false);
-    node.disk.take_away(&segment(20));
+    node.disk.remove_externally(&segment(20));
     node.assert_corrupt("a compacted segment");
     assert_eq!(node.repaired("t-0").1, [0, 10, 40, 50, 70]);
 }
@@ -270,18 +273,18 @@ fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
 fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with_fsync() {
     for durability in ["Fsync", "PageCache"] {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save {
+        node.execute(StoreOp::Save {
             dir: DIR,
             name: EPOCH_FILE.to_owned(),
             bytes: format!("5 {durability}\n").into(),
         });
-        node.ask(StoreOp::Save {
+        node.execute(StoreOp::Save {
             dir: DIR,
             name: HIGHS_FILE.to_owned(),
             bytes: "0\n1\nt 0 60\n".into(),
         });
         node.crash(false);
-        node.disk.take_away(BOUNDS_FILE);
+        node.disk.remove_externally(BOUNDS_FILE);
         node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
         assert_eq!(
             node.start().state.ok().map(|log| log.end),
@@ -294,14 +297,14 @@ fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with
 fn without_bounds_a_missing_folder_makes_the_start_unclean() {
     for (highs, is_clean) in [("0\n1\nt 0 60\n", true), ("0\n2\nt 0 60\nlost 0 5\n", false)] {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save {
+        node.execute(StoreOp::Save {
             dir: DIR,
             name: EPOCH_FILE.to_owned(),
             bytes: "5 Fsync\n".into(),
         });
-        node.ask(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: highs.into() });
+        node.execute(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: highs.into() });
         node.crash(false);
-        node.disk.take_away(BOUNDS_FILE);
+        node.disk.remove_externally(BOUNDS_FILE);
         let opened = node.slow.block_on(open(
             vec![(DIR, node.disk.clone())],
             &identity(),
@@ -334,7 +337,7 @@ fn a_repaired_metadata_log_ends_before_the_first_corrupt_batch() {
 #[test]
 fn the_bound_survives_a_power_loss_after_the_periodic_flush() {
     let mut node = Node::filled("t-0");
-    node.ask(StoreOp::Space { dir: DIR });
+    node.execute(StoreOp::Space { dir: DIR });
     node.crash(true);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -358,14 +361,14 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
         .flat_map(|it| [(it, false), (it, true)])
     {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Save {
+        node.execute(StoreOp::Save {
             dir: DIR,
             name: EPOCH_FILE.to_owned(),
             bytes: encode_epoch(1, durability),
         });
         let earlier = node.disk.content(BOUNDS_FILE).expect("it is there");
         node.append(60);
-        node.ask(StoreOp::Sync { log: node.log });
+        node.execute(StoreOp::Sync { log: node.log });
         node.crash(false);
         node.disk.edit(BOUNDS_FILE, |bytes| *bytes = earlier.to_vec());
         node.disk.edit(&segment(40), |bytes| *bytes.iter_mut().nth_back(5).expect("a batch") ^= 1);
@@ -388,10 +391,10 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
 fn two_corrupt_base_offsets_in_a_row_are_not_taken_for_gaps() {
     let mut node = Node::empty("t-0");
     [0, 10, 20, 30].into_iter().for_each(|base| node.append(base));
-    node.ask(StoreOp::Roll { log: node.log, at: Offset(100) });
+    node.execute(StoreOp::Roll { log: node.log, at: Offset(100) });
     let size = node.disk.content(&segment(0)).expect("it is there").len() as u64 / 4;
     [7, size + 7].into_iter().for_each(|at| node.disk.rot(&segment(0), at));
-    let located = node.try_ask(StoreOp::Locate {
+    let located = node.try_execute(StoreOp::Locate {
         log: node.log,
         from: Offset(0),
         until: Offset(40),
@@ -403,9 +406,9 @@ fn two_corrupt_base_offsets_in_a_row_are_not_taken_for_gaps() {
 #[test]
 fn a_truncated_log_is_protected_up_to_its_new_end() {
     let mut node = Node::filled("t-0");
-    node.ask(StoreOp::Truncate { log: node.log, to: Offset(55) });
+    node.execute(StoreOp::Truncate { log: node.log, to: Offset(55) });
     node.crash(true);
-    assert_eq!(node.start().state.expect("a truncation is no corruption").end, Offset(50));
+    assert_eq!(node.start().state.expect("a truncation is not corruption").end, Offset(50));
     node.crash(true);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -419,8 +422,8 @@ fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
         name: name.to_owned(),
         bytes: Bytes::from(text),
     };
-    node.ask(save(STARTS_FILE, "0\n1\nt 0 10\n"));
-    node.ask(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
+    node.execute(save(STARTS_FILE, "0\n1\nt 0 10\n"));
+    node.execute(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
     node.crash(false);
     node.disk.edit(STARTS_FILE, |bytes| bytes[8] = b'9');
     node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
@@ -451,14 +454,14 @@ fn a_full_disk_only_delays_the_bound() {
     let used = node.disk.used();
     node.disk.faults(|faults| faults.capacity = Some(used + 100));
     node.log = LogId(1);
-    node.ask(StoreOp::Create { log: node.log, dir: DIR, name: "t-0".to_owned(), topic: TOPIC });
+    node.execute(StoreOp::Create { log: node.log, dir: DIR, name: "t-0".to_owned(), topic: TOPIC });
     node.disk.faults(|faults| faults.capacity = None);
     node.append(0);
     node.disk.faults(|faults| faults.capacity = Some(0));
-    assert_eq!(node.ask(StoreOp::Sync { log: node.log }), Stored::Synced { end: Offset(10) });
+    assert_eq!(node.execute(StoreOp::Sync { log: node.log }), Stored::Synced { end: Offset(10) });
     node.disk.faults(|faults| faults.capacity = None);
     node.append(10);
-    node.ask(StoreOp::Sync { log: node.log });
+    node.execute(StoreOp::Sync { log: node.log });
     node.crash(false);
     node.disk.edit(&segment(0), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -470,12 +473,12 @@ fn the_segments_of_a_dropped_metadata_log_are_kept() {
     let mut node = Node::filled(METADATA_FOLDER);
     let path = format!("{METADATA_FOLDER}/{:020}.log", 0);
     let original = node.disk.content(&path);
-    node.ask(StoreOp::Save {
+    node.execute(StoreOp::Save {
         dir: DIR,
         name: RECOVERY_FLOOR_FILE.to_owned(),
         bytes: Bytes::from("0\n7 60\n"),
     });
-    node.ask(StoreOp::Restart { log: node.log, at: Offset(0) });
+    node.execute(StoreOp::Restart { log: node.log, at: Offset(0) });
     node.crash(true);
     assert_eq!(node.start().state.expect("it is empty").end, Offset(0));
     assert_eq!(node.disk.content(&format!("{path}.1.corrupt")), original);
@@ -485,7 +488,7 @@ impl Node {
     /// Runs an operation whose sync fails, and restarts the process without a reboot.
     fn fail_sync_and_restart(&mut self, op: StoreOp) -> Offset {
         self.disk.faults(|faults| faults.failing_syncs = 1);
-        assert!(matches!(self.try_ask(op), Err(StoreFault::Offline { .. })));
+        assert!(matches!(self.try_execute(op), Err(StoreFault::Offline { .. })));
         self.crash(false);
         self.start().state.expect("the page cache has the log").end
     }
@@ -509,7 +512,7 @@ fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
     node.slow
         .block_on(async { node.disk.open(&segment(40), Open::Existing).await?.sync().await })
         .expect("a healthy disk");
-    node.ask(StoreOp::Space { dir: DIR });
+    node.execute(StoreOp::Space { dir: DIR });
     assert_eq!(
         node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }),
         Offset(60)
@@ -541,7 +544,7 @@ fn a_corrupt_bound_of_an_intact_log_is_replaced() {
 #[test]
 fn a_corrupt_bound_makes_the_start_unclean() {
     let mut node = Node::filled("t-0");
-    node.ask(StoreOp::Save {
+    node.execute(StoreOp::Save {
         dir: DIR,
         name: EPOCH_FILE.to_owned(),
         bytes: encode_epoch(1, Durability::Fsync),
@@ -576,7 +579,7 @@ fn a_read_reports_corruption_only_if_it_keeps_failing() {
     let mut node = Node::filled("t-0");
     for (failures, is_corrupt) in [(2, false), (3, true)] {
         node.disk.faults(|faults| faults.failing_reads = failures);
-        let read = node.try_ask(StoreOp::Load {
+        let read = node.try_execute(StoreOp::Load {
             log: node.log,
             from: Offset(0),
             until: Offset(60),

@@ -27,7 +27,7 @@ const ALL: Offset = Offset(i64::MAX);
 
 /// Statistics of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Stats {
     pub(crate) crashes: u64,
     pub(crate) lost_writes: u64,
     pub(crate) torn_writes: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Seen {
     pub(crate) synced_records: u64,
 }
 
-impl Seen {
+impl Stats {
     pub(crate) fn add(&mut self, other: &Self) {
         self.crashes += other.crashes;
         self.lost_writes += other.lost_writes;
@@ -68,7 +68,7 @@ struct Model {
     start: i64,
     /// Batches that an issued truncation removes, but which may survive a crash before it
     /// completes.
-    ghosts: Vec<Batch>,
+    truncated_batches: Vec<Batch>,
     /// The offsets of the truncations issued in this incarnation.
     cuts: Vec<i64>,
     epoch: i32,
@@ -103,16 +103,16 @@ struct World {
     /// it.
     saved: BTreeMap<String, Vec<Option<Bytes>>>,
     time: i64,
-    seen: Seen,
+    stats: Stats,
     /// Whether a sync was made to fail in this incarnation.
     failing: bool,
     journal_bytes: u64,
 }
 
 /// Runs a seed, and returns the first violation, if any.
-pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
+pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     let mut world = World {
         rng: stream(seed, "world"),
         disk,
@@ -123,25 +123,25 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Seen, String> {
         logs: Vec::new(),
         saved: BTreeMap::new(),
         time: 1_000_000,
-        seen: Seen::default(),
+        stats: Stats::default(),
         failing: false,
         journal_bytes,
     };
     let properties = MetaProperties { owner: identity().clone(), directory: Uuid([1; 16]) };
     slow.block_on(format(&world.disk, &properties)).map_err(|error| error.to_string())?;
     for _ in 0..5 {
-        world.life(&slow)?;
+        world.run_incarnation(&slow)?;
     }
-    let bites = world.disk.bites();
-    world.seen.lost_writes = bites.lost_writes;
-    world.seen.torn_writes = bites.torn_writes;
-    world.seen.lost_names = bites.lost_names;
-    Ok(world.seen)
+    let fault_counts = world.disk.fault_counts();
+    world.stats.lost_writes = fault_counts.lost_writes;
+    world.stats.torn_writes = fault_counts.torn_writes;
+    world.stats.lost_names = fault_counts.lost_names;
+    Ok(world.stats)
 }
 
 impl World {
     /// One incarnation: a start, some operations, and a shutdown or crash.
-    fn life(&mut self, slow: &Slow) -> Result<(), String> {
+    fn run_incarnation(&mut self, slow: &Slow) -> Result<(), String> {
         // Occasionally the power fails during recovery, a random number of times.
         while self.rng.random_bool(0.2) {
             let most = self.rng.random_range(0..200);
@@ -220,7 +220,7 @@ impl World {
         self.failing = false;
         self.pending.clear();
         self.disk = self.disk.crash(power);
-        self.seen.crashes += 1;
+        self.stats.crashes += 1;
         for log in &mut self.logs {
             if power {
                 log.written = log.synced;
@@ -304,7 +304,7 @@ impl World {
             }
             let idempotent = self.rng.random_bool(0.5);
             let log = &mut self.logs[at];
-            let batch = make(log, records, bytes, self.time, idempotent);
+            let batch = next_batch(log, records, bytes, self.time, idempotent);
             log.end = batch.header().next_offset().0;
             log.batches.insert(batch.header().base_offset.0, batch.clone());
             batches.push(batch);
@@ -330,7 +330,7 @@ impl World {
         let (id, end) = (log.id, log.end);
         let bytes = producers(&log.batches).encode();
         let name = format!("{}/{end:020}.snapshot", log.name);
-        self.seen.rolls += 1;
+        self.stats.rolls += 1;
         self.submit(StoreOp::Save { dir: DIR, name, bytes }, Pending::Other);
         self.submit(StoreOp::Roll { log: id, at: Offset(end) }, Pending::Other);
     }
@@ -345,7 +345,7 @@ impl World {
             .filter(|(_, batch)| batch.header().next_offset().0 > to)
             .map_or(to, |(base, _)| *base);
         let gone = log.batches.split_off(&cut);
-        log.ghosts.extend(gone.into_values());
+        log.truncated_batches.extend(gone.into_values());
         log.cuts.push(cut);
         log.end = cut;
         log.synced = log.synced.min(cut);
@@ -356,7 +356,7 @@ impl World {
         log.unsaved = true;
         log.sequence = next_sequence(&log.batches);
         let id = log.id;
-        self.seen.truncations += 1;
+        self.stats.truncations += 1;
         self.submit(StoreOp::Truncate { log: id, to: Offset(to) }, Pending::Truncate { at, cut });
     }
 
@@ -394,22 +394,22 @@ impl World {
             done.push(more);
         }
         self.store = Some(store);
-        done.into_iter().try_for_each(|(ticket, outcome)| self.settle(ticket, outcome))
+        done.into_iter().try_for_each(|(ticket, outcome)| self.on_completion(ticket, outcome))
     }
 
-    fn settle(&mut self, ticket: Ticket, outcome: Outcome) -> Result<(), String> {
+    fn on_completion(&mut self, ticket: Ticket, outcome: Outcome) -> Result<(), String> {
         let pending = self.pending.remove(&ticket).ok_or("answered twice")?;
         match (pending, outcome) {
             (Pending::Create(at), Ok(Stored::Done)) => self.logs[at].created = true,
             (Pending::Delete(at), Ok(Stored::Done)) => self.logs[at].deleted = true,
             (Pending::Append { at, cuts }, Ok(Stored::Appended { end })) => {
                 let log = &mut self.logs[at];
-                log.written = log.written.max(log.uncut(end.0, cuts));
+                log.written = log.written.max(log.valid_end(end.0, cuts));
             }
             (Pending::Sync { at, cuts }, Ok(Stored::Synced { end })) => {
                 let log = &mut self.logs[at];
-                let synced = log.uncut(end.0, cuts);
-                self.seen.synced_records += u64::try_from(synced - log.synced).unwrap_or(0);
+                let synced = log.valid_end(end.0, cuts);
+                self.stats.synced_records += u64::try_from(synced - log.synced).unwrap_or(0);
                 log.synced = log.synced.max(synced);
                 log.written = log.written.max(synced);
             }
@@ -495,10 +495,14 @@ impl World {
         let must = model.written;
         for batch in &read {
             let base = batch.header().base_offset.0;
-            let known = model.batches.get(&base).is_some_and(|known| whole(known) == whole(batch));
-            let ghost =
-                base >= must && model.ghosts.iter().any(|ghost| whole(ghost) == whole(batch));
-            if !known && !ghost {
+            let known =
+                model.batches.get(&base).is_some_and(|known| encoded(known) == encoded(batch));
+            let truncated = base >= must
+                && model
+                    .truncated_batches
+                    .iter()
+                    .any(|truncated| encoded(truncated) == encoded(batch));
+            if !known && !truncated {
                 return Err(format!("the batch at {base} was never written there"));
             }
         }
@@ -507,12 +511,12 @@ impl World {
         (model.start, model.end) = (recovered.start.0, recovered.end.0);
         (model.written, model.synced) = (model.end, model.end);
         model.active = recovered.segments.last().ok_or("no segment")?.base.0;
-        model.ghosts.clear();
+        model.truncated_batches.clear();
         // A new process is a new leader.
         model.epoch += 1;
         model.unsaved = true;
         model.sequence = next_sequence(&model.batches);
-        derived(model, recovered)
+        check_derived_state(model, recovered)
     }
 
     fn read_all(
@@ -583,13 +587,13 @@ impl World {
 impl Model {
     /// The part of a reported end offset that is still valid, given that `cuts` truncations had
     /// been issued before the operation.
-    fn uncut(&self, end: i64, cuts: usize) -> i64 {
+    fn valid_end(&self, end: i64, cuts: usize) -> i64 {
         self.cuts[cuts..].iter().copied().fold(end, i64::min)
     }
 }
 
 /// What is derived from a log must equal a replay of it.
-fn derived(model: &Model, recovered: &Recovered) -> Result<(), String> {
+fn check_derived_state(model: &Model, recovered: &Recovered) -> Result<(), String> {
     let mut expected = epochs(&model.batches);
     expected.cut_end(recovered.end);
     expected.cut_start(recovered.start);
@@ -640,11 +644,11 @@ fn options() -> Options {
     Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 2 }
 }
 
-fn whole(batch: &Batch) -> Vec<u8> {
+fn encoded(batch: &Batch) -> Vec<u8> {
     batch.pieces().flat_map(|piece| piece.to_vec()).collect()
 }
 
-fn make(log: &mut Model, records: i32, bytes: usize, time: i64, idempotent: bool) -> Batch {
+fn next_batch(log: &mut Model, records: i32, bytes: usize, time: i64, idempotent: bool) -> Batch {
     let mut builder = BatchBuilder::new(Compression::None, None);
     for record in 0..records {
         let value = Bytes::from(format!("{} {} {record} {}", log.name, log.end, "x".repeat(bytes)));

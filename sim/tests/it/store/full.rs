@@ -33,7 +33,7 @@ fn identity() -> Identity {
 impl Full {
     pub(crate) fn new(seed: u64) -> Self {
         let slow = Slow::new(seed);
-        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
@@ -47,38 +47,38 @@ impl Full {
     /// Creates a log of three segments. Its recovery point is the start of the last one, and is on
     /// disk.
     pub(crate) fn fill(&mut self) {
-        self.done(create(LOG));
+        self.execute_ok(create(LOG));
         for base in (0..END).step_by(10) {
             let batches = vec![contract::batch(base, 7, 10, 1000 + base, 20)];
-            self.done(StoreOp::Append { log: LOG, at: Offset(base), batches });
-            self.done(StoreOp::Sync { log: LOG });
+            self.execute_ok(StoreOp::Append { log: LOG, at: Offset(base), batches });
+            self.execute_ok(StoreOp::Sync { log: LOG });
             if base == 20 || base == 40 {
-                self.done(StoreOp::Roll { log: LOG, at: Offset(base + 10) });
+                self.execute_ok(StoreOp::Roll { log: LOG, at: Offset(base + 10) });
             }
         }
     }
 
-    pub(crate) fn ask(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
+    pub(crate) fn execute(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         self.next += 1;
         self.store.start(Ticket(self.next), op);
         self.slow.block_on(self.store.completion()).1
     }
 
-    pub(crate) fn done(&mut self, op: StoreOp) {
-        self.ask(op).expect("there is room");
+    pub(crate) fn execute_ok(&mut self, op: StoreOp) {
+        self.execute(op).expect("there is room");
     }
 
     /// Runs an operation while the disk is full.
-    pub(crate) fn ask_full(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
+    pub(crate) fn execute_on_full_disk(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
         self.disk.faults(|faults| faults.capacity = Some(0));
-        let outcome = self.ask(op);
+        let outcome = self.execute(op);
         self.disk.faults(|faults| faults.capacity = None);
         outcome
     }
 
     /// Asserts that the full disk rejects the operation.
-    pub(crate) fn refuses(&mut self, op: StoreOp) {
-        assert_eq!(self.ask_full(op.clone()), Err(StoreFault::Full), "{op:?}");
+    pub(crate) fn assert_rejected(&mut self, op: StoreOp) {
+        assert_eq!(self.execute_on_full_disk(op.clone()), Err(StoreFault::Full), "{op:?}");
     }
 
     /// The log as the next start finds it after a crash.
@@ -105,9 +105,9 @@ fn a_directory_is_not_marked_clean_until_the_files_that_kafka_trusts_are_saved()
             full.fill();
             let save =
                 StoreOp::Save { dir: DIR, name: format!("t-0/{name}"), bytes: vec![0; 34].into() };
-            full.refuses(save.clone());
+            full.assert_rejected(save.clone());
             if is_retried {
-                full.done(save);
+                full.execute_ok(save);
             }
             let closed = full.slow.block_on(full.store.close("mark".into())).remove(0).1;
             assert_eq!(closed, if is_retried { Ok(()) } else { Err(StoreFault::Full) }, "{name}");

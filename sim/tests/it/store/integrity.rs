@@ -73,7 +73,7 @@ fn batches(offsets: Offsets) -> Vec<Batch> {
 impl Node {
     fn empty() -> Self {
         let slow = Slow::new(1);
-        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
+        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
@@ -160,7 +160,7 @@ impl Node {
             .files()
             .iter()
             .filter(|(path, _)| is_new(path))
-            .for_each(|(path, _)| self.disk.take_away(path));
+            .for_each(|(path, _)| self.disk.remove_externally(path));
     }
 
     fn compact(&mut self, until: i64) -> Option<StoreFault> {
@@ -471,7 +471,7 @@ fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker
         node.save(name, "0\nt-0 unknown\n");
         node.stop(Stop::Kill);
         if is_lost {
-            node.disk.take_away(name);
+            node.disk.remove_externally(name);
         } else {
             node.flip(name, 4, 1);
         }

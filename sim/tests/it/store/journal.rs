@@ -39,7 +39,7 @@ fn segment(log: usize) -> String {
 impl Node {
     fn new(seed: u64, logs: u64) -> Self {
         let slow = Slow::new(seed);
-        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
@@ -287,7 +287,7 @@ impl Node {
     /// Replaces the files of the first log, and returns those that it had.
     fn mount(&self, files: &[(String, Bytes)]) -> Vec<(String, Bytes)> {
         let before = self.disk.contents("t-0");
-        before.iter().for_each(|(path, _)| self.disk.take_away(path));
+        before.iter().for_each(|(path, _)| self.disk.remove_externally(path));
         for (path, content) in files {
             self.slow.block_on(self.disk.open(path, Open::New)).expect("the folder is empty");
             self.disk.edit(path, |bytes| *bytes = content.to_vec());

@@ -1,7 +1,7 @@
 //! An executor for one future on a slow disk. Time advances when everything is waiting.
 
 use klamm_protocol::rng::{Rng, stream};
-use klamm_sim::world::disk::{Cost, Pace};
+use klamm_sim::world::disk::{Cost, Latency};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -30,8 +30,8 @@ impl Slow {
         })))
     }
 
-    /// The pace for a disk on this clock.
-    pub(crate) fn pace(&self) -> Arc<dyn Pace> {
+    /// The latency for a disk on this clock.
+    pub(crate) fn latency(&self) -> Arc<dyn Latency> {
         Arc::new(self.clone())
     }
 
@@ -54,7 +54,7 @@ impl Slow {
             let first = {
                 let mut clock = self.0.lock().expect("one thread");
                 let ((at, _), waker) =
-                    clock.waiting.pop_first().expect("work that waits, waits for the disk");
+                    clock.waiting.pop_first().expect("pending work waits only for the disk");
                 clock.now = at;
                 waker
             };
@@ -63,8 +63,8 @@ impl Slow {
     }
 }
 
-impl Pace for Slow {
-    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+impl Latency for Slow {
+    fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let key = {
             let mut clock = self.0.lock().expect("one thread");
             let most = if matches!(cost, Cost::Sync(_)) { 1000 } else { 30 };

@@ -17,7 +17,7 @@ const LOGS: u64 = 24;
 /// acknowledged before that, and whether that was all of them.
 pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,

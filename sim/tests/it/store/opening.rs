@@ -9,9 +9,9 @@ use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 
 #[test]
-fn numbers_of_logs_in_a_directory_that_fails_at_the_start_are_given_anew() {
+fn log_ids_of_a_directory_that_fails_at_startup_are_reassigned() {
     let slow = Slow::new(7);
-    let disks = [0, 1].map(|disk| Disk::new(Chance::of_seed(7), 1, disk, slow.pace()));
+    let disks = [0, 1].map(|disk| Disk::new(Chance::of_seed(7), 1, disk, slow.latency()));
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     for disk in &disks {
         slow.block_on(format(

@@ -29,25 +29,29 @@ fn batch(offset: i64) -> Batch {
 }
 
 fn save_snapshot(store: &mut Full, at: i64, bytes: Bytes) {
-    store.done(StoreOp::Save { dir: DirId(0), name: format!("t-0/{at:020}.snapshot"), bytes });
+    store.execute_ok(StoreOp::Save {
+        dir: DirId(0),
+        name: format!("t-0/{at:020}.snapshot"),
+        bytes,
+    });
 }
 
 /// Segments at 2 and 4, of which the first has no snapshot. The segment at 0 is deleted.
 fn without_first_snapshot(snapshot: i64) -> Full {
     let (mut store, mut producers) = (Full::new(1), Producers::default());
-    store.done(create(LOG));
+    store.execute_ok(create(LOG));
     for at in [0, 2] {
-        store.done(StoreOp::Append {
+        store.execute_ok(StoreOp::Append {
             log: LOG,
             at: Offset(at),
             batches: vec![batch(at), batch(at + 1)],
         });
-        store.done(StoreOp::Roll { log: LOG, at: Offset(at + 2) });
+        store.execute_ok(StoreOp::Roll { log: LOG, at: Offset(at + 2) });
     }
-    store.done(StoreOp::Sync { log: LOG });
+    store.execute_ok(StoreOp::Sync { log: LOG });
     (0..snapshot).for_each(|at| producers.replay_batch(&batch(at)));
     save_snapshot(&mut store, snapshot, producers.encode());
-    store.done(StoreOp::Discard { log: LOG, start: Offset(2), below: Offset(2) });
+    store.execute_ok(StoreOp::Discard { log: LOG, start: Offset(2), below: Offset(2) });
     store
 }
 
@@ -61,7 +65,8 @@ fn duplicates(producers: &Producers) -> Vec<i64> {
 fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
     passes!("the producer snapshot of the first segment is derived from a later one");
     let mut store = without_first_snapshot(4);
-    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Truncate { log: LOG, to: Offset(3) }) else {
+    let Ok(Stored::Reopened(log)) = store.execute(StoreOp::Truncate { log: LOG, to: Offset(3) })
+    else {
         panic!("not truncated")
     };
     assert_eq!(duplicates(&log.producers), [0, 1, 2]);
@@ -72,19 +77,19 @@ fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
 fn a_truncation_without_space_for_the_first_snapshot_changes_nothing_and_can_be_repeated() {
     let (mut store, truncate) =
         (without_first_snapshot(4), StoreOp::Truncate { log: LOG, to: Offset(3) });
-    store.refuses(truncate.clone());
-    let Ok(Stored::Reopened(log)) = store.ask_full(StoreOp::Reopen { log: LOG }) else {
+    store.assert_rejected(truncate.clone());
+    let Ok(Stored::Reopened(log)) = store.execute_on_full_disk(StoreOp::Reopen { log: LOG }) else {
         panic!("not reopened")
     };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![0, 1, 2, 3]));
-    store.done(truncate);
+    store.execute_ok(truncate);
     assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
 }
 
 #[test]
 fn a_log_that_lost_its_tail_keeps_the_producers_of_deleted_segments() {
     let mut store = without_first_snapshot(6);
-    store.done(StoreOp::Reopen { log: LOG });
+    store.execute_ok(StoreOp::Reopen { log: LOG });
     assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2, 3]);
 }
 
@@ -114,7 +119,7 @@ fn lost_aborts_are_found_again_after_their_producer_has_expired() {
 /// small files.
 fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64, i64)> {
     let mut store = Full::new(1);
-    store.done(create(LOG));
+    store.execute_ok(create(LOG));
     let marker = Marker {
         producer: ProducerId(7),
         epoch: ProducerEpoch(0),
@@ -127,11 +132,15 @@ fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64
         .zip(0..)
         .map(|(batch, at)| batch.stamp(Offset(at), LeaderEpoch(0)))
         .collect();
-    store.done(StoreOp::Append { log: LOG, at: Offset(0), batches });
-    store.done(StoreOp::Sync { log: LOG });
+    store.execute_ok(StoreOp::Append { log: LOG, at: Offset(0), batches });
+    store.execute_ok(StoreOp::Sync { log: LOG });
     save_snapshot(&mut store, 2, snapshot);
     files.iter().for_each(|(name, text)| {
-        store.done(StoreOp::Save { dir: DirId(0), name: (*name).to_owned(), bytes: (*text).into() })
+        store.execute_ok(StoreOp::Save {
+            dir: DirId(0),
+            name: (*name).to_owned(),
+            bytes: (*text).into(),
+        })
     });
     let log = store.found(false).state.expect("it is intact");
     assert_eq!(log.snapshot, Some(Offset(2)));
@@ -148,15 +157,17 @@ fn a_log_that_has_lost_its_only_snapshot_opens_only_at_the_second_attempt() {
     passes!("a log has lost the producers of its deleted segments");
     let without_snapshots = || {
         let store = without_first_snapshot(4);
-        store.disk.take_away(&format!("t-0/{:020}.snapshot", 4));
+        store.disk.remove_externally(&format!("t-0/{:020}.snapshot", 4));
         store
     };
     assert!(without_snapshots().found(true).state.is_err_and(|fault| fault.is_loss_of_snapshots()));
     let mut store = without_snapshots();
     assert!(
-        store.ask(StoreOp::Reopen { log: LOG }).is_err_and(|fault| fault.is_loss_of_snapshots())
+        store
+            .execute(StoreOp::Reopen { log: LOG })
+            .is_err_and(|fault| fault.is_loss_of_snapshots())
     );
-    let Ok(Stored::Reopened(log)) = store.ask(StoreOp::Reopen { log: LOG }) else {
+    let Ok(Stored::Reopened(log)) = store.execute(StoreOp::Reopen { log: LOG }) else {
         panic!("not reopened")
     };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![2, 3]));

@@ -13,7 +13,7 @@ use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uu
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;
 use klamm_sim::world::chance::Chance;
-use klamm_sim::world::disk::{Cost, Disk, Pace};
+use klamm_sim::world::disk::{Cost, Disk, Latency};
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
 use klamm_sys::fs::{File as _, Fs as _, Open};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +31,12 @@ const OPTIONS: Options =
 /// A disk on which one read takes longer than all the syncs of a truncation.
 struct SlowReads(Slow);
 
-impl Pace for SlowReads {
-    fn pass(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+impl Latency for SlowReads {
+    fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let (slow, times) = (self.0.clone(), if matches!(cost, Cost::Read(_)) { 1000 } else { 1 });
         Box::pin(async move {
             for _ in 0..times {
-                slow.pass(cost).await;
+                slow.delay(cost).await;
             }
         })
     }
@@ -44,7 +44,7 @@ impl Pace for SlowReads {
 
 /// A store with one log of six batches of ten records, in segments that begin at 0, 20 and 40; all
 /// of it durable.
-struct Scene {
+struct Fixture {
     slow: Slow,
     disk: Disk,
     store: Store<Disk>,
@@ -80,7 +80,7 @@ fn shape(log: &Recovered) -> (i64, i64, Vec<i64>) {
     (log.start.0, log.end.0, log.segments.iter().map(|segment| segment.base.0).collect())
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let slow = Slow::new(0);
         let disk = Disk::new(Chance::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
@@ -91,8 +91,8 @@ impl Scene {
         .expect("a fresh disk");
         let Opened { store, .. } =
             slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS));
-        let mut scene = Self { slow, disk, store };
-        scene.done(StoreOp::Create {
+        let mut fixture = Self { slow, disk, store };
+        fixture.execute_ok(StoreOp::Create {
             log: LOG,
             dir: DIR,
             name: "t-0".to_owned(),
@@ -100,21 +100,21 @@ impl Scene {
         });
         for base in (0..60).step_by(10) {
             if [20, 40].contains(&base) {
-                scene.done(StoreOp::Roll { log: LOG, at: Offset(base) });
+                fixture.execute_ok(StoreOp::Roll { log: LOG, at: Offset(base) });
             }
-            scene.done(append(base));
+            fixture.execute_ok(append(base));
         }
-        scene.done(StoreOp::Sync { log: LOG });
-        scene
+        fixture.execute_ok(StoreOp::Sync { log: LOG });
+        fixture
     }
 
-    fn ask(&mut self, op: StoreOp) -> Outcome {
+    fn execute(&mut self, op: StoreOp) -> Outcome {
         self.store.start(Ticket(0), op);
         self.slow.block_on(self.store.completion()).1
     }
 
-    fn done(&mut self, op: StoreOp) -> Stored {
-        self.ask(op).expect("a disk without faults")
+    fn execute_ok(&mut self, op: StoreOp) -> Stored {
+        self.execute(op).expect("a disk without faults")
     }
 
     /// The outcome of `first`, if `second` is issued during its first read.
@@ -125,7 +125,7 @@ impl Scene {
         let mut outcomes: BTreeMap<Ticket, Outcome> =
             (0..2).map(|_| self.slow.block_on(self.store.completion())).collect();
         assert!(outcomes[&Ticket(2)].is_ok(), "{outcomes:?}");
-        outcomes.remove(&Ticket(1)).expect("each is answered")
+        outcomes.remove(&Ticket(1)).expect("each operation completes")
     }
 
     /// Overwrites a file without the store's knowledge.
@@ -151,47 +151,47 @@ impl Scene {
 }
 
 #[test]
-fn a_checkpoint_file_that_is_nonsense_costs_a_scan_and_no_record() {
+fn an_invalid_checkpoint_causes_a_scan_and_loses_no_record() {
     passes!("a checkpoint file was no good");
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     for file in [POINTS_FILE, STARTS_FILE] {
-        scene.overwrite(file, "0\n2\nt 0 100\n");
+        fixture.overwrite(file, "0\n2\nt 0 100\n");
     }
-    assert_eq!(scene.start().as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
-    assert_eq!(scene.content(POINTS_FILE), checkpoint_at(60));
+    assert_eq!(fixture.start().as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
+    assert_eq!(fixture.content(POINTS_FILE), checkpoint_at(60));
 }
 
 /// The leader's log start offset, which a follower has saved, may outlive records that were not
 /// synced.
 #[test]
-fn a_log_that_ends_below_its_start_begins_anew_there() {
+fn a_log_that_ends_below_its_start_offset_restarts_there() {
     passes!("a log ended below its start");
-    let mut scene = Scene::new();
-    scene.done(save(STARTS_FILE, checkpoint_at(100)));
-    assert_eq!(scene.start().as_ref().map(shape), Ok((100, 100, vec![100])));
-    assert_eq!([0, 20, 40].map(|base| scene.disk.content(&segment(base))), [None, None, None]);
-    scene.done(append(100));
-    assert_eq!(scene.start().as_ref().map(shape), Ok((100, 110, vec![100])));
+    let mut fixture = Fixture::new();
+    fixture.execute_ok(save(STARTS_FILE, checkpoint_at(100)));
+    assert_eq!(fixture.start().as_ref().map(shape), Ok((100, 100, vec![100])));
+    assert_eq!([0, 20, 40].map(|base| fixture.disk.content(&segment(base))), [None, None, None]);
+    fixture.execute_ok(append(100));
+    assert_eq!(fixture.start().as_ref().map(shape), Ok((100, 110, vec![100])));
 }
 
 /// Each remaining batch is complete, and above the recovery point the following segments would be
 /// dropped.
 #[test]
-fn a_segment_that_has_lost_its_last_batch_below_the_recovery_point_is_damage() {
+fn a_missing_last_batch_below_the_recovery_point_is_corruption() {
     passes!("a segment ended below the recovery point");
-    let mut scene = Scene::new();
-    scene.overwrite(POINTS_FILE, checkpoint_at(35));
-    let (short, next) = (scene.content(&segment(20)), scene.content(&segment(40)));
-    scene.overwrite(&segment(20), short.slice(..short.len() / 2));
-    let found = scene.start();
+    let mut fixture = Fixture::new();
+    fixture.overwrite(POINTS_FILE, checkpoint_at(35));
+    let (short, next) = (fixture.content(&segment(20)), fixture.content(&segment(40)));
+    fixture.overwrite(&segment(20), short.slice(..short.len() / 2));
+    let found = fixture.start();
     assert!(matches!(found, Err(StoreFault::Damaged { at: Offset(30), .. })), "{found:?}");
-    assert_eq!(scene.content(&segment(40)), next, "nothing is cut");
+    assert_eq!(fixture.content(&segment(40)), next, "nothing is cut");
 }
 
 #[test]
-fn half_a_batch_behind_a_log_that_was_closed_cleanly_is_cut() {
+fn a_partial_batch_after_a_cleanly_closed_log_is_truncated() {
     passes!("a tail was cut that had not been scanned");
-    let Scene { slow, disk, store } = Scene::new();
+    let Fixture { slow, disk, store } = Fixture::new();
     assert_eq!(slow.block_on(store.close(Bytes::new())), [(DIR, Ok(()))]);
     let whole = disk.content(&segment(40)).expect("it is there");
     let Opened { dirs, .. } = slow.block_on(async {
@@ -205,74 +205,75 @@ fn half_a_batch_behind_a_log_that_was_closed_cleanly_is_cut() {
 }
 
 #[test]
-fn a_log_that_is_cut_below_its_first_segment_begins_there() {
+fn a_log_truncated_below_its_first_segment_restarts_there() {
     passes!("a truncation removed the whole log");
-    let mut scene = Scene::new();
-    scene.done(StoreOp::Discard { log: LOG, start: Offset(20), below: Offset(20) });
-    let Stored::Reopened(cut) = scene.done(StoreOp::Truncate { log: LOG, to: Offset(10) }) else {
+    let mut fixture = Fixture::new();
+    fixture.execute_ok(StoreOp::Discard { log: LOG, start: Offset(20), below: Offset(20) });
+    let Stored::Reopened(cut) = fixture.execute_ok(StoreOp::Truncate { log: LOG, to: Offset(10) })
+    else {
         panic!("another answer")
     };
     assert_eq!(shape(&cut), (10, 10, vec![10]));
-    scene.done(append(10));
-    assert_eq!(scene.start().as_ref().map(shape), Ok((10, 20, vec![10])));
+    fixture.execute_ok(append(10));
+    assert_eq!(fixture.start().as_ref().map(shape), Ok((10, 20, vec![10])));
 }
 
 /// Recovery would trust the old leader epoch checkpoint up to the snapshot's offset.
 #[test]
-fn no_producer_snapshot_is_saved_until_the_epochs_are_that_a_full_disk_refused() {
+fn a_producer_snapshot_waits_for_the_epoch_checkpoint_on_a_full_disk() {
     passes!("a snapshot shares the fate of the epochs before it");
     const SNAPSHOT: &str = "t-0/00000000000000000060.snapshot";
-    let mut scene = Scene::new();
+    let mut fixture = Fixture::new();
     let (epochs, snapshot) = (
         save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n"),
         save(SNAPSHOT, Producers::default().encode()),
     );
-    scene.disk.faults(|faults| faults.capacity = Some(0));
-    assert_eq!(scene.ask(epochs.clone()), Err(StoreFault::Full));
-    scene.disk.faults(|faults| faults.capacity = None);
-    assert_eq!(scene.ask(snapshot.clone()), Err(StoreFault::Full));
-    assert_eq!(scene.disk.content(SNAPSHOT), None);
-    scene.done(epochs);
-    scene.done(snapshot);
-    assert!(scene.disk.durable_content(SNAPSHOT).is_some());
+    fixture.disk.faults(|faults| faults.capacity = Some(0));
+    assert_eq!(fixture.execute(epochs.clone()), Err(StoreFault::Full));
+    fixture.disk.faults(|faults| faults.capacity = None);
+    assert_eq!(fixture.execute(snapshot.clone()), Err(StoreFault::Full));
+    assert_eq!(fixture.disk.content(SNAPSHOT), None);
+    fixture.execute_ok(epochs);
+    fixture.execute_ok(snapshot);
+    assert!(fixture.disk.durable_content(SNAPSHOT).is_some());
 }
 
 /// The checkpoint is from before a truncation to offset 10, because a full disk refused the newer
 /// one.
 #[test]
 fn replayed_batches_correct_an_outdated_epoch_checkpoint() {
-    let mut scene = Scene::new();
-    scene.done(save("t-0/leader-epoch-checkpoint", "0\n2\n7 0\n8 10\n"));
-    scene.overwrite(POINTS_FILE, checkpoint_at(40));
+    let mut fixture = Fixture::new();
+    fixture.execute_ok(save("t-0/leader-epoch-checkpoint", "0\n2\n7 0\n8 10\n"));
+    fixture.overwrite(POINTS_FILE, checkpoint_at(40));
     assert_eq!(
-        scene.start().expect("the log is intact").epochs.entries(),
+        fixture.start().expect("the log is intact").epochs.entries(),
         [(LeaderEpoch(7), Offset(0))]
     );
 }
 
 #[test]
-fn a_small_file_whose_folder_somebody_has_moved_takes_no_directory_offline() {
+fn saving_into_a_moved_folder_takes_no_directory_offline() {
     passes!("a small file's folder is gone");
-    let mut scene = Scene::new();
-    scene.slow.block_on(scene.disk.rename("t-0", "elsewhere")).expect("it is there");
-    assert_eq!(scene.ask(save("t-0/small", "x")), Err(StoreFault::Gone));
-    assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done));
+    let mut fixture = Fixture::new();
+    fixture.slow.block_on(fixture.disk.rename("t-0", "elsewhere")).expect("it is there");
+    assert_eq!(fixture.execute(save("t-0/small", "x")), Err(StoreFault::Gone));
+    assert_eq!(fixture.execute(save("small", "x")), Ok(Stored::Done));
 }
 
 /// A log that is reported as corrupt is given up.
 #[test]
-fn a_read_of_what_is_cut_meanwhile_finds_it_gone_and_not_damaged() {
+fn a_read_overtaken_by_a_truncation_reports_no_corruption() {
     passes!("a read saw both sides of a cut");
     let load = StoreOp::Load { log: LOG, from: Offset(50), until: Offset(60), max_bytes: 1 };
     assert_eq!(
-        Scene::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(40) }),
+        Fixture::new().overtaken(load, StoreOp::Truncate { log: LOG, to: Offset(40) }),
         Err(StoreFault::Gone)
     );
 }
 
 /// A compaction of both sealed segments that `other` overtakes ends without any effect. Returns the
 /// log as the next start recovers it.
-fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
+fn compaction_overtaken_by(other: StoreOp) -> Recovered {
     let terms = Terms {
         wall: Timestamp(2000),
         delete_retention_ms: 0,
@@ -281,8 +282,8 @@ fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
         segment_bytes: 1 << 20,
         key_bytes: 1 << 20,
     };
-    let mut scene = Scene::new();
-    let outcome = scene.overtaken(
+    let mut fixture = Fixture::new();
+    let outcome = fixture.overtaken(
         StoreOp::Clean {
             log: LOG,
             dirty: Offset(0),
@@ -294,31 +295,34 @@ fn cleaning_overtaken_by(other: StoreOp) -> Recovered {
     );
     let Ok(Stored::Cleaned(cleaned)) = outcome else { panic!("{outcome:?}") };
     assert_eq!((cleaned.dirty, cleaned.fault), (Offset(0), Some(StoreFault::Gone)));
-    assert_eq!(scene.ask(save("small", "x")), Ok(Stored::Done), "the directory is online");
-    scene.start().expect("it is whole")
+    assert_eq!(fixture.execute(save("small", "x")), Ok(Stored::Done), "the directory is online");
+    fixture.start().expect("it is whole")
 }
 
 #[test]
-fn a_cleaning_ends_without_harm_when_its_next_segment_is_discarded() {
+fn compaction_ends_harmlessly_when_its_next_segment_is_deleted() {
     passes!("a segment goes while it is cleaned");
-    let found =
-        cleaning_overtaken_by(StoreOp::Discard { log: LOG, start: Offset(40), below: Offset(40) });
+    let found = compaction_overtaken_by(StoreOp::Discard {
+        log: LOG,
+        start: Offset(40),
+        below: Offset(40),
+    });
     assert_eq!(shape(&found), (40, 60, vec![40]));
 }
 
 #[test]
-fn a_cleaning_makes_way_for_a_cut() {
+fn compaction_yields_to_a_truncation() {
     passes!("a cleaning is ended early");
-    let found = cleaning_overtaken_by(StoreOp::Truncate { log: LOG, to: Offset(50) });
+    let found = compaction_overtaken_by(StoreOp::Truncate { log: LOG, to: Offset(50) });
     assert_eq!(shape(&found), (0, 50, vec![0, 20, 40]));
 }
 
 #[test]
 fn a_log_that_is_set_aside_is_durable() {
-    let mut scene = Scene::new();
-    scene.done(append(60));
-    scene.done(StoreOp::Delete { log: LOG, aside: true });
-    let paths: Vec<String> = scene
+    let mut fixture = Fixture::new();
+    fixture.execute_ok(append(60));
+    fixture.execute_ok(StoreOp::Delete { log: LOG, aside: true });
+    let paths: Vec<String> = fixture
         .disk
         .files()
         .into_iter()
@@ -326,14 +330,14 @@ fn a_log_that_is_set_aside_is_durable() {
         .filter(|path| path.contains("-stray/"))
         .collect();
     assert_eq!(paths.iter().filter(|path| path.contains(".log")).count(), 3, "{paths:?}");
-    paths.iter().for_each(|path| assert!(scene.disk.durable_content(path).is_some(), "{path}"));
+    paths.iter().for_each(|path| assert!(fixture.disk.durable_content(path).is_some(), "{path}"));
 }
 
 #[test]
 fn setting_many_logs_aside_keeps_few_files_open() {
-    let (mut scene, logs) = (Scene::new(), (1..=200).map(LogId));
+    let (mut fixture, logs) = (Fixture::new(), (1..=200).map(LogId));
     for log in logs.clone() {
-        scene.done(StoreOp::Create {
+        fixture.execute_ok(StoreOp::Create {
             log,
             dir: DIR,
             name: format!("u-{log}"),
@@ -341,10 +345,10 @@ fn setting_many_logs_aside_keeps_few_files_open() {
         });
     }
     logs.clone()
-        .for_each(|log| scene.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
+        .for_each(|log| fixture.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
     for _ in logs {
-        assert_eq!(scene.slow.block_on(scene.store.completion()).1, Ok(Stored::Done));
+        assert_eq!(fixture.slow.block_on(fixture.store.completion()).1, Ok(Stored::Done));
     }
-    let (peak, path) = scene.disk.peak_descriptors();
+    let (peak, path) = fixture.disk.peak_descriptors();
     assert!(peak < 20, "{peak} files were open, the last of them {path}");
 }

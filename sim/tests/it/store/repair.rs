@@ -52,7 +52,7 @@ fn bytes_of(batch: usize) -> Range<usize> {
 /// and the numbers of the batches that are gone.
 fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
     let (slow, dir, log) = (Slow::new(1), DirId(0), LogId(0));
-    let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,
@@ -103,7 +103,7 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
 }
 
 #[test]
-fn a_corrupt_data_batch_costs_no_other() {
+fn repairing_a_data_batch_drops_no_other() {
     for (batch, lost) in [(0, (0, 10)), (3, (21, 40)), (10, (91, 105))] {
         assert_eq!(repair(|bytes| bytes[bytes_of(batch).end - 5] ^= 1), (vec![lost], vec![batch]));
     }

@@ -26,7 +26,7 @@ pub(crate) enum Left {
 /// acknowledged before the crash.
 pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,

@@ -31,7 +31,7 @@ fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
 
 /// Logs of four segments for which no sync was requested.
 fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) }))
         .expect("a fresh disk");
     let mut store = started(slow, &disk);
@@ -57,7 +57,7 @@ fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
 /// Seed 8204: a follower caught up by many segments and lost power. One of them became corrupt, and
 /// was truncated as a torn tail.
 #[test]
-fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
+fn sealed_segments_are_below_the_recovery_point_after_a_sync() {
     for seed in 0..50 {
         let (slow, log) = (Slow::new(seed), LogId(LOGS - 1));
         let (disk, mut store) = filled(&slow, seed);
@@ -76,7 +76,7 @@ fn sealed_segments_lie_below_the_recovery_point_once_a_sync_is_answered() {
 /// Seed 691: a follower rolled many segments after its last sync and was killed. The segment in
 /// which that sync had ended became corrupt, and was truncated as a torn tail.
 #[test]
-fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
+fn corrupt_synced_data_is_not_truncated_once_three_segments_follow() {
     const RECORDS_AT: u64 = 70;
     for (seed, waits_for_sync) in (0..50).flat_map(|seed| [(seed, false), (seed, true)]) {
         let (slow, log) = (Slow::new(seed), LogId(0));
@@ -110,7 +110,7 @@ fn rot_in_what_was_synced_is_not_cut_once_three_segments_follow() {
 
 /// Seed 3092: a corrupt epoch that was far too high was used as the epoch of all later batches.
 #[test]
-fn a_log_in_which_the_epoch_goes_back_is_damaged() {
+fn a_log_with_a_decreasing_epoch_is_corrupt() {
     const EPOCH_AT: u64 = 13;
     let slow = Slow::new(0);
     let (disk, _) = filled(&slow, 0);
@@ -127,7 +127,7 @@ fn a_log_in_which_the_epoch_goes_back_is_damaged() {
 
 /// Seed 36774: the new time index did not fit, and the torn offset index stayed in use.
 #[test]
-fn an_index_that_cannot_be_rebuilt_on_a_full_disk_does_not_stay() {
+fn an_index_that_cannot_be_rebuilt_on_a_full_disk_is_removed() {
     let slow = Slow::new(0);
     let (disk, _) = filled(&slow, 0);
     let disk = disk.crash(false);

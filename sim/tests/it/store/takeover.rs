@@ -174,7 +174,7 @@ fn owner() -> Identity {
 
 fn prepared(seed: u64) -> (KafkaDir, Slow, Disk) {
     let (kafka, slow) = (KafkaDir::new(seed), Slow::new(seed));
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.pace());
+    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
     slow.block_on(kafka.write(&disk)).expect("a healthy disk");
     (kafka, slow, disk)
 }

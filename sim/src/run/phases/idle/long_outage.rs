@@ -111,7 +111,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         until += u64::try_from(deadline.as_nanos()).expect("timeouts are limited");
         // Tiny chunks make a snapshot take seconds.
         let limit = until
-            + if plan.metadata.is_some_and(|knobs| knobs.piece_bytes < 1_000) {
+            + if plan.metadata.is_some_and(|knobs| knobs.chunk_bytes < 1_000) {
                 SNAPSHOTS_LIMIT
             } else {
                 0

@@ -70,7 +70,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.run_handovers().await?;
         }
 
-        let outage = self.choose_outage().map(|outage| self.with_sick_disk(outage));
+        let outage = self.choose_outage().map(|outage| self.with_degraded_disk(outage));
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
             self.silent =
                 Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
@@ -84,13 +84,13 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.tier.misuse_sockets(self.entry).await;
             self.tier.oracle(|oracle| oracle.health().set_overloaded(false));
             if T::HAS_DRIVER {
-                self.play(&[(22, scenarios::TIMERS)]).await?;
+                self.run_scenarios(&[(22, scenarios::TIMERS)]).await?;
             }
         }
-        self.rest().await?;
+        self.await_baseline().await?;
         if self.rng.random_ratio(1, 5) {
-            self.play(&[(20, scenarios::AGEING)]).await?;
-            self.rest().await?;
+            self.run_scenarios(&[(20, scenarios::AGEING)]).await?;
+            self.await_baseline().await?;
         }
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
@@ -100,7 +100,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             .for_each(|(id, actor)| self.add_client(id, actor));
         self.wait(2 * SECOND).await?;
         let outage = self.choose_unreachable().or(outage).or_else(|| self.choose_cut())?;
-        self.survive(outage).await
+        self.run_outage(outage).await
     }
 
     async fn wait(&mut self, ns: u64) -> Option<()> {
@@ -109,16 +109,16 @@ impl<T: Tier> IdlePhases<'_, T> {
 
     /// Runs a random subset of the general scenarios, and those for the plan's features.
     async fn run_scenarios_at_rest(&mut self) -> Option<()> {
-        self.play(&[(0, scenarios::SETUP)]).await?;
+        self.run_scenarios(&[(0, scenarios::SETUP)]).await?;
         let mut chosen = Vec::new();
         for (number, (scenario, one_in)) in (1..).zip(scenarios::AT_REST) {
             if self.rng.random_ratio(1, one_in) {
                 chosen.push((number, scenario));
             }
         }
-        self.play(&chosen).await?;
+        self.run_scenarios(&chosen).await?;
         if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
-            self.play(&[
+            self.run_scenarios(&[
                 (17, scenarios::SINGLE_REPLICA),
                 (18, scenarios::QUOTAS),
                 (24, scenarios::CLIENT_METRICS),
@@ -128,20 +128,21 @@ impl<T: Tier> IdlePhases<'_, T> {
         if self.plan.has_share_group() {
             let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
             self.book.borrow_mut().share.on_compacted(KEYED, &removable);
-            self.play(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)]).await?;
-            self.play(&[(30, scenarios::SHARE_GROWTH)]).await?;
+            self.run_scenarios(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)])
+                .await?;
+            self.run_scenarios(&[(30, scenarios::SHARE_GROWTH)]).await?;
         }
         if self.plan.omits_replication_keys() {
-            self.play(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
+            self.run_scenarios(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
         }
         if self.plan.has_streams_group() {
-            self.play(&[(27, scenarios::STREAMS_GROUP)]).await?;
+            self.run_scenarios(&[(27, scenarios::STREAMS_GROUP)]).await?;
         }
         if self.plan.tiering.is_some() {
-            self.play(&[(28, scenarios::TIERED_GAP)]).await?;
+            self.run_scenarios(&[(28, scenarios::TIERED_GAP)]).await?;
         }
         if self.plan.has_small_limits() {
-            self.play(&[(19, scenarios::LIMITS)]).await?;
+            self.run_scenarios(&[(19, scenarios::LIMITS)]).await?;
         }
         Some(())
     }
@@ -167,7 +168,7 @@ impl<T: Tier> IdlePhases<'_, T> {
     }
 
     /// Runs scenarios side by side, until all have ended. Each of their requests has a timeout.
-    async fn play(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
+    async fn run_scenarios(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
         scenarios.iter().for_each(|scenario| self.start(*scenario));
         let (mut until, mut offset) = (self.tier.now(), self.book.borrow().wall_offset_ms);
         while self.book.borrow().scenarios > 0 {
@@ -182,7 +183,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.tier.run_until(until).await.then_some(())
     }
 
-    async fn rest(&mut self) -> Option<()> {
+    async fn await_baseline(&mut self) -> Option<()> {
         let mut until = self.tier.now();
         for node in self.plan.nodes() {
             let (limit, deleted) = (
@@ -274,9 +275,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         None
     }
 
-    async fn survive(&mut self, outage: Outage) -> Option<()> {
+    async fn run_outage(&mut self, outage: Outage) -> Option<()> {
         if let Outage::Disk { node, disk, fault } = outage {
-            return self.survive_sick_disk(node, disk, fault).await;
+            return self.run_disk_outage(node, disk, fault).await;
         }
         if !self.tier.prepare(outage).await {
             return self.await_recovery().await;

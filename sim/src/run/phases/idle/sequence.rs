@@ -24,18 +24,18 @@ impl<T: Tier> IdlePhases<'_, T> {
         let mut rng = rng::stream(self.plan.seed, "restarted nodes");
         self.start((23, scenarios::GENERATED));
         let plan = self.plan;
-        self.play_with_restarts(|| harmless_restart(plan, &mut rng)).await?;
-        self.rest().await
+        self.run_with_restarts(|| harmless_restart(plan, &mut rng)).await?;
+        self.await_baseline().await
     }
 
     pub(super) async fn run_handovers(&mut self) -> Option<()> {
         self.start((29, scenarios::HANDOVER));
         let entry = self.entry;
-        self.play_with_restarts(|| (entry, Exit::Shutdown, SECOND / 5)).await
+        self.run_with_restarts(|| (entry, Exit::Shutdown, SECOND / 5)).await
     }
 
     /// Runs until the scenario has ended, and makes each restart that it asks for.
-    async fn play_with_restarts(&mut self, mut choose: impl FnMut() -> Restart) -> Option<()> {
+    async fn run_with_restarts(&mut self, mut choose: impl FnMut() -> Restart) -> Option<()> {
         let mut until = self.tier.now();
         while self.book.borrow().scenarios > 0 {
             if self.book.borrow().awaits_restart {

@@ -21,7 +21,7 @@ const PULSE: u64 = 6;
 
 impl<T: Tier> IdlePhases<'_, T> {
     /// In some runs, a degraded disk replaces another outage of the same node.
-    pub(super) fn with_sick_disk(&self, outage: Outage) -> Outage {
+    pub(super) fn with_degraded_disk(&self, outage: Outage) -> Outage {
         let mut rng = rng::stream(self.plan.seed, "sick disk");
         let has_writers = (canary::AT_THE_END..)
             .take(canary::PARTITIONS as usize)
@@ -43,7 +43,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         Outage::Disk { node, disk, fault }
     }
 
-    pub(super) async fn survive_sick_disk(
+    pub(super) async fn run_disk_outage(
         &mut self,
         node: u32,
         disk: usize,

@@ -25,10 +25,10 @@ impl Node {
 
     /// Restarts the log at 0, and replicates it again up to `end`.
     fn re_replicate(&mut self, end: i64) {
-        self.ask(StoreOp::Restart { log: self.log, at: Offset(0) });
+        self.execute(StoreOp::Restart { log: self.log, at: Offset(0) });
         (0..end).step_by(10).for_each(|base| self.append(base));
-        self.ask(StoreOp::Sync { log: self.log });
-        self.ask(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", Offset(end - 1)) });
+        self.execute(StoreOp::Sync { log: self.log });
+        self.execute(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", Offset(end - 1)) });
     }
 
     /// Returns the first offsets of the ranges that were restored, and of those that were lost.
@@ -62,7 +62,7 @@ fn replaced_segments_survive_a_power_loss_until_their_offsets_are_replicated() {
     assert_eq!(node.start().state.expect("it opens").end, Offset(10));
     assert_eq!(node.replaced(), 3);
     for (below, left) in [(Offset(39), 2), (Offset(60), 1), (replaced::ALL, 0)] {
-        node.ask(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", below) });
+        node.execute(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", below) });
         assert_eq!(node.replaced(), left);
     }
 }
@@ -71,7 +71,7 @@ fn replaced_segments_survive_a_power_loss_until_their_offsets_are_replicated() {
 fn a_restart_keeps_no_segment_below_its_offset() {
     for (at, kept) in [(20, 2), (45, 1), (60, 0)] {
         let mut node = Node::filled("t-0");
-        node.ask(StoreOp::Restart { log: node.log, at: Offset(at) });
+        node.execute(StoreOp::Restart { log: node.log, at: Offset(at) });
         assert_eq!(node.replaced(), kept, "at {at}");
     }
 }
@@ -96,7 +96,7 @@ fn a_repair_takes_a_missing_segment_from_replaced_segments() {
     let mut peer = node.peer();
     peer.re_replicate(20);
     peer.crash(true);
-    node.disk.take_away(&segment(20));
+    node.disk.remove_externally(&segment(20));
     assert_eq!(node.repair_from(&peer), (vec![20], vec![]));
     assert_eq!(node.readable(), WHOLE);
 }
@@ -106,7 +106,7 @@ fn a_repair_takes_the_intact_part_of_a_lost_range() {
     let mut node = Node::killed();
     let mut peer = node.peer();
     peer.crash(false);
-    node.disk.take_away(&segment(20));
+    node.disk.remove_externally(&segment(20));
     peer.corrupt(20, 0);
     assert_eq!(node.repair_from(&peer), (vec![30], vec![20]));
     assert_eq!(node.readable(), [0, 10, 30, 40, 50, 60]);
@@ -116,8 +116,8 @@ fn a_repair_takes_the_intact_part_of_a_lost_range() {
 fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
     let mut node = Node::empty("t-0");
     let batches = [0, 20, 40, 50].map(|base| contract::batch(base, EPOCH, 10, 1000, 2)).into();
-    node.ask(StoreOp::Append { log: node.log, at: Offset(0), batches });
-    node.ask(StoreOp::Sync { log: node.log });
+    node.execute(StoreOp::Append { log: node.log, at: Offset(0), batches });
+    node.execute(StoreOp::Sync { log: node.log });
     node.crash(false);
     let mut peer = node.peer();
     peer.crash(false);
@@ -133,7 +133,7 @@ fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
 fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
     let mut node = Node::filled("t-0");
     node.re_replicate(40);
-    node.ask(StoreOp::Append {
+    node.execute(StoreOp::Append {
         log: node.log,
         at: Offset(40),
         batches: vec![contract::batch(40, EPOCH + 1, 10, 1000, 2)],
@@ -149,8 +149,8 @@ fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
 fn a_repair_takes_nothing_from_a_replica_that_has_diverged_or_lost_the_same_batch() {
     let mut node = Node::killed();
     let mut peer = node.peer();
-    peer.ask(StoreOp::Truncate { log: peer.log, to: Offset(50) });
-    peer.ask(StoreOp::Append {
+    peer.execute(StoreOp::Truncate { log: peer.log, to: Offset(50) });
+    peer.execute(StoreOp::Append {
         log: peer.log,
         at: Offset(50),
         batches: vec![contract::batch(50, EPOCH + 1, 10, 1000, 2)],
