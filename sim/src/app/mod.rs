@@ -195,41 +195,46 @@ impl World {
         }
         let crashes_until = if self.has_random_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST_CLIENT_ID..).zip(self.processes) {
-            let (has_topics, is_configured) = (topics_made(&book), is_configured.clone());
+            let has_topics = topics_made(&book);
+            let is_configured = is_configured.clone();
             let can_start = Box::new(move || has_topics() && is_configured.get());
-            clients.push((
-                ClientId(id),
-                Box::new(Supervisor::new(
-                    &name,
-                    main,
-                    (self.seed, crashes_until),
-                    addresses.clone(),
-                    can_start,
-                )),
-            ));
+            let supervisor = Supervisor::new(
+                &name,
+                main,
+                (self.seed, crashes_until),
+                addresses.clone(),
+                can_start,
+            );
+            clients.push((ClientId(id), Box::new(supervisor)));
         }
-        run_apps(plan, Apps { clients, is_done: &is_done }).and_then(|ended| {
-            match book.borrow().violations.first() {
-                Some(violation) => Err(violation.clone()),
-                None => Ok(ended),
-            }
-        })
+        let ended = run_apps(plan, Apps { clients, is_done: &is_done })?;
+        let violation = book.borrow().violations.first().cloned();
+        violation.map_or(Ok(ended), Err)
     }
 
     /// The general plan without the clients that change topics and voters, and without consumer
     /// groups. Those belong to the simulator's own workload and check their own results.
     fn plan(&self) -> Plan {
         let mut plan = Plan::general(self.seed).on(self.brokers);
-        (plan.trim, plan.operator, plan.reassign, plan.minimum, plan.move_dirs, plan.quorum) =
-            (None, None, None, None, None, None);
-        (plan.groups, plan.idles, plan.tiering) = (Vec::new(), false, None);
+        plan.trim = None;
+        plan.operator = None;
+        plan.reassign = None;
+        plan.minimum = None;
+        plan.move_dirs = None;
+        plan.quorum = None;
+        plan.tiering = None;
+        plan.groups.clear();
+        plan.idles = false;
         plan.faults.retain(|(_, fault)| {
             self.has_random_faults
                 && (!fault.destroys_disk() || matches!(fault, Fault::Wipe { .. }))
         });
         if !self.has_random_faults {
-            (plan.relay, plan.metadata, plan.compaction, plan.patience, plan.fetchers) =
-                (0, None, None, None, None);
+            plan.relay = 0;
+            plan.metadata = None;
+            plan.compaction = None;
+            plan.patience = None;
+            plan.fetchers = None;
         }
         // Records may be lost if a partition needs an operator to elect its leader.
         if plan.may_lose_all_leaders() {
@@ -247,11 +252,11 @@ async fn configure_groups(
     configs: Vec<[String; 3]>,
     done: Rc<Cell<bool>>,
 ) {
-    for (node, [group, key, value]) in
-        brokers.iter().flat_map(|node| configs.iter().map(move |config| (*node, config)))
-    {
-        while script.require_group_configs(node, group, &[(key, value)]).await.is_err() {
-            script.sleep(Duration::from_millis(100)).await;
+    for node in brokers {
+        for [group, key, value] in &configs {
+            while script.require_group_configs(node, group, &[(key, value)]).await.is_err() {
+                script.sleep(Duration::from_millis(100)).await;
+            }
         }
     }
     done.set(true);

@@ -40,9 +40,9 @@ pub(super) fn conformance(
             if shrinks { report.shrink(&transport, "shrunk", LIMIT / 4).await } else { report }
         });
         print!("{}", summary.add(seed, &report, *verbose));
-        violations
-            .iter()
-            .for_each(|violation| println!("seed {seed} violated an invariant: {violation}"));
+        for violation in &violations {
+            println!("seed {seed} violated an invariant: {violation}");
+        }
         is_clean &= violations.is_empty();
     }
     println!("{}", if *verbose { format!("{summary:#}") } else { summary.to_string() });

@@ -43,10 +43,9 @@ pub(super) fn coverage(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) ->
         println!("probe {hits:7} {name}{remark}");
     }
     summary.pairs.report().iter().for_each(|line| println!("{line}"));
-    summary
-        .failed
-        .iter()
-        .for_each(|(seed, violations)| println!("seed {seed} failed: {}", violations[0]));
+    for (seed, violations) in &summary.failed {
+        println!("seed {seed} failed: {}", violations[0]);
+    }
     println!(
         "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit",
         summary.seeds.len(),

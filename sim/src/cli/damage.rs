@@ -39,12 +39,11 @@ pub(super) fn damage(Damage { seeds, only, log, mutant }: &Damage) -> ExitCode {
         {
             let findings = trial.run();
             (trials, flips) = (trials + 1, flips + findings.flips.len());
-            findings
-                .flips
-                .iter()
-                .chain(&findings.log)
-                .filter(|_| *log)
-                .for_each(|line| println!("{line}"));
+            if *log {
+                for line in findings.flips.iter().chain(&findings.log) {
+                    println!("{line}");
+                }
+            }
             if !findings.failures.is_empty() {
                 failed += 1;
                 println!(

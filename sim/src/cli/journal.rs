@@ -57,7 +57,8 @@ impl Journal {
             .map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
         let mut build = Trace::default();
         build.record(0, 0, "build", &program);
-        let (build, tier) = (format!("{:016x}", build.digest()), args.tier.name().to_owned());
+        let build = format!("{:016x}", build.digest());
+        let tier = args.tier.name().to_owned();
         let origin = Origin {
             build,
             tier,
@@ -77,8 +78,8 @@ impl Journal {
     }
 
     fn describe(&self) -> String {
-        let (Origin { build, profile, options, .. }, Shard { index, count }) =
-            (&self.origin, self.shard);
+        let Origin { build, profile, options, .. } = &self.origin;
+        let Shard { index, count } = self.shard;
         format!("build {build}, profile {profile}, shard {index}/{count}, options `{options}`")
     }
 

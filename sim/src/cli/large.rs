@@ -35,7 +35,9 @@ pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
     };
     let (outcome, wall) =
         timed(|| catch_panic(None, || run_large(seed, Size { brokers, topics }, &mut on_phase)));
-    outcome.iter().for_each(|outcome| on_phase("the run has ended", outcome.virtual_ns));
+    if let Ok(outcome) = &outcome {
+        on_phase("the run has ended", outcome.virtual_ns);
+    }
     print_result(
         &Job::of_plan(Plan::general(seed), Tier::Mesh),
         &RunResult { outcome, features: Default::default(), wall, cpu: wall },

@@ -57,11 +57,10 @@ fn read(files: &[PathBuf]) -> Result<BTreeMap<Origin, Merged>, String> {
         if let Some(seed) = merged.summary.seeds.intersection(&summary.seeds).next() {
             return Err(refuse(&format!("seed {seed} is also in an earlier file")));
         }
-        merged
-            .shards
-            .entry(shard.count)
-            .or_default()
-            .extend((is_finished && !summary.seeds.is_empty()).then_some(shard.index));
+        let finished = merged.shards.entry(shard.count).or_default();
+        if is_finished && !summary.seeds.is_empty() {
+            finished.insert(shard.index);
+        }
         merged.summary.merge(summary);
     }
     Ok(sweeps)

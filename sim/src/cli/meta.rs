@@ -54,10 +54,8 @@ fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
             .join()
             .expect("waiting does not panic")
             .map_err(|error| format!("cannot run {}: {error}", other.display()))?;
-        let (ours, theirs) = (
-            job.line(&result),
-            String::from_utf8_lossy(&[theirs.stdout, theirs.stderr].concat()).into_owned(),
-        );
+        let ours = job.line(&result);
+        let theirs = String::from_utf8_lossy(&[theirs.stdout, theirs.stderr].concat()).into_owned();
         if theirs.contains(&ours) {
             Ok(result.first_rule())
         } else {
@@ -114,9 +112,9 @@ fn read(history: &History) -> Polled {
     let mut all = Polled::new();
     for mop in history.ops().iter().flat_map(|op| op.action.mops()) {
         let Mop::Poll(Some(polled)) = mop else { continue };
-        polled
-            .iter()
-            .for_each(|(key, records)| all.entry(*key).or_default().extend_from_slice(records));
+        for (key, records) in &polled {
+            all.entry(*key).or_default().extend_from_slice(records);
+        }
     }
     all
 }

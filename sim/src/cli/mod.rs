@@ -279,9 +279,11 @@ impl RunResult {
 
     /// Describes the speed of the run.
     fn speed(&self) -> Option<String> {
-        let (outcome, cpu) = (self.outcome.as_ref().ok()?, self.cpu.as_secs_f64().max(1e-3));
-        let (inputs, events, seconds) =
-            (outcome.counts.inputs as f64, outcome.events as f64, outcome.virtual_ns as f64 / 1e9);
+        let outcome = self.outcome.as_ref().ok()?;
+        let cpu = self.cpu.as_secs_f64().max(1e-3);
+        let inputs = outcome.counts.inputs as f64;
+        let events = outcome.events as f64;
+        let seconds = outcome.virtual_ns as f64 / 1e9;
         Some(format!(
             "{:.0} inputs, {:.0} events and {:.0} virtual s per CPU-second, {:.0} virtual s per \
              wall second",
@@ -343,11 +345,9 @@ impl Job {
             .outcome
             .as_ref()
             .map_or((0, 0, 0), |outcome| (outcome.trace, outcome.events, outcome.virtual_ns));
-        let (seed, tier, verdict) = (
-            self.seed(),
-            self.tier.name(),
-            if result.violations().is_empty() { "clean" } else { "violation" },
-        );
+        let seed = self.seed();
+        let tier = self.tier.name();
+        let verdict = if result.violations().is_empty() { "clean" } else { "violation" };
         format!(
             "seed {seed} tier {tier} verdict {verdict} trace {trace:016x} events {events} virtual \
              {:.1}s",
@@ -527,7 +527,9 @@ fn print_result(job: &Job, result: &RunResult) -> ExitCode {
         );
     }
     // The speed goes to stderr, separately from the output that must be equal between runs.
-    result.speed().iter().for_each(|speed| eprintln!("{speed}"));
+    if let Some(speed) = result.speed() {
+        eprintln!("{speed}");
+    }
     println!("{} wall {:.1}s", job.line(result), result.wall.as_secs_f64());
     ExitCode::from(u8::from(!violations.is_empty()))
 }

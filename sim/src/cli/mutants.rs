@@ -117,8 +117,9 @@ pub(super) fn mutants(search: &MutantsArgs) -> ExitCode {
         };
         let profile =
             if in_matrix.is_some() { "damage".to_owned() } else { value_name(&args.profile) };
-        let (name, seeds, seconds) =
-            (mutant.name(), spread(|found| found.seeds), spread(|found| found.virtual_s));
+        let name = mutant.name();
+        let seeds = spread(|found| found.seeds);
+        let seconds = spread(|found| found.virtual_s);
         println!(
             "{name:26} {:>5} {profile:11} {:>3} / {trials} {seeds:>21} {seconds:>25}  {}",
             args.nodes,
@@ -163,8 +164,8 @@ impl MutantsArgs {
         let workers = jobs.min(mutants.len());
         let (senders, receivers): (Vec<_>, Vec<_>) =
             mutants.iter().map(|_| mpsc::channel()).unzip();
-        let (queue, controls) =
-            (Arc::new(Mutex::new(mutants.iter().zip(senders))), &Controls::default());
+        let queue = Arc::new(Mutex::new(mutants.iter().zip(senders)));
+        let controls = &Controls::default();
         std::thread::scope(|scope| {
             // Only the workers hold the senders, so the reports end even if all of them panic.
             for queue in std::iter::repeat_n(queue, workers) {
@@ -455,9 +456,9 @@ impl Controls {
         );
         *verdict.get_or_init(|| {
             let broken = job.run_in_thread().first_rule();
-            broken
-                .iter()
-                .for_each(|rule| eprintln!("`{}` also fails without a mutant: {rule}", job.replay));
+            if let Some(rule) = &broken {
+                eprintln!("`{}` also fails without a mutant: {rule}", job.replay);
+            }
             broken.is_none()
         })
     }

@@ -50,10 +50,9 @@ impl Pairs {
                 .copied()
                 .filter(|it| used.contains(it) && !self.met.contains(&(one, it)))
                 .collect();
-            lines.extend(
-                (used.contains(one) && !missed.is_empty())
-                    .then(|| format!("never met: {one} and {}", missed.join("; "))),
-            );
+            if used.contains(one) && !missed.is_empty() {
+                lines.push(format!("never met: {one} and {}", missed.join("; ")));
+            }
         }
         let [features, mixed, faults] = counts.map(|(met, all)| format!("{met} of {all}"));
         lines.push(format!(

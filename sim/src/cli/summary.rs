@@ -53,10 +53,9 @@ impl Summary {
             (sum.0, sum.1) = (sum.0 + planned, sum.1 + effective);
         }
         self.pairs.add(&result.features.combinations(), &outcome.faults);
-        outcome
-            .probes
-            .keys()
-            .for_each(|name| *self.probes.entry((*name).to_owned()).or_default() += 1);
+        for name in outcome.probes.keys() {
+            *self.probes.entry((*name).to_owned()).or_default() += 1;
+        }
     }
 
     pub(super) fn merge(&mut self, other: Self) {
@@ -122,15 +121,16 @@ impl Summary {
             println!("  replay: cargo sim run --seed {seed} {options}");
         }
         if let Some(longest) = self.failovers.iter().max().copied() {
-            let (count, median) = (self.failovers.len(), median(&mut self.failovers));
+            let count = self.failovers.len();
+            let median = median(&mut self.failovers);
             println!(
                 "failovers after recovery: {count}, median {:.3} s, max {:.3} s",
                 median as f64 / 1e9,
                 longest as f64 / 1e9
             );
         }
-        let (acknowledged, effective_faults) =
-            (median(&mut self.acknowledged), median(&mut self.effective_faults));
+        let acknowledged = median(&mut self.acknowledged);
+        let effective_faults = median(&mut self.effective_faults);
         let virtual_s = self.virtual_ns as f64 / 1e9;
         let cpu_s = (self.cpu_ns as f64 / 1e9).max(1e-9);
         println!(

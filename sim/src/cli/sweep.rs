@@ -39,8 +39,8 @@ pub(super) struct Sweep {
     minutes: Option<f64>,
 }
 
-/// Runs the seeds on `jobs` threads and passes each outcome to `on_result`, which returns whether to
-/// continue.
+/// Runs the seeds on `jobs` threads and passes each outcome to `on_result`, which returns whether
+/// to continue.
 pub(super) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     args: RunArgs,
@@ -48,13 +48,16 @@ pub(super) fn run_all(
     on_result: impl FnMut(u64, &RunResult) -> bool + Send,
 ) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (seeds, on_result, stop) =
-        (Mutex::new(seeds), Mutex::new(on_result), AtomicBool::new(false));
+    let seeds = Mutex::new(seeds);
+    let on_result = Mutex::new(on_result);
+    let stop = AtomicBool::new(false);
     let next = || seeds.lock().expect("the lock is not poisoned").next();
     std::thread::scope(|scope| {
         for _ in 0..jobs.unwrap_or(cores).max(1) {
             scope.spawn(|| {
-                while let Some(seed) = (!stop.load(Ordering::Relaxed)).then(next).flatten() {
+                while !stop.load(Ordering::Relaxed)
+                    && let Some(seed) = next()
+                {
                     let result = Job::of_seed(seed, args).run_in_thread();
                     // Report before this thread takes another seed, whose run might be wasted.
                     if !on_result.lock().expect("the lock is not poisoned")(seed, &result) {
@@ -123,7 +126,7 @@ impl Sweep {
             |number, result| {
                 summary.add(number, args, result);
                 let broken = result.first_rule();
-                if let Some(rule) = broken.as_ref().filter(|_| all) {
+                if all && let Some(rule) = &broken {
                     bar.suspend(|| eprintln!("seed {} failed: {rule}", args.seed(number)));
                 }
                 if summary.seeds.len().is_multiple_of(SAVE_EVERY) && saved.is_ok() {

@@ -190,7 +190,9 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
     let result =
         Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }
             .run_in_thread();
-    result.violations().iter().take(1).for_each(|violation| println!("violation: {violation}"));
+    if let Some(violation) = result.violations().first() {
+        println!("violation: {violation}");
+    }
     if small.plan.seed != seed {
         println!(
             "the seed changed from {seed} to {}: the smaller plan violates the rule only with \

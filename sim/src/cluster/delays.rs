@@ -47,10 +47,9 @@ impl Delays {
         self.armed.remove(at);
         self.delayed += 1;
         let until = now.saturating_add(by).min(self.load_end + STALL_BEYOND_LOAD);
-        sent.caller
-            .into_iter()
-            .chain([sent.server])
-            .for_each(|node| oracle.health().affect(node, until));
+        for node in sent.caller.into_iter().chain([sent.server]) {
+            oracle.health().affect(node, until);
+        }
         Some(until)
     }
 }

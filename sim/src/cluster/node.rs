@@ -115,13 +115,14 @@ impl Node {
         Self { incarnations, ..self }
     }
 
-    /// From its next incarnation on, node `id` advertises its address number `address_index`, or its host
-    /// name if that is 0.
+    /// From its next incarnation on, node `id` advertises its address number `address_index`, or
+    /// its host name if that is 0.
     pub fn advertise(&mut self, id: u32, address_index: u32) {
+        if address_index == 0 {
+            return;
+        }
         let broker = &mut self.spec.config.broker;
-        for endpoint in
-            broker.endpoints.iter_mut().chain(&mut broker.controllers).filter(|_| address_index > 0)
-        {
+        for endpoint in broker.endpoints.iter_mut().chain(&mut broker.controllers) {
             endpoint.host = format!("node-{id}.{address_index}");
         }
     }
@@ -296,7 +297,8 @@ impl Node {
                 let mut all = BytesMut::new();
                 for region in regions {
                     let file = files.resolve(&region).await?;
-                    let (mut at, mut checksum) = (region.position, Checksum::default());
+                    let mut at = region.position;
+                    let mut checksum = Checksum::default();
                     let end = at + u64::from(region.len);
                     while at < end {
                         let piece = file.read_at(at, (end - at).min(16 << 10) as usize).await?;
@@ -349,9 +351,9 @@ impl Node {
                     }
                     // As in the real node, a directory that fails to open reports no id.
                     let mut config = self.config();
-                    recovered.offline.iter().for_each(|(dir, _)| {
-                        config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO
-                    });
+                    for (dir, _) in &recovered.offline {
+                        config.broker.dirs[usize::from(dir.0)].id = Uuid::ZERO;
+                    }
                     let broker = Broker::new(
                         config,
                         self.spec.seed.wrapping_add(self.incarnations),

@@ -64,7 +64,8 @@ impl Bounds {
     /// previous one, waits for a fetch from each voter that may be down, backs off, and sends a
     /// heartbeat.
     pub(crate) fn discovery(self, voters: usize) -> Duration {
-        let (fetch_wait, heartbeat) = (Duration::from_millis(500), Duration::from_millis(500));
+        let fetch_wait = Duration::from_millis(500);
+        let heartbeat = Duration::from_millis(500);
         self.quorum_fetch
             + (self.quorum_request + fetch_wait) * (voters / 2) as u32
             + self.election_backoff

@@ -16,7 +16,8 @@ pub(super) fn wrong_clocks(rng: &mut Rng) -> Vec<(u64, Fault)> {
     if !rng.random_ratio(1, 3) {
         return faults;
     }
-    let (node, mut at) = (rng.random_range(0..60), rng.random_range(2 * SECOND..LOAD / 2));
+    let node = rng.random_range(0..60);
+    let mut at = rng.random_range(2 * SECOND..LOAD / 2);
     for _ in 0..rng.random_range(1..=2) {
         let by = *pick(rng, &[2, 8, 400, 7_300]) * *pick(rng, &[DAY_MS, -DAY_MS]);
         for by in [by, -by] {

@@ -58,8 +58,8 @@ pub(super) fn delays(has_transactions: bool, rng: &mut Rng) -> Vec<(u64, Fault)>
         for _ in 0..rng.random_range(4..=16) {
             // The longest delays outlast the timeouts of calls between nodes.
             let most = *pick(rng, &[300 * MS, SECOND, SECOND, 2 * SECOND, 8 * SECOND]);
-            let (at, by) =
-                (rng.random_range(SECOND..LOAD - 2 * SECOND), rng.random_range(most / 4..most));
+            let at = rng.random_range(SECOND..LOAD - 2 * SECOND);
+            let by = rng.random_range(most / 4..most);
             faults.push((
                 at,
                 Fault::DelayMessage {

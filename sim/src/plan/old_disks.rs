@@ -35,7 +35,8 @@ impl Plan {
             return self;
         }
         self.faults.retain(|(_, fault)| !destroys(fault));
-        let (down, all) = (rng.random_range(100 * MS..5 * SECOND), rng.random_ratio(2, 3));
+        let down = rng.random_range(100 * MS..5 * SECOND);
+        let all = rng.random_ratio(2, 3);
         let has_fixed_voters = self.quorum.is_none() && self.voters().count() >= 3;
         let fault = if has_fixed_voters && rng.random_bool(0.5) {
             Fault::EmptyVoters { down, all }

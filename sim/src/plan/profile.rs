@@ -300,7 +300,8 @@ fn tiering(plan: &Plan) -> usize {
 fn moves_during_cleanup(plan: &Plan) -> usize {
     let Some((knobs, every)) = plan.compaction.zip(plan.move_dirs) else { return 0 };
     let has_retention = plan.trim.is_some_and(|trim| trim.retention.is_some());
-    let (is_slow, has_transactions) = (plan.throttle.is_some(), plan.transactions().is_some());
+    let is_slow = plan.throttle.is_some();
+    let has_transactions = plan.transactions().is_some();
     doubled_by(&[
         every <= SECOND,
         is_slow,

@@ -31,19 +31,20 @@ impl Plan {
     /// Whether replicas may be lost or corrupted, and then re-replicated.
     #[must_use]
     pub(crate) fn may_re_replicate(&self) -> bool {
-        let takes = |fault: &Fault| {
+        let loses_data = |fault: &Fault| {
             matches!(fault, Fault::FailReads(_) | Fault::Rot { .. } | Fault::Spoil { .. })
                 || fault.destroys_disk()
         };
-        self.nodes > 1 && self.faults.iter().any(|(_, fault)| takes(fault))
+        self.nodes > 1 && self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
 
     /// Whether a node may lose acknowledged data, so that another node must have it.
     #[must_use]
     pub(crate) fn loses_a_copy(&self) -> bool {
         let is_cached = self.durability == Durability::PageCache;
-        let takes = |fault: &Fault| fault.destroys_disk() || (is_cached && fault.takes_power());
-        self.faults.iter().any(|(_, fault)| takes(fault))
+        let loses_data =
+            |fault: &Fault| fault.destroys_disk() || (is_cached && fault.takes_power());
+        self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
 
     /// Whether a partition may be left without an electable replica: a second disk may break just

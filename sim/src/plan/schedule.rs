@@ -70,8 +70,8 @@ pub(super) fn with_missing_space(
             &[FileKind::Epochs, FileKind::Producers, FileKind::Transactions, FileKind::Offsets],
         );
         for _ in 0..rng.random_range(1..=2) {
-            let (lasts, restarts) =
-                (rng.random_range(2 * SECOND..12 * SECOND), rng.random_range(0..=2));
+            let lasts = rng.random_range(2 * SECOND..12 * SECOND);
+            let restarts = rng.random_range(0..=2);
             faults.push((
                 rng.random_range(2 * SECOND..LOAD - lasts),
                 Fault::NoSpaceFor { files, lasts, restarts },
@@ -173,10 +173,8 @@ pub(super) fn with_stalls(mut faults: Vec<(u64, Fault)>, rng: &mut Rng) -> Vec<(
         return faults;
     }
     for _ in 0..rng.random_range(1..=8) {
-        let (at, lasts) = (
-            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
-            rng.random_range(SECOND..16 * SECOND),
-        );
+        let at = rng.random_range(2 * SECOND..LOAD - 2 * SECOND);
+        let lasts = rng.random_range(SECOND..16 * SECOND);
         faults.push((at, Fault::Stall(lasts.min(LOAD + STALL_BEYOND_LOAD - at))));
     }
     faults
@@ -189,10 +187,8 @@ pub(super) fn with_stalled_disks(
 ) -> Vec<(u64, Fault)> {
     if rng.random_ratio(1, 3) {
         for _ in 0..rng.random_range(1..=3) {
-            let (at, lasts) = (
-                rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
-                rng.random_range(500 * MS..7 * SECOND),
-            );
+            let at = rng.random_range(2 * SECOND..LOAD - 2 * SECOND);
+            let lasts = rng.random_range(500 * MS..7 * SECOND);
             faults.push((
                 at,
                 Fault::StallDisk {
@@ -218,10 +214,8 @@ pub(super) fn with_late_metadata(
         return faults;
     }
     for _ in 0..rng.random_range(1..=8) {
-        let (at, lasts) = (
-            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
-            rng.random_range(50 * MS..3 * SECOND),
-        );
+        let at = rng.random_range(2 * SECOND..LOAD - 2 * SECOND);
+        let lasts = rng.random_range(50 * MS..3 * SECOND);
         faults.push((at, Fault::LateMetadata(lasts)));
     }
     faults
@@ -237,10 +231,8 @@ pub(super) fn with_laggards(
         return faults;
     }
     for _ in 0..rng.random_range(1..=6) {
-        let (at, late) = (
-            rng.random_range(2 * SECOND..LOAD - 2 * SECOND),
-            rng.random_range(200 * MS..1_800 * MS),
-        );
+        let at = rng.random_range(2 * SECOND..LOAD - 2 * SECOND);
+        let late = rng.random_range(200 * MS..1_800 * MS);
         faults.push((
             at,
             Fault::Laggards { lasts: late + rng.random_range(500 * MS..2_200 * MS), late },
@@ -325,8 +317,8 @@ pub(super) fn with_lost_second_disks(
 ) -> Vec<(u64, Fault)> {
     remove_bit_flips(&mut faults);
     for _ in 0..rng.random_range(1..=3) {
-        let (within, down) =
-            (rng.random_range(2 * SECOND..10 * SECOND), rng.random_range(10 * MS..3 * SECOND));
+        let within = rng.random_range(2 * SECOND..10 * SECOND);
+        let down = rng.random_range(10 * MS..3 * SECOND);
         faults.push((
             rng.random_range(4 * SECOND..LOAD - 4 * SECOND),
             Fault::LoseSecondDisk { within, down },

@@ -61,12 +61,11 @@ pub enum WrongBucket {
 /// A quarter of the seeds, except those in which some nodes imitate Kafka.
 pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let rng = &mut rng::stream(seed, "tiering");
-    let (is_tiered, outage) = (rng.random_ratio(1, 4) && seed % 4 != 1, rng.random_range(0..LOAD));
+    let is_tiered = rng.random_ratio(1, 4) && seed % 4 != 1;
+    let outage = rng.random_range(0..LOAD);
     let mistakes = &mut rng::stream(seed, "wrong bucket");
-    let (swap, wrong) = (
-        mistakes.random_range(4 * SECOND..LOAD),
-        *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]),
-    );
+    let swap = mistakes.random_range(4 * SECOND..LOAD);
+    let wrong = *pick(mistakes, &[WrongBucket::Empty, WrongBucket::Older, WrongBucket::Taken]);
     is_tiered.then(|| TieringKnobs {
         skips_uploaded: false,
         segment_bytes: *pick(rng, &[4_000, 30_000, 1 << 20]),

@@ -40,11 +40,9 @@ pub(super) fn with_one_power_loss(
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
     faults.retain(|(_, fault)| !fault.destroys_disk());
-    let (at, after, down) = (
-        rng.random_range(4 * SECOND..LOAD - 2 * SECOND),
-        rng.random_range(0..200),
-        rng.random_range(MS..2 * SECOND),
-    );
+    let at = rng.random_range(4 * SECOND..LOAD - 2 * SECOND);
+    let after = rng.random_range(0..200);
+    let down = rng.random_range(MS..2 * SECOND);
     faults.push((at, Fault::PowerLoss { after, down }));
     faults.extend(
         rng.random_bool(0.5)
@@ -77,8 +75,8 @@ pub(super) fn with_reboot_in_proposal(
     }
     for (_, fault) in faults {
         if let Fault::PowerLoss { .. } = fault {
-            let (away, down) =
-                (rng.random_range(100 * MS..2 * SECOND), rng.random_range(MS..20 * MS));
+            let away = rng.random_range(100 * MS..2 * SECOND);
+            let down = rng.random_range(MS..20 * MS);
             *fault = Fault::RebootInProposal { away, down, is_lost: rng.random_bool(0.5) };
         }
     }

@@ -118,13 +118,13 @@ mod tests {
 
     #[test]
     fn every_generated_plan_is_valid_and_an_impossible_one_names_its_field() {
-        (0..300).for_each(|seed| {
+        for seed in 0..300 {
             assert_eq!(
                 Plan::general(seed).on([0, 0, 100][seed as usize % 3]).validate(),
                 Ok(()),
                 "seed {seed}"
-            )
-        });
+            );
+        }
         let plan = Plan::plain(0, 3);
         assert_eq!(
             Plan { nodes: 0, ..plan.clone() }.validate().unwrap_err(),

@@ -34,7 +34,8 @@ pub(super) fn downsampled(points: &[Point], max: usize, near: (u64, u64)) -> Vec
     let interval = ((last.at - first.at) / (max as u64 / 2).max(1)).max(1);
     let mut kept = Vec::with_capacity(max);
     for (number, point) in points.iter().enumerate() {
-        let (before, next) = (number.checked_sub(1).map(|at| &points[at]), points.get(number + 1));
+        let before = number.checked_sub(1).map(|at| &points[at]);
+        let next = points.get(number + 1);
         let is_kept = before.is_none_or(|before| is_transition(before, point))
             || next.is_none_or(|next| is_transition(point, next));
         let is_near = (near.0..=near.1).contains(&point.at) && number.is_multiple_of(step_near);

@@ -87,8 +87,8 @@ fn track_in(recording: &Recording, text: &str) -> Option<usize> {
 fn position_of(text: &str, name: &str) -> Option<usize> {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_' || letter == '-';
     let is_whole_word = |at: &usize| {
-        let (before, behind) =
-            (text[..*at].chars().next_back(), text[at + name.len()..].chars().next());
+        let before = text[..*at].chars().next_back();
+        let behind = text[at + name.len()..].chars().next();
         !before.is_some_and(is_part) && !behind.is_some_and(is_part)
     };
     text.match_indices(name).map(|(at, _)| at).find(is_whole_word)

@@ -59,7 +59,7 @@ impl Recording {
 
     fn describe_heartbeat(&self, heartbeat: &ConsumerGroupHeartbeatRequest) -> String {
         let who = heartbeat.instance_id.as_deref().unwrap_or(&heartbeat.member_id);
-        let does = match heartbeat.member_epoch {
+        let action = match heartbeat.member_epoch {
             0 => "joins".to_owned(),
             ..0 => "leaves".to_owned(),
             epoch => format!("sends a heartbeat in epoch {epoch}"),
@@ -69,7 +69,7 @@ impl Recording {
             .as_deref()
             .map(|parts| format!(", owns {}", self.named(parts)))
             .unwrap_or_default();
-        format!("{}: {who} {does}{has}", heartbeat.group_id)
+        format!("{}: {who} {action}{has}", heartbeat.group_id)
     }
 
     fn heartbeat_response(&self, heartbeat_response: &ConsumerGroupHeartbeatResponse) -> String {

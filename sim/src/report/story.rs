@@ -56,10 +56,9 @@ pub(super) fn story(
     let mut lines = Vec::new();
     if let Some(track) = track {
         lines.extend(decisions(track));
-        track
-            .replicas
-            .iter()
-            .for_each(|(node, points)| lines.extend(replica_transitions(*node, points)));
+        for (node, points) in &track.replicas {
+            lines.extend(replica_transitions(*node, points));
+        }
         let name = track.name.split(' ').next().unwrap_or_default();
         let notes = recording.notes.iter().filter(|note| finding::names(&note.text, name));
         lines.extend(
@@ -112,11 +111,9 @@ fn pin_after_loss(lines: &mut [Line]) {
         return;
     };
     let matters = |line: &&mut Line| !line.is_pinned && line.kind != "fault" && line.kind != "note";
-    lines[lost..]
-        .iter_mut()
-        .filter(matters)
-        .take(AFTER_LOSS)
-        .for_each(|line| line.is_pinned = true);
+    for line in lines[lost..].iter_mut().filter(matters).take(AFTER_LOSS) {
+        line.is_pinned = true;
+    }
 }
 
 fn fault_text(band: &Band) -> String {

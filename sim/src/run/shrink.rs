@@ -72,8 +72,8 @@ struct Shrinker<'a> {
 }
 
 /// The smallest tape found within the run limit that violates the same rule as `tape`, with all of
-/// its decisions recorded. `None` if `tape` violates no rule. `on_progress` is called after each step,
-/// with the smallest tape if there is a new one.
+/// its decisions recorded. `None` if `tape` violates no rule. `on_progress` is called after each
+/// step, with the smallest tape if there is a new one.
 pub(crate) fn shrink_tape(
     tape: Tape,
     tries_max: u32,
@@ -260,10 +260,9 @@ impl Shrinker<'_> {
         let earlier = |at: u64| if at >= until { at - saved } else { at };
         let mut tape = self.best.clone();
         tape.plan.load = earlier(*load);
-        tape.plan
-            .quorum
-            .iter_mut()
-            .for_each(|quorum| quorum.wipes_until = earlier(quorum.wipes_until));
+        if let Some(quorum) = &mut tape.plan.quorum {
+            quorum.wipes_until = earlier(quorum.wipes_until);
+        }
         for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
             // A fault's target and parameters are keyed by its time.
             let subjects = |at| {
@@ -288,22 +287,20 @@ impl Shrinker<'_> {
     }
 
     fn drop_nodes(&mut self) {
-        while self.best.plan.brokers().count() > 1
-            && self.try_plan(|plan| {
-                plan.nodes -= 1;
-                let most = i16::try_from(plan.brokers().count()).expect("few nodes");
-                plan.replication = plan.replication.min(most);
-                for topic in &mut plan.topics {
-                    topic.replication = topic.replication.min(most);
-                    topic.min_isr = topic.min_isr.min(most);
-                }
-                let nodes = plan.nodes;
-                plan.faults.retain(
-                    |(_, fault)| !matches!(fault, Fault::Rot { node, .. } if *node > nodes),
-                );
-            })
-        {}
+        while self.best.plan.brokers().count() > 1 && self.try_plan(remove_last_node) {}
     }
+}
+
+fn remove_last_node(plan: &mut Plan) {
+    plan.nodes -= 1;
+    let most = i16::try_from(plan.brokers().count()).expect("few nodes");
+    plan.replication = plan.replication.min(most);
+    for topic in &mut plan.topics {
+        topic.replication = topic.replication.min(most);
+        topic.min_isr = topic.min_isr.min(most);
+    }
+    let nodes = plan.nodes;
+    plan.faults.retain(|(_, fault)| !matches!(fault, Fault::Rot { node, .. } if *node > nodes));
 }
 
 /// The smallest subset of `all` that delta debugging finds for which `is_enough` holds.

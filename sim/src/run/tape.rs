@@ -73,8 +73,8 @@ impl Tape {
         self
     }
 
-    /// The entries of `defaults` and `decisions` that name no kind of decision, and therefore have no
-    /// effect.
+    /// The entries of `defaults` and `decisions` that name no kind of decision, and therefore have
+    /// no effect.
     #[must_use]
     pub(crate) fn unknown_entries(&self) -> Vec<&str> {
         let defaults = self.defaults.keys().filter(|kind| !KINDS.contains(&kind.as_str()));

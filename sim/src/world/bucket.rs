@@ -152,10 +152,11 @@ impl Objects {
     }
 
     fn put(&mut self, key: String, content: Bytes) {
-        self.original
-            .iter_mut()
-            .filter(|(damaged, _)| *damaged == key)
-            .for_each(|(_, original)| *original = content.clone());
+        if let Some((damaged, original)) = &mut self.original
+            && *damaged == key
+        {
+            *original = content.clone();
+        }
         let before = self.by_key.insert(key.clone(), content.clone());
         if before.as_ref() != Some(&content) {
             self.changes
@@ -164,19 +165,21 @@ impl Objects {
     }
 
     fn delete(&mut self, keys: Vec<String>) {
-        let existing: Vec<String> =
-            keys.into_iter().filter(|key| self.by_key.remove(key).is_some()).collect();
-        self.changes.extend(existing.into_iter().map(|key| (key, Change::Deleted)));
+        for key in keys {
+            if self.by_key.remove(&key).is_some() {
+                self.changes.push((key, Change::Deleted));
+            }
+        }
     }
 
     /// Loses an object, or flips a bit at its end or near its start. `choice` selects which.
     pub(crate) fn damage(&mut self, key: &str, choice: u64) {
         self.original = self.get(key).map(|content| (key.to_owned(), content.clone()));
-        let Some(mut content) =
-            self.by_key.remove(key).filter(|_| !choice.is_multiple_of(3)).map(Vec::from)
-        else {
+        let Some(content) = self.by_key.remove(key) else { return };
+        if choice.is_multiple_of(3) {
             return;
-        };
+        }
+        let mut content = Vec::from(content);
         let at = if choice % 3 == 1 { content.len() - 1 } else { 30 };
         content[at] ^= 2;
         self.by_key.insert(key.to_owned(), content.into());
@@ -251,7 +254,8 @@ struct State {
 
 impl State {
     fn garble(&mut self, content: &[u8]) -> Bytes {
-        let (mut content, at) = (content.to_vec(), self.rng.random_range(0..content.len().max(1)));
+        let mut content = content.to_vec();
+        let at = self.rng.random_range(0..content.len().max(1));
         match content.get_mut(at).filter(|_| self.rng.random_ratio(3, 4)) {
             Some(byte) => *byte ^= 1 << self.rng.random_range(0..8),
             None => content.truncate(at),
@@ -280,13 +284,13 @@ impl State {
             {
                 self.objects.misplaced.insert(key.clone());
             }
-            let outcome = self
-                .wrong
-                .as_mut()
-                .filter(|_| reaches_wrong)
-                .unwrap_or(&mut self.objects)
-                .perform(op);
-            self.outcomes.extend(is_awaited.then_some((number, outcome)));
+            let outcome = match &mut self.wrong {
+                Some(wrong) if reaches_wrong => wrong.perform(op),
+                Some(_) | None => self.objects.perform(op),
+            };
+            if is_awaited {
+                self.outcomes.insert(number, outcome);
+            }
         }
     }
 
@@ -432,8 +436,10 @@ impl Bucket {
     /// full.
     pub(crate) fn heal(&self) {
         let state = &mut *self.state();
-        (state.knobs.faults, state.knobs.outage, state.knobs.swap, state.knobs.full_at) =
-            (0, None, None, None);
+        state.knobs.faults = 0;
+        state.knobs.outage = None;
+        state.knobs.swap = None;
+        state.knobs.full_at = None;
         state.objects.damages_manifest_at = None;
     }
 

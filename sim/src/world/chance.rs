@@ -246,8 +246,8 @@ impl Chance {
         Self::new(seed, None, BTreeMap::new(), false)
     }
 
-    /// Replays the `given` decisions. A missing one is taken from `defaults`, by the first word of the
-    /// subject's name, or drawn from the seed. Records all decisions for [`Self::decisions`].
+    /// Replays the `given` decisions. A missing one is taken from `defaults`, by the first word of
+    /// the subject's name, or drawn from the seed. Records all decisions for [`Self::decisions`].
     #[must_use]
     pub(crate) fn of_tape(seed: u64, given: Decisions, defaults: BTreeMap<String, u64>) -> Self {
         Self::new(seed, Some(given), defaults, true)

@@ -63,7 +63,8 @@ fn ships_all<F: Future<Output = ()> + 'static>(
     seed: u64,
     ship: fn(Process, Table<BTreeSet<String>>) -> F,
 ) -> Result<(), String> {
-    let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
+    let next = Rc::new(Cell::new(0));
+    let shipped = Table::<BTreeSet<String>>::default();
     let (sold, kept) = (next.clone(), shipped.clone());
     let world = World::new(seed)
         .topic("orders", 2)
@@ -109,7 +110,8 @@ async fn ship_shared(process: Process, shipped: Table<BTreeSet<String>>, accepts
 #[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn accepting_before_processing_skips_records() {
     let ships_all = |seed, accepts_first| {
-        let (next, shipped) = (Rc::new(Cell::new(0)), Table::<BTreeSet<String>>::default());
+        let next = Rc::new(Cell::new(0));
+        let shipped = Table::<BTreeSet<String>>::default();
         let world = World::new(seed).topic("orders", 2).group_config(
             "shipping",
             "share.auto.offset.reset",
@@ -227,7 +229,8 @@ fn a_world_without_faults_has_none_and_is_deterministic() {
 
 #[test]
 fn an_injected_fault_occurs_at_its_time() {
-    let (next, sent_by) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(Duration::ZERO)));
+    let next = Rc::new(Cell::new(0));
+    let sent_by = Rc::new(Cell::new(Duration::ZERO));
     let (sent, by) = (next.clone(), sent_by.clone());
     let late = move |process: Process| {
         let (sent, by) = (sent.clone(), by.clone());
@@ -266,13 +269,13 @@ async fn invoice(process: Process, is_atomic: bool) {
         consumer.subscribe(&["orders"]);
         while let Ok(orders) = consumer.poll().await {
             let Some(offsets) = consumer.offsets() else { break };
-            orders.iter().for_each(|order| {
+            for order in &orders {
                 producer.send(
                     "invoices",
                     None,
                     &format!("{} {}", order.part.partition, order.record.offset),
-                )
-            });
+                );
+            }
             if producer.commit(is_atomic.then_some(offsets)).await.is_err() {
                 break;
             }

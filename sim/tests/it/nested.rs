@@ -168,8 +168,8 @@ fn shards_merge_into_the_report_of_the_whole_sweep() {
 
 #[test]
 fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
-    let (binary, file) =
-        (build(), std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id())));
+    let binary = build();
+    let file = std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id()));
     let mut tape = Tape::of(Plan::plain(0, 3), None);
     tape.plan.replication = 7;
     std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
@@ -206,8 +206,8 @@ fn a_cluster_with_racks_survives_the_loss_of_one_and_of_its_controller() {
 
 #[test]
 fn a_sweep_resumes_only_with_the_same_options() {
-    let (binary, file) =
-        (build(), std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id())));
+    let binary = build();
+    let file = std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id()));
     let sweep = |seeds, more: &[&str]| {
         sim(&binary, &[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat())
     };
@@ -277,8 +277,8 @@ fn stored_tapes_fail_only_with_their_mutants() {
 
 #[test]
 fn a_shrunk_tape_violates_the_same_rule() {
-    let (binary, file) =
-        (build(), std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id())));
+    let binary = build();
+    let file = std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id()));
     let name = file.to_str().expect("the path is valid");
     let read =
         || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");

@@ -190,25 +190,29 @@ fn an_operation_retried_after_a_full_disk_succeeds_and_is_durable() {
     let log = LogId(1);
     for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut made = Full::new(seed);
-        made.refuses(full::create(log));
-        assert_eq!(made.ask(StoreOp::Reopen { log }), Err(StoreFault::Gone), "it is unknown");
-        made.done(full::create(LogId(2)));
+        made.assert_rejected(full::create(log));
+        assert_eq!(made.execute(StoreOp::Reopen { log }), Err(StoreFault::Gone), "it is unknown");
+        made.execute_ok(full::create(LogId(2)));
         assert_eq!(made.found(power).state.expect("it is whole").end, Offset(0));
 
         let mut cut = Full::new(seed);
         cut.fill();
         let op = StoreOp::Truncate { log, to: Offset(20) };
-        cut.refuses(op.clone());
-        assert_eq!(cut.ask(op.clone()), Err(StoreFault::Closed), "the store must be opened first");
-        cut.done(StoreOp::Reopen { log });
-        cut.done(op);
+        cut.assert_rejected(op.clone());
+        assert_eq!(
+            cut.execute(op.clone()),
+            Err(StoreFault::Closed),
+            "the store must be opened first"
+        );
+        cut.execute_ok(StoreOp::Reopen { log });
+        cut.execute_ok(op);
         assert_eq!(cut.found(power).state.expect("a truncation is not corruption").end, Offset(20));
 
         let mut emptied = Full::new(seed);
         emptied.fill();
         let op = StoreOp::Restart { log, at: Offset(0) };
-        emptied.refuses(op.clone());
-        emptied.done(op);
+        emptied.assert_rejected(op.clone());
+        emptied.execute_ok(op);
         assert_eq!(emptied.found(power).state.expect("a restart is not corruption").end, Offset(0));
     }
 }
@@ -216,15 +220,15 @@ fn an_operation_retried_after_a_full_disk_succeeds_and_is_durable() {
 #[test]
 fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_of_its_name() {
     for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut anew = Full::new(seed);
-        anew.fill();
+        let mut recreated = Full::new(seed);
+        recreated.fill();
         assert_eq!(
-            anew.ask_full(StoreOp::Delete { log: LogId(1), aside: false }),
+            recreated.execute_on_full_disk(StoreOp::Delete { log: LogId(1), aside: false }),
             Ok(Stored::Done)
         );
-        anew.refuses(full::create(LogId(2)));
-        anew.done(full::create(LogId(3)));
-        assert_eq!(anew.found(power).state.expect("nothing of it was lost").end, Offset(0));
+        recreated.assert_rejected(full::create(LogId(2)));
+        recreated.execute_ok(full::create(LogId(3)));
+        assert_eq!(recreated.found(power).state.expect("nothing of it was lost").end, Offset(0));
     }
 }
 

@@ -25,9 +25,10 @@ impl Garble {
     /// Flips a bit in the response. Returns whether it had data to corrupt.
     fn inject(self, response: &mut Response) -> bool {
         let is_chunk = matches!(response, Response::FetchSnapshot(_));
-        let Some(records) = records_of(response).filter(|_| is_chunk || !self.of_snapshots) else {
+        if self.of_snapshots && !is_chunk {
             return false;
-        };
+        }
+        let Some(records) = records_of(response) else { return false };
         let mut bytes = records.bytes().expect("a received response is in memory").to_vec();
         let pick = self.pick.rotate_right(self.answers) as u32 as usize;
         let at = if is_chunk { pick % bytes.len() } else { in_batch(&bytes, pick) };
@@ -78,8 +79,9 @@ impl Mesh {
     /// Applies any pending corruption to a response that a node has received.
     pub(in crate::cluster) fn apply_garble(&mut self, id: u32, response: &mut Response) {
         let host = self.host_mut(id);
-        if let Some(garble) =
-            host.garble.filter(|garble| garble.answers > 0 && garble.inject(response))
+        if let Some(garble) = host.garble
+            && garble.answers > 0
+            && garble.inject(response)
         {
             host.garble = Some(Garble { answers: garble.answers - 1, ..garble });
             self.counts.garbled += 1;

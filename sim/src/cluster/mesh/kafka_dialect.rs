@@ -36,7 +36,8 @@ pub(crate) struct KafkaDialect {
 
 impl KafkaDialect {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
-        let (seed, lacks_extensions) = (plan.seed, plan.has_kafka_without_extensions());
+        let seed = plan.seed;
+        let lacks_extensions = plan.has_kafka_without_extensions();
         plan.has_kafka_dialect().then_some(Self {
             nodes: seed / 8 % 7 + 1,
             is_old: seed % 8 == 5,
@@ -129,10 +130,9 @@ pub(in crate::cluster) fn rewrite_response(response: &mut Response) {
             marker.topics.reverse();
             for topic in &mut marker.topics {
                 topic.partitions.reverse();
-                topic
-                    .partitions
-                    .iter_mut()
-                    .for_each(|result| result.partition_index.0 %= UNKNOWN_PARTITION);
+                for result in &mut topic.partitions {
+                    result.partition_index.0 %= UNKNOWN_PARTITION;
+                }
             }
         }
     } else if let Response::AddPartitionsToTxn(response) = response {

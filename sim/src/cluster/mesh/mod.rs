@@ -464,7 +464,9 @@ impl Mesh {
 
     /// Records a node's state change for the report.
     fn record_state(&mut self, id: u32, state: State, why: &str) {
-        self.stopped.extend((state == State::Down).then_some(id));
+        if state == State::Down {
+            self.stopped.insert(id);
+        }
         self.recorder
             .record(|recording| recording.on_state_change(self.timeline.now(), id, state, why));
     }

@@ -395,10 +395,8 @@ impl Mesh {
             .into_iter()
             .flat_map(|rest| rest.split('.'))
             .map(|number| number.parse().ok());
-        let (node, address_index) = (
-            numbers.next().flatten().expect("the address belongs to this mesh"),
-            numbers.next().flatten(),
-        );
+        let node = numbers.next().flatten().expect("the address belongs to this mesh");
+        let address_index = numbers.next().flatten();
         // A node has two listeners: one for clients and one for the metadata quorum.
         let listener =
             ListenerId(u16::from(![Self::address(node).port, SASL_PORT].contains(&to.port)));
@@ -479,12 +477,15 @@ impl Mesh {
         self.send_to_client(id, ClientMessage::Closed);
     }
 
-    /// Drops the connection and notifies the client and, with `notifies_node`, the node. Messages in
-    /// flight are lost.
+    /// Drops the connection and notifies the client and, with `notifies_node`, the node. Messages
+    /// in flight are lost.
     pub(super) fn end_link(&mut self, id: LinkId, notifies_node: bool) {
         let Some(link) = self.links.remove(id) else { return };
         self.recorder.record(|recording| recording.on_close(id));
-        let (client, conn, node, was_open) = (link.client, link.local, link.node, link.open);
+        let client = link.client;
+        let conn = link.local;
+        let node = link.node;
+        let was_open = link.open;
         if let Some(client_state) = self.clients.get_mut(&client) {
             client_state.links.remove(&conn);
         }

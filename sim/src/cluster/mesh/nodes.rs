@@ -25,8 +25,10 @@ const SHARED_EVERY: u64 = 1_000;
 impl Mesh {
     pub(super) fn deliver_to_node(&mut self, id: LinkId) -> Step {
         let Some(link) = self.links.get(id) else { return Step::Event };
-        let (now, until, node, listener) =
-            (self.timeline.now(), self.held_until(link, true), link.node, link.listener);
+        let now = self.timeline.now();
+        let until = self.held_until(link, true);
+        let node = link.node;
+        let listener = link.listener;
         let is_down = self.hosts[&node].node.broker().is_none();
         // A voter's former addresses still resolve to it. Otherwise its vote might be needed to
         // elect the leader that has to record its new address (KIP-853).
@@ -144,8 +146,8 @@ impl Mesh {
         self.run_until_blocked(id, true)
     }
 
-    /// Like `process_input`, but the broker may have had no input since its last inspection: most disk
-    /// operations complete without an input to the broker.
+    /// Like `process_input`, but the broker may have had no input since its last inspection: most
+    /// disk operations complete without an input to the broker.
     fn run_until_blocked(&mut self, id: u32, mut has_input: bool) -> Step {
         const ITERATIONS_MAX: u32 = 1_000_000;
         let mut step = Step::Event;
@@ -261,8 +263,10 @@ impl Mesh {
     fn inspect_changes(&mut self, id: u32) {
         let host = self.hosts.get_mut(&id).expect("the node belongs to this mesh");
         host.inspections += 1;
-        let (oracle, recorder, incarnation, now) =
-            (&mut self.oracle, &self.recorder, host.node.incarnations(), self.timeline.now());
+        let oracle = &mut self.oracle;
+        let recorder = &self.recorder;
+        let incarnation = host.node.incarnations();
+        let now = self.timeline.now();
         host.node.inspect(host.inspections.is_multiple_of(FULL_INSPECTION_EVERY), |view| {
             oracle.look(id, incarnation, view);
             recorder.record(|recording| recording.on_view(now, id, view, oracle));
@@ -376,10 +380,8 @@ impl Mesh {
             }
             Effect::Remote { ticket, op } => {
                 self.trace.record(now, id, "remote", &op);
-                let (pending, incarnation) = (
-                    self.oracle.bucket().expect("the run has a bucket").start(now, op),
-                    self.hosts[&id].node.incarnations(),
-                );
+                let pending = self.oracle.bucket().expect("the run has a bucket").start(now, op);
+                let incarnation = self.hosts[&id].node.incarnations();
                 self.timeline
                     .at(pending.ends, Event::Remote { node: id, incarnation, ticket, pending });
             }

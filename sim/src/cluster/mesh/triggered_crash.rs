@@ -50,8 +50,9 @@ impl Mesh {
         if found {
             self.trigger(id);
         }
-        if let Some((after, power)) =
-            self.swaps.as_mut().filter(|_| cleans).and_then(|swaps| swaps.crashes_in_cleaning(id))
+        if cleans
+            && let Some(swaps) = &mut self.swaps
+            && let Some((after, power)) = swaps.crashes_in_cleaning(id)
         {
             self.counts.swaps += 1;
             self.crash_in_disk(id, after, power);

@@ -1,7 +1,7 @@
 //! The topics, and the requests that write to and read from all of their partitions at once.
 
 use super::cluster::{Cluster, NODES, Name, TIMEOUT};
-use super::ledger::{Consumer, Fate, Ledger};
+use super::ledger::{Consumer, Expectation, Ledger};
 use super::targets::{Flip, Target};
 use crate::workload::script::{Outcome, Script, produce_request, require, require_ok};
 use klamm_log::log::Log;
@@ -159,8 +159,8 @@ impl Clients {
         age_ms: i64,
     ) -> Outcome {
         let payload = self.payload(&format!("filler-{}", self.records), SEGMENT_BYTES - 100);
-        let fate = if age_ms > 0 { Fate::Expired } else { Fate::Kept };
-        self.produce(cluster, cases, Producer::Filler, &[payload], age_ms, fate)
+        let expectation = if age_ms > 0 { Expectation::Expired } else { Expectation::Kept };
+        self.produce(cluster, cases, Producer::Filler, &[payload], age_ms, expectation)
     }
 
     /// Writes a batch that compaction shortens and one that it removes. Then it overwrites the new
@@ -169,12 +169,18 @@ impl Clients {
         let (round, key) = (self.rounds, &*format!("key-{}", self.rounds));
         self.begin(cluster, cases)?;
         for keys in [[key, "hot"], ["hot", "hot"]] {
-            self.write(cluster, cases, Producer::Idempotent, keys, Fate::Kept)?;
-            self.write(cluster, cases, Producer::Transactional, keys, Fate::Kept)?;
+            self.write(cluster, cases, Producer::Idempotent, keys, Expectation::Kept)?;
+            self.write(cluster, cases, Producer::Transactional, keys, Expectation::Kept)?;
         }
         self.end(cluster, true)?;
         self.begin(cluster, cases)?;
-        self.write(cluster, cases, Producer::Transactional, [key, "aborted"], Fate::Aborted)?;
+        self.write(
+            cluster,
+            cases,
+            Producer::Transactional,
+            [key, "aborted"],
+            Expectation::Aborted,
+        )?;
         self.end(cluster, false)?;
         self.rounds += 1;
         cluster.retry(TIMEOUT, |cluster| {
@@ -219,11 +225,11 @@ impl Clients {
         cases: &mut [Case],
         producer: Producer,
         keys: [&str; 2],
-        fate: Fate,
+        expectation: Expectation,
     ) -> Outcome {
         let payloads = keys
             .map(|key| self.payload(key, if producer == Producer::Transactional { 4 } else { 30 }));
-        self.produce(cluster, cases, producer, &payloads, 0, fate)
+        self.produce(cluster, cases, producer, &payloads, 0, expectation)
     }
 
     fn produce(
@@ -233,7 +239,7 @@ impl Clients {
         producer: Producer,
         payloads: &[Payload],
         age_ms: i64,
-        fate: Fate,
+        expectation: Expectation,
     ) -> Outcome {
         let is_transactional = producer == Producer::Transactional;
         let mut cases: Vec<_> = cases
@@ -258,8 +264,12 @@ impl Clients {
             produce_to_leaders(cluster, &mut cases, &batch, |case, node, base_offset| {
                 for (delta, payload) in (0..).zip(payloads) {
                     let offset = base_offset.plus(delta);
-                    let added =
-                        case.ledger.add(offset, payload.clone(), fate, case.topic.is_compacted);
+                    let added = case.ledger.add(
+                        offset,
+                        payload.clone(),
+                        expectation,
+                        case.topic.is_compacted,
+                    );
                     added.unwrap_or_else(|what| case.fail(node, what));
                 }
             })

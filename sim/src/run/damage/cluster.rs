@@ -164,9 +164,10 @@ impl Cluster {
     /// A clean shutdown.
     pub(super) fn stop(&mut self, node: u32) -> Outcome {
         self.mesh.stop(node);
-        self.step_until(4 * TIMEOUT, |it| it.mesh.node(node).is_down())
-            .then_some(())
-            .ok_or(format!("node {node} does not stop"))
+        if !self.step_until(4 * TIMEOUT, |it| it.mesh.node(node).is_down()) {
+            return Err(format!("node {node} does not stop"));
+        }
+        Ok(())
     }
 
     /// Tests `is_done` after every event, and returns whether it came true in time.
@@ -195,7 +196,8 @@ impl Cluster {
     ) -> Result<T, E> {
         let began = self.mesh.now();
         loop {
-            let (outcome, waited) = (attempt(self), Duration::from_nanos(self.mesh.now() - began));
+            let outcome = attempt(self);
+            let waited = Duration::from_nanos(self.mesh.now() - began);
             if outcome.is_ok() || waited >= limit {
                 return outcome;
             }

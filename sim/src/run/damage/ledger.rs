@@ -10,7 +10,7 @@ use klamm_protocol::wire::record::{Payload, Records};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Expectation {
     Kept,
     Aborted,
     /// Retention may delete it.
@@ -21,26 +21,29 @@ pub(super) enum Fate {
 
 /// The acknowledged records.
 #[derive(Debug, Default)]
-pub(super) struct Ledger(SortedMap<Offset, (Payload, Fate)>);
+pub(super) struct Ledger(SortedMap<Offset, (Payload, Expectation)>);
 
 impl Ledger {
     pub(super) fn add(
         &mut self,
         offset: Offset,
         payload: Payload,
-        fate: Fate,
+        expectation: Expectation,
         is_compacted: bool,
     ) -> Outcome {
         if offset < self.end() {
             return Err(format!("LOST: offset {offset} was assigned again"));
         }
-        if is_compacted && fate == Fate::Kept {
-            self.0
+        if is_compacted && expectation == Expectation::Kept {
+            for it in self
+                .0
                 .values_mut()
-                .filter(|it| it.0.key == payload.key && it.1 == Fate::Kept)
-                .for_each(|it| it.1 = Fate::Superseded);
+                .filter(|it| it.0.key == payload.key && it.1 == Expectation::Kept)
+            {
+                it.1 = Expectation::Superseded;
+            }
         }
-        self.0.insert(offset, (payload, fate));
+        self.0.insert(offset, (payload, expectation));
         Ok(())
     }
 
@@ -91,7 +94,7 @@ impl Consumer {
     fn accept(&mut self, ledger: &Ledger, offset: Offset, payload: &Payload) -> Outcome {
         match ledger.0.iter().find(|(_, (written, _))| written == payload) {
             None => return Err(format!("INVENTED: nobody wrote the record at offset {offset}")),
-            Some((at, (_, Fate::Aborted))) => {
+            Some((at, (_, Expectation::Aborted))) => {
                 return Err(format!("ABORTED: the record of offset {at} is served"));
             }
             Some((at, _)) if *at != offset => {
@@ -99,7 +102,9 @@ impl Consumer {
                     "MOVED: the record of offset {at} is served at offset {offset}"
                 ));
             }
-            Some((_, (_, Fate::Superseded))) => _ = self.first_superseded.get_or_insert(offset),
+            Some((_, (_, Expectation::Superseded))) => {
+                _ = self.first_superseded.get_or_insert(offset)
+            }
             Some(_) => {}
         }
         self.skip_to(ledger, offset)?;
@@ -110,7 +115,11 @@ impl Consumer {
     pub(super) fn skip_to(&mut self, ledger: &Ledger, offset: Offset) -> Outcome {
         let skipped = self.position..offset.max(self.position);
         self.position = skipped.end;
-        match ledger.0.range(skipped.clone()).find(|(_, (_, fate))| *fate == Fate::Kept) {
+        match ledger
+            .0
+            .range(skipped.clone())
+            .find(|(_, (_, expectation))| *expectation == Expectation::Kept)
+        {
             Some((lost, _)) => Err(format!(
                 "LOST: offset {lost} is not served; the consumer goes from {} to {offset}",
                 skipped.start

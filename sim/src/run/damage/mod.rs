@@ -166,7 +166,8 @@ impl Trial {
                 failures,
             });
         }
-        let (mut rng, shared) = (rng::stream(self.seed, &self.name), self.shared.clone());
+        let mut rng = rng::stream(self.seed, &self.name);
+        let shared = self.shared.clone();
         let mut scenario = Scenario {
             cluster: Cluster::new(rng.random()),
             cases,

@@ -228,7 +228,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Starts to move each replica of the victim to its other log directory, at one byte per second.
+    /// Starts to move each replica of the victim to its other log directory, at one byte per
+    /// second.
     fn start_slow_moves(&mut self) -> Outcome {
         throttle_moves(&mut self.cluster, 1)?;
         self.cluster.sleep(ATTEMPT / 10);
@@ -321,9 +322,9 @@ impl Scenario {
     fn follow_sole_leader(&mut self) -> Outcome {
         self.cluster.stop(INTACT)?;
         for disk in self.cluster.mesh.node(LAGGING).disks() {
-            ["broker-epoch", ".kafka_cleanshutdown"]
-                .into_iter()
-                .for_each(|path| disk.remove_externally(path));
+            for path in ["broker-epoch", ".kafka_cleanshutdown"] {
+                disk.remove_externally(path);
+            }
         }
         self.cluster.start(LAGGING);
         self.await_serving(&[LAGGING])?;

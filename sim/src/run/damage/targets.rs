@@ -254,8 +254,8 @@ impl Target {
         .clone();
         let mut bytes = original.to_vec();
         bytes.resize(bytes.len().max(1), 0);
-        let (before, (byte, bit)) =
-            (self.show(&bytes[place.clone()]), self.choose_bit(&bytes[place.clone()], rng));
+        let before = self.show(&bytes[place.clone()]);
+        let (byte, bit) = self.choose_bit(&bytes[place.clone()], rng);
         bytes[place.start + byte] ^= 1 << bit;
         let description = format!(
             "{path}, {} at byte {}: {before} -> {}",

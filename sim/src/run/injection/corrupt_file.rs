@@ -48,8 +48,8 @@ impl CorruptionLimits {
                 if let Fault::Rot { node, .. } = fault { Some(*node) } else { None }
             })
         };
-        let (rots, others_rot) =
-            (victims().any(|victim| victim == node), victims().any(|victim| victim != node));
+        let rots = victims().any(|victim| victim == node);
+        let others_rot = victims().any(|victim| victim != node);
         Self {
             rots,
             may_lose_metadata: if plan.controllers > 0 {
@@ -101,7 +101,8 @@ fn is_torn(disk: &Disk, folder: &str) -> bool {
         .iter()
         .filter_map(|(path, bytes)| Some((path.strip_suffix(".log")?.rsplit_once('/')?.1, bytes)))
         .any(|(base, bytes)| {
-            let (batches, base) = (Batch::readable(bytes).0, base.parse().unwrap_or(-1));
+            let batches = Batch::readable(bytes).0;
+            let base = base.parse().unwrap_or(-1);
             let is_whole = batches.iter().map(|batch| batch.header().bytes as usize).sum::<usize>()
                 == bytes.len();
             let end = batches.last().map_or(base, |batch| batch.header().next_offset().0);
@@ -143,10 +144,8 @@ fn corrupt_bound(
     pick: u64,
     bounds: &CorruptionLimits,
 ) -> Option<Option<(String, PartitionId)>> {
-    let (mut rng, content) = (
-        rng::stream(pick, "durable bound"),
-        disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?,
-    );
+    let mut rng = rng::stream(pick, "durable bound");
+    let content = disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?;
     let files = |folder: &str| {
         BOUNDED_FILES.map(|name| {
             if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") }
@@ -233,11 +232,10 @@ fn corrupt_state_file(disk: &Disk, pick: u64, bounds: &CorruptionLimits) -> bool
 /// A node has exited with this message. If that names a corrupt state file, the operator restores
 /// the file. Returns whether it does.
 pub(crate) fn restore_state_file(disk: &Disk, why: &str) -> bool {
-    ESSENTIAL_FILES
-        .into_iter()
-        .find(|path| why.contains(path) && disk.is_spoilt(path))
-        .inspect(|path| disk.undo_corruption(path))
-        .is_some()
+    let is_named = |path: &&str| why.contains(path) && disk.is_spoilt(path);
+    let Some(path) = ESSENTIAL_FILES.into_iter().find(is_named) else { return false };
+    disk.undo_corruption(path);
+    true
 }
 
 /// How the names of those files end.
@@ -275,7 +273,9 @@ fn corrupt_kind(disks: &[Disk], what: CorruptFile, pick: u64, bounds: &Corruptio
     };
     let mut files: Vec<(&Disk, String)> =
         disks.iter().flat_map(|disk| of_disk(disk).map(move |(path, _)| (disk, path))).collect();
-    let (is_each, is_removed, at) = (pick & 1 == 1, pick & 2 == 2, (pick >> 32) as usize);
+    let is_each = pick & 1 == 1;
+    let is_removed = pick & 2 == 2;
+    let at = (pick >> 32) as usize;
     files.retain(|(disk, path)| !bounds.must_stay_intact(disk, path));
     if what == CorruptFile::Metadata {
         let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
@@ -348,5 +348,7 @@ fn needed_snapshot(disk: &Disk) -> Option<Offset> {
 }
 
 fn flip(bytes: &mut [u8], at: usize) {
-    bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 0x10);
+    if let Some(byte) = bytes.get_mut(at) {
+        *byte ^= 0x10;
+    }
 }

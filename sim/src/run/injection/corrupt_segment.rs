@@ -30,11 +30,12 @@ pub(crate) fn rot(
     let logs = targets(disk, &mut below);
     let Some(first) = corrupt_one(disk, &logs, pick, misreads) else { return Vec::new() };
     let mut rng = rng::stream(pick, "false gaps");
-    let mut all: Vec<_> = logs
-        .iter()
-        .filter(|_| misreads == 0)
-        .filter_map(|log| fake_gap(disk, log, &first.folder, &mut rng))
-        .collect();
+    let mut all = Vec::new();
+    if misreads == 0 {
+        for log in &logs {
+            all.extend(fake_gap(disk, log, &first.folder, &mut rng));
+        }
+    }
     all.push(first);
     if misreads == 0 && Fault::hits_recent_batches(pick) {
         let recent = corrupt_recent(disk, &all, below, &mut rng::stream(pick, "recent batches"));
@@ -136,8 +137,10 @@ fn fake_gap(
     rng: &mut Rng,
 ) -> Option<Corruption> {
     let (folder, _) = segments.first()?.0.split_once('/')?;
-    disk.content(&format!("{folder}/compaction-checkpoint"))
-        .filter(|_| folder != except && rng.random())?;
+    let is_compacted = disk.content(&format!("{folder}/compaction-checkpoint")).is_some();
+    if !is_compacted || folder == except || !rng.random::<bool>() {
+        return None;
+    }
     let (mut in_order, mut overlapping) = (Vec::new(), Vec::new());
     for (path, len) in segments {
         let mut position = 0;
@@ -184,10 +187,9 @@ fn targets(disk: &Disk, mut below: impl FnMut(&str) -> Offset) -> Vec<Vec<(Strin
 
 /// The operator deletes the segments that a node has set aside as corrupt.
 pub(crate) fn delete_corrupt_files(disk: &Disk) {
-    disk.files()
-        .iter()
-        .filter(|(path, _)| path.ends_with(CORRUPT))
-        .for_each(|(path, _)| disk.remove_externally(path));
+    for (path, _) in disk.files().iter().filter(|(path, _)| path.ends_with(CORRUPT)) {
+        disk.remove_externally(path);
+    }
 }
 
 /// The position and header of the batch that holds the byte `at`, if the segment can be read.

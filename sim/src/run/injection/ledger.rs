@@ -41,8 +41,9 @@ impl Ledger {
     /// The node has a new disk with no faults so far. `left` counts the faults on the disks that it
     /// keeps.
     pub(crate) fn on_disk_replaced(&mut self, left: FaultCounts) {
-        (self.last_fault_counts, self.full_errors_at_halt, self.is_filled) =
-            (left, left.full, false);
+        self.last_fault_counts = left;
+        self.full_errors_at_halt = left.full;
+        self.is_filled = false;
     }
 
     /// Handles a node that has shut itself down. Returns whether the machine must be rebooted.
@@ -97,7 +98,11 @@ impl Ledger {
     pub(crate) fn make_room(&mut self, disks: &[Disk]) {
         self.is_filled = false;
         disks.iter().for_each(Disk::make_room);
-        if disks.iter().filter(|disk| disk.take_denial()).count() > 0 {
+        let mut has_denied = false;
+        for disk in disks {
+            has_denied |= disk.take_denial();
+        }
+        if has_denied {
             self.count_effective("no-space-for");
         }
     }

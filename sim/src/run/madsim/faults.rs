@@ -88,8 +88,9 @@ impl Runner {
             self.state(NODE).ledger.count_planned("swap");
             self.state(NODE).ledger.count_effective("swap");
         }
-        (0..observe::delays(|delays| delays.take_count()))
-            .for_each(|_| self.state(NODE).ledger.count_effective("delay-message"));
+        for _ in 0..observe::delays(|delays| delays.take_count()) {
+            self.state(NODE).ledger.count_effective("delay-message");
+        }
         self.at_start.clear();
         self.resets = weather::stop_tearing();
         (0..self.resets).for_each(|_| self.state(NODE).ledger.count_effective("reset"));
@@ -129,11 +130,11 @@ impl Runner {
     async fn apply(&mut self, fault: Fault, node: u32, client: Option<Endpoint>) -> bool {
         let now = self.now();
         let state = self.state(node);
-
         match fault {
             Fault::Kill { after, down } => return state.crash_soon(after, down, false),
             Fault::PowerLoss { after, down } => return state.crash_soon(after, down, true),
-            // The tasks of a full node hit their probes on their own, so there is no trigger to wait for.
+            // The tasks of a full node hit their probes on their own, so there is no trigger to
+            // wait for.
             Fault::Ambush { after, down, power, .. } => {
                 return state.crash_soon(after, down, power);
             }
@@ -143,7 +144,8 @@ impl Runner {
             }
             Fault::Pause(lasts) => self.pause(self.endpoint(node).machine, now + lasts),
             Fault::PauseClient(lasts) => {
-                return client.map(|client| self.pause(client.machine, now + lasts)).is_some();
+                let Some(client) = client else { return false };
+                self.pause(client.machine, now + lasts);
             }
             Fault::ClockJump(by) => state.host.jump_clock(by),
             Fault::WrongClock { by, restarts, .. } => {
@@ -263,15 +265,14 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::FreeSpace(node));
             }
             Fault::NoSpaceFor { files, lasts, restarts } => {
-                state
-                    .host
-                    .disks()
-                    .iter()
-                    .for_each(|disk| disk.deny_space_for(Some(files.pattern())));
+                for disk in &state.host.disks() {
+                    disk.deny_space_for(Some(files.pattern()));
+                }
                 state.ledger.is_filled = true;
                 self.alarm(now + lasts, Alarm::FreeSpace(node));
-                injection::spread(now, lasts, restarts)
-                    .for_each(|at| self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN)));
+                for at in injection::spread(now, lasts, restarts) {
+                    self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN));
+                }
                 return false;
             }
             other => unreachable!("{other:?} is not a disk fault"),
@@ -311,8 +312,9 @@ impl Runner {
         match fault {
             Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
             Fault::Reset(count) => {
-                (0..count)
-                    .for_each(|_| weather::tear_after(self.rng.random_range(0..RESET_WITHIN)));
+                for _ in 0..count {
+                    weather::tear_after(self.rng.random_range(0..RESET_WITHIN));
+                }
                 return false;
             }
             Fault::DelayMessage { .. } => {
@@ -373,7 +375,8 @@ impl Runner {
         true
     }
 
-    /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
+    /// Restarts a node with a wrong configuration file. Returns false if that could not be
+    /// detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
         if !observe::oracle(|oracle| mistakes::is_detectable(oracle.image(), node)) {
             return false;
@@ -453,10 +456,16 @@ impl Runner {
             .map(|disk| snapshots.on_second_disk(nodes::owner(node).node, disk, &image))
             .unwrap_or_default();
         self.end_incarnation(node, End::PowerLoss);
-        let (state, keeps_first) =
-            (self.state(node), matches!(fault, Fault::LoseSecondDisk { .. }));
-        *if keeps_first { &mut state.second_disks } else { &mut state.formats } += 1;
-        let (host, formats, seconds) = (state.host.clone(), state.formats, state.second_disks);
+        let state = self.state(node);
+        let keeps_first = matches!(fault, Fault::LoseSecondDisk { .. });
+        if keeps_first {
+            state.second_disks += 1;
+        } else {
+            state.formats += 1;
+        }
+        let host = state.host.clone();
+        let formats = state.formats;
+        let seconds = state.second_disks;
         let directories = nodes::directories(&self.plan, node, formats, seconds);
         if keeps_first {
             observe::oracle(|oracle| {
@@ -514,7 +523,8 @@ impl Runner {
             return false;
         };
         let node = self.endpoint(node);
-        let (is_one_way, is_refusing) = (self.cuts.random_ratio(1, 3), self.cuts.random_bool(0.5));
+        let is_one_way = self.cuts.random_ratio(1, 3);
+        let is_refusing = self.cuts.random_bool(0.5);
         let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
         let (from, to) = if self.cuts.random_bool(0.5) { (node, other) } else { (other, node) };
         self.hold(from, to, barrier, until);
@@ -524,7 +534,7 @@ impl Runner {
         true
     }
 
-    /// Holds the messages from one party to the other, and prevents connections between them.
+    /// Holds the messages from one endpoint to the other, and prevents connections between them.
     pub(super) fn hold(&mut self, from: Endpoint, to: Endpoint, barrier: Barrier, until: u64) {
         weather::bar(from.machine, to.ip, Some(barrier));
         weather::bar(to.machine, from.ip, Some(barrier));
@@ -595,7 +605,7 @@ impl NodeState {
             disk.heal();
             self.ledger.needs_restart |= disk.restore("");
         }
-        (self.ledger.is_filled, self.ledger.needs_restart) =
-            (false, self.ledger.needs_restart && self.alive.is_some());
+        self.ledger.is_filled = false;
+        self.ledger.needs_restart &= self.alive.is_some();
     }
 }

@@ -145,7 +145,8 @@ impl Host {
         let mut resources =
             tokio::time::timeout(INSPECTION_TIMEOUT, viewer.look(Resources::of)).await.ok()??;
         resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
-        (resources.budgeted_bytes, resources.disks) = (viewer.budgeted_bytes(), self.disks());
+        resources.budgeted_bytes = viewer.budgeted_bytes();
+        resources.disks = self.disks();
         Some(resources)
     }
 
@@ -176,11 +177,9 @@ impl Host {
     /// After a power loss, randomly decides the fate of the data that the last incarnation left
     /// unsynced.
     pub(super) fn crash(&self, power: bool) {
-        self.disks
-            .lock()
-            .expect("the lock is not poisoned")
-            .iter_mut()
-            .for_each(|disk| *disk = disk.crash(power));
+        for disk in self.disks.lock().expect("the lock is not poisoned").iter_mut() {
+            *disk = disk.crash(power);
+        }
     }
 
     /// Asks the node to stop cleanly, if this incarnation is still running.

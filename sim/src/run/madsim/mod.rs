@@ -336,6 +336,12 @@ impl Runner {
         self.plan.brokers().map(host::address).collect()
     }
 
+    /// The machines of all nodes and clients.
+    fn machines(&self) -> Vec<NodeId> {
+        let nodes = self.states.values().map(|state| state.machine);
+        nodes.chain(self.clients.values().map(|client| client.machine)).collect()
+    }
+
     fn state(&mut self, node: u32) -> &mut NodeState {
         self.states.get_mut(&node).expect("the node belongs to this run")
     }
@@ -367,7 +373,9 @@ impl Runner {
 
     async fn run_phases(&mut self) {
         while self.step(self.plan.load).await {}
-        let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
+        let plan = self.plan.clone();
+        let book = self.book.clone();
+        let side = self.side.clone();
         Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }
             .run()
             .await;
@@ -399,9 +407,9 @@ impl Runner {
             state.ledger.count_io_errors(state.host.fault_counts());
         }
         self.violations.extend(observe::oracle(Oracle::found));
-        [&self.book, &self.side]
-            .into_iter()
-            .for_each(|book| self.violations.append(&mut book.borrow_mut().violations));
+        for book in [&self.book, &self.side] {
+            self.violations.append(&mut book.borrow_mut().violations);
+        }
         self.violations.is_empty() && now < limit
     }
 
@@ -492,12 +500,11 @@ impl Runner {
             NodeEvent::Ended { node, outcome: Ok(()), .. } => self.end_incarnation(node, End::Exit),
             NodeEvent::Ended { node, outcome: Err(why), .. } => {
                 let state = self.state(node);
-                let (fault_counts, is_restored) = (
-                    state.host.fault_counts(),
-                    injection::restore_state_file(&state.host.disks()[0], &why),
-                );
-                match if is_restored { Ok(false) } else { state.ledger.on_halt(&why, fault_counts) }
-                {
+                let fault_counts = state.host.fault_counts();
+                let is_restored = injection::restore_state_file(&state.host.disks()[0], &why);
+                let verdict =
+                    if is_restored { Ok(false) } else { state.ledger.on_halt(&why, fault_counts) };
+                match verdict {
                     Ok(power) => {
                         state.down = injection::HALTED_DOWN;
                         self.end_incarnation(node, if power { End::PowerLoss } else { End::Exit });
@@ -513,12 +520,7 @@ impl Runner {
     /// Frees the memory of all machines, when it is awaited. madsim leaks the tasks that are alive
     /// when its runtime ends.
     fn release(&self) -> impl Future<Output = ()> + use<> {
-        let machines: Vec<NodeId> = self
-            .states
-            .values()
-            .map(|it| it.machine)
-            .chain(self.clients.values().map(|it| it.machine))
-            .collect();
+        let machines = self.machines();
         let hosts: Vec<Arc<Host>> = self.states.values().map(|state| state.host.clone()).collect();
         async move {
             machines.into_iter().for_each(|machine| Handle::current().kill(machine));

@@ -125,10 +125,8 @@ impl Observed {
         Message { api, is_response, client, server, .. }: Message,
     ) -> Option<Duration> {
         let node_at = |ip| self.nodes.keys().copied().find(|node| host::ip(*node) == ip);
-        let (now, sent) = (
-            self.clock.now().at.0,
-            Sent { api, is_response, caller: node_at(client), server: node_at(server)? },
-        );
+        let now = self.clock.now().at.0;
+        let sent = Sent { api, is_response, caller: node_at(client), server: node_at(server)? };
         self.delays.hold(now, sent, &mut self.oracle).map(|until| Duration::from_nanos(until - now))
     }
 
@@ -167,7 +165,8 @@ impl Observed {
                 }
             }
             Activity::Settled { connections } => {
-                (known.connections, known.broker_epoch) = (connections, view.broker_epoch());
+                known.connections = connections;
+                known.broker_epoch = view.broker_epoch();
                 oracle.look(node, incarnation, view);
                 if let Some(log) = known.compacted.take() {
                     oracle.compare_files(node, view, &known.host.disks(), Some(log));

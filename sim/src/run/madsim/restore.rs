@@ -41,20 +41,15 @@ impl Runner {
             return Ok(());
         };
         klamm_server::observer::install(None);
-        self.states
-            .values()
-            .map(|it| it.machine)
-            .chain(self.clients.values().map(|it| it.machine))
-            .for_each(|it| self.madsim.kill(it));
-        let (knobs, mut rng) = (
-            TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs },
-            rng::stream(self.plan.seed, "restore"),
-        );
+        for machine in self.machines() {
+            self.madsim.kill(machine);
+        }
+        let knobs =
+            TieringKnobs { outage: None, swap: None, damaged_at: None, full_at: None, ..knobs };
+        let mut rng = rng::stream(self.plan.seed, "restore");
         let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
-        let (bucket, (sender, _events)) = (
-            bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock),
-            mpsc::unbounded_channel(),
-        );
+        let bucket = bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock);
+        let (sender, _events) = mpsc::unbounded_channel();
         let latency = Arc::new(Latency::new(
             NODE,
             self.chance.clone(),
@@ -66,10 +61,8 @@ impl Runner {
         let host = Arc::new(
             Host::new(&plan, NODE, disks, latency, sender).with_bucket(Some(bucket.clone())),
         );
-        let (machine, crash_after) = (
-            host::build(&self.madsim, &host),
-            Duration::from_nanos(rng.random_range(0..4 * SECOND)),
-        );
+        let machine = host::build(&self.madsim, &host);
+        let crash_after = Duration::from_nanos(rng.random_range(0..4 * SECOND));
         let operator = self
             .madsim
             .create_node()
@@ -115,8 +108,8 @@ async fn restore_until_done(
         ["retention.ms", "retention.bytes"].map(|name| (name.to_owned(), "-1".to_owned())).into();
     let mut failure = String::new();
     for attempt in 0..ATTEMPTS {
-        let (mut admin, limit) =
-            (admin(), if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND });
+        let mut admin = admin();
+        let limit = if attempt < 3 { rng.random_range(0..3 * SECOND) } else { 600 * SECOND };
         let run = async {
             let plan = restore::plan(bucket, &mut admin, clock, &options).await?;
             restore::run(plan, bucket, &mut admin, &options, &|_| {}).await
@@ -148,7 +141,9 @@ async fn ask<T>(
 }
 
 async fn check(expected: &Expected) -> Result<(), String> {
-    let (mut admin, mut next, mut visible) = (admin(), expected.offsets.start, Vec::new());
+    let mut admin = admin();
+    let mut next = expected.offsets.start;
+    let mut visible = Vec::new();
     loop {
         let data = fetch(&mut admin, expected, next).await?;
         if (data.error_code, data.log_start_offset..data.last_stable_offset)
@@ -244,8 +239,8 @@ async fn fetch(
 
 /// Filters a response as Kafka's consumer does.
 fn committed(batches: &[Batch], data: &PartitionData) -> Vec<BatchHeader> {
-    let (mut listed, mut aborted) =
-        (data.aborted_transactions.clone().unwrap_or_default(), SortedSet::new());
+    let mut listed = data.aborted_transactions.clone().unwrap_or_default();
+    let mut aborted = SortedSet::new();
     let is_visible = |batch: &&Batch| {
         let header = batch.header();
         aborted.extend(

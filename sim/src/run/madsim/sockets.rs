@@ -159,7 +159,8 @@ impl Client {
     /// To the node this is the same as a half-open connection.
     async fn stay_idle(&self) -> Outcome {
         let Some(limit) = self.idle_max else { return Ok(()) };
-        let ((mut incoming, _writer), since) = (self.connect().await?, Instant::now());
+        let (mut incoming, _writer) = self.connect().await?;
+        let since = Instant::now();
         let closed = timeout(limit.mul_f64(1.3) + self.slack, incoming.next()).await;
         closed.map_err(|_| "an idle connection is still open after connections.max.idle.ms")?;
         require("an idle connection was closed early", since.elapsed() < limit.mul_f64(0.9), false)

@@ -10,8 +10,7 @@ use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
 use klamm_core::broker::View;
 use klamm_protocol::id::BrokerId;
-use klamm_sys::net::weather::{self, Barrier};
-use std::time::Duration;
+use klamm_sys::net::weather::Barrier;
 
 /// The victim stays down for longer than the run lasts.
 const PERMANENT: u64 = 1_000 * SECOND;
@@ -70,9 +69,9 @@ impl Tier for Runner {
     }
 
     fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
-        self.clients
-            .extract_if(.., |id, _| which(*id))
-            .for_each(|(_, client)| self.madsim.kill(client.machine));
+        for (_, client) in self.clients.extract_if(.., |id, _| which(*id)) {
+            self.madsim.kill(client.machine);
+        }
     }
 
     fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {

@@ -53,7 +53,8 @@ pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
     if let Some(what) = runner.violations.into_iter().next() {
         return Err(what);
     }
-    let (trace, after) = (runner.mesh.trace().digest(), Duration::from_nanos(runner.mesh.now()));
+    let trace = runner.mesh.trace().digest();
+    let after = Duration::from_nanos(runner.mesh.now());
     let counts = injection::totals(runner.states.into_values().map(|state| state.ledger));
     Ok(Ended { trace, after, faults: counts.values().map(|(_, effective)| effective).sum() })
 }

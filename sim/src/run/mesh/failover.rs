@@ -30,17 +30,15 @@ impl Runner {
         match outage {
             Outage::Cut(one, other) => self.mesh.cut_nodes(one, other, since + PERMANENT),
             Outage::Isolation(victim) => {
-                self.plan
-                    .nodes()
-                    .filter(|node| *node != victim)
-                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + PERMANENT));
+                for node in self.plan.nodes().filter(|node| *node != victim) {
+                    self.mesh.cut_nodes(victim, node, since + PERMANENT);
+                }
             }
             Outage::Unreachable(victim) => {
-                return self
-                    .plan
-                    .brokers()
-                    .filter(|node| *node != victim)
-                    .for_each(|node| self.mesh.cut_nodes(victim, node, since + PERMANENT));
+                for node in self.plan.brokers().filter(|node| *node != victim) {
+                    self.mesh.cut_nodes(victim, node, since + PERMANENT);
+                }
+                return;
             }
             Outage::Disk { .. } => unreachable!("its phase injects it"),
             Outage::Pause(victim) => self.mesh.pause(victim, since + PERMANENT),
@@ -69,10 +67,8 @@ impl Runner {
                 ));
             }
         }
-        let (left, after) = (
-            held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count(),
-            self.mesh.now() - since,
-        );
+        let left = held.iter().filter(|id| !self.is_served_by_others(**id, victim)).count();
+        let after = self.mesh.now() - since;
         if left > 0 && self.violations.is_empty() {
             let ms = limit / 1_000_000;
             self.violations.push(format!(

@@ -17,7 +17,8 @@ use klamm_protocol::id::{DirId, Offset};
 impl Runner {
     pub(super) fn inject(&mut self, at: usize) {
         let (time, fault) = self.plan.faults[at];
-        (self.fault_time, self.rng) = (time, self.chance.rng(Matter::FaultParameters { at: time }));
+        self.fault_time = time;
+        self.rng = self.chance.rng(Matter::FaultParameters { at: time });
         let now = self.mesh.now();
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         // The metadata of the active controller is never stale.
@@ -40,7 +41,8 @@ impl Runner {
         }
     }
 
-    /// Returns whether the fault is already known to take effect. The others are counted when they do.
+    /// Returns whether the fault is already known to take effect. The others are counted when they
+    /// do.
     fn apply(&mut self, fault: Fault, node: u32, client: ClientId) -> bool {
         let now = self.mesh.now();
         match fault {
@@ -254,7 +256,8 @@ impl Runner {
         true
     }
 
-    /// Crashes a node after this many effects. A recovering node has none, so it crashes immediately.
+    /// Crashes a node after this many effects. A recovering node has none, so it crashes
+    /// immediately.
     fn crash_soon(&mut self, node: u32, after: u64, down: u64, power: bool) {
         self.state(node).down = down;
         if self.is_up(node) {
@@ -268,7 +271,8 @@ impl Runner {
         self.mesh.node(node).broker().is_some()
     }
 
-    /// Restarts a node with a wrong configuration file. Returns false if that could not be detected.
+    /// Restarts a node with a wrong configuration file. Returns false if that could not be
+    /// detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
         if !mistakes::is_detectable(self.mesh.oracle().image(), node) {
             return false;

@@ -101,7 +101,7 @@ struct Runner {
 /// The runner's state for one node.
 #[derive(Default)]
 struct NodeState {
-    start_is_set: bool,
+    is_start_scheduled: bool,
     /// How long the node stays down when it goes down next.
     down: u64,
     /// How often its disk was reformatted.
@@ -320,7 +320,7 @@ impl Runner {
         for node in self.mesh.take_stopped() {
             let is_down = self.mesh.node(node).is_down();
             let state = self.state(node);
-            if is_down && !std::mem::replace(&mut state.start_is_set, is_down) {
+            if is_down && !std::mem::replace(&mut state.is_start_scheduled, is_down) {
                 let at = now + state.down.max(1_000_000);
                 self.alarm(at, Alarm::Start(node));
             }
@@ -331,7 +331,7 @@ impl Runner {
         match alarm {
             Alarm::Inject(at) => self.inject(at),
             Alarm::Start(node) => {
-                self.state(node).start_is_set = false;
+                self.state(node).is_start_scheduled = false;
                 if self.mesh.node(node).is_down() {
                     self.inject_before_start(node);
                     self.mesh.start(node);
@@ -373,15 +373,14 @@ impl Runner {
         if why == "stopped" {
             return;
         }
-        let (fault_counts, is_restored) = (
-            self.mesh.node(node).fault_counts(),
-            injection::restore_state_file(self.mesh.node(node).disk(), why),
-        );
-        match if is_restored {
+        let fault_counts = self.mesh.node(node).fault_counts();
+        let is_restored = injection::restore_state_file(self.mesh.node(node).disk(), why);
+        let verdict = if is_restored {
             Ok(false)
         } else {
             self.state(node).ledger.on_halt(why, fault_counts)
-        } {
+        };
+        match verdict {
             Err(violation) => self.violations.push(format!("node {node}: {violation}")),
             Ok(power) => {
                 self.state(node).down = injection::HALTED_DOWN;
@@ -415,8 +414,10 @@ impl Runner {
         self.plan.nodes().for_each(|node| self.count_disk_faults(node));
         let mut notes = self.mesh.notes().to_vec();
         // Record the nodes' states for `--notes` of a failed run.
-        for node in self.plan.nodes().filter(|_| !self.violations.is_empty()) {
-            notes.push((self.mesh.now(), node, Level::Info, self.describe_node(node)));
+        if !self.violations.is_empty() {
+            for node in self.plan.nodes() {
+                notes.push((self.mesh.now(), node, Level::Info, self.describe_node(node)));
+            }
         }
         self.recorder.record(crate::report::Recording::copy_histories);
         let book = std::mem::take(&mut *self.book.borrow_mut());
@@ -455,10 +456,9 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
             Ok(())
         }
     });
-    disks
-        .iter()
-        .zip(&directories)
-        .for_each(|(disk, directory)| format(node, *directory, disk, &latency));
+    for (disk, directory) in disks.iter().zip(&directories) {
+        format(node, *directory, disk, &latency);
+    }
     Node::new(spec(plan, node, &directories), disks, latency)
 }
 
@@ -471,8 +471,8 @@ fn with_new_second_disk(
     formats: u32,
     seconds: u32,
 ) -> Node {
-    let (latency, directories) =
-        (node.latency().clone(), nodes::directories(plan, number, formats, seconds));
+    let latency = node.latency().clone();
+    let directories = nodes::directories(plan, number, formats, seconds);
     let second = Disk::new(chance.clone(), number, 1, Arc::new(latency.clone()));
     format(number, directories[1], &second, &latency);
     Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], latency)

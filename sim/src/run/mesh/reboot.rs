@@ -4,7 +4,7 @@
 //! in neither the ISR nor the ELR, so the partition epoch still matches the request.
 //!
 //! ```text
-//!   leader ── add broker with epoch 7 ── ──┤ held ├──────────────────────────────► controller   must be refused
+//!   leader ── add broker with epoch 7 ──────┤ held ├──────────────────────► controller rejects
 //!   broker  ✗ power    starts    registers in epoch 9     is unfenced ┘
 //! ```
 

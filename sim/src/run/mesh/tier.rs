@@ -16,7 +16,9 @@ impl Runner {
         &mut self,
         which: impl AsyncFnOnce(&mut Phases<'_, Self>) -> Option<()>,
     ) {
-        let (plan, book, side) = (self.plan.clone(), self.book.clone(), self.side.clone());
+        let plan = self.plan.clone();
+        let book = self.book.clone();
+        let side = self.side.clone();
         let mut phases = Phases {
             plan,
             book,
@@ -85,7 +87,8 @@ impl Tier for Runner {
             self.mesh.poll_store(node);
             let is_down = self.mesh.node(node).is_down();
             let ledger = &mut self.state(node).ledger;
-            (ledger.is_filled, ledger.needs_restart) = (false, ledger.needs_restart && !is_down);
+            ledger.is_filled = false;
+            ledger.needs_restart &= !is_down;
         }
         self.has_two_losses
     }
@@ -99,12 +102,10 @@ impl Tier for Runner {
     }
 
     fn remove_clients(&mut self, which: fn(ClientId) -> bool) {
-        self.mesh
-            .clients()
-            .filter(|client| which(*client))
-            .collect::<Vec<_>>()
-            .into_iter()
-            .for_each(|client| self.mesh.remove_client(client));
+        let clients: Vec<_> = self.mesh.clients().filter(|client| which(*client)).collect();
+        for client in clients {
+            self.mesh.remove_client(client);
+        }
     }
 
     fn disrupt(&mut self, node: u32, disruption: Disruption, lasts: u64) {

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The time for connections to be established again after the last fault.
 const HEALED_AFTER: u64 = 6 * SECOND;
 /// How long clients continue on the healed cluster.
-const CALM: u64 = 2 * SECOND;
+const HEALED_LOAD: u64 = 2 * SECOND;
 /// How long replicas are rebuilt under full load, before producers slow down.
 const FULL_SPEED: u64 = 10 * SECOND;
 /// When an operator restores a corrupt replica that is online, but that no other can replace.
@@ -54,12 +54,12 @@ impl<T: Tier> Phases<'_, T> {
         }
         let calm = self.tier.now().max(healed);
         self.require_success(calm);
-        self.tier.run_until(calm + CALM).await.then_some(())
+        self.tier.advance_to(calm + HEALED_LOAD).await
     }
 
     /// An operator elects leaders for the stranded partitions. Clients may then miss records and
     /// offsets, so only the cluster's convergence is checked.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn elect_uncleanly(&mut self) {
         self.tier.remove_clients(|client| !clients::is_operator(client));
         let stranded = self.tier.oracle(|oracle| oracle.stranded());
         self.tier.oracle(|oracle| stranded.keys().for_each(|id| oracle.give_up(*id)));
@@ -84,10 +84,10 @@ impl<T: Tier> Phases<'_, T> {
     /// Runs until `healed`, and beyond that while a node fetches a snapshot. In chunks of 50 bytes
     /// that takes seconds.
     async fn await_snapshots(&mut self, healed: u64) -> Option<()> {
-        self.tier.run_until(healed - HEALED_AFTER / 2).await.then_some(())?;
+        self.tier.advance_to(healed - HEALED_AFTER / 2).await?;
         for until in (healed..healed + SNAPSHOTS_LIMIT).step_by(HEALED_AFTER as usize / 2) {
             let before = self.tier.oracle(|oracle| oracle.snapshot_fetches());
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             if self.tier.oracle(|oracle| oracle.snapshot_fetches()) == before {
                 break;
             }
@@ -110,7 +110,8 @@ impl<T: Tier> Phases<'_, T> {
     async fn await_registration(&mut self) -> Option<()> {
         let is_wiped = self.plan.faults.iter().any(|(_, fault)| fault.destroys_disk());
         let session = if is_wiped { self.plan.session_ms * 1_000_000 } else { SECOND };
-        let (brokers, limit) = (self.plan.brokers().collect(), 2 * session + HEALED_AFTER);
+        let brokers = self.plan.brokers().collect();
+        let limit = 2 * session + HEALED_AFTER;
         self.await_nodes(
             brokers,
             limit,
@@ -129,7 +130,7 @@ impl<T: Tier> Phases<'_, T> {
     ) -> Option<()> {
         let began = self.tier.now();
         for until in (began..=began + limit).step_by(POLL as usize).skip(1) {
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             if self.all(&nodes, is_ready).await {
                 return Some(());
             }
@@ -156,10 +157,8 @@ impl<T: Tier> Phases<'_, T> {
         let (brokers, mut elected): (Vec<u32>, _) =
             (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
-        let (mut deadline, mut progress) = (
-            ProgressDeadline::new(began, REPLICAS_LIMIT),
-            self.tier.oracle(|it| Progress::towards(it.ends())),
-        );
+        let mut deadline = ProgressDeadline::new(began, REPLICAS_LIMIT);
+        let mut progress = self.tier.oracle(|it| Progress::towards(it.ends()));
         loop {
             self.elect_without_loss(&mut elected, until > began + OPERATOR_AFTER);
             self.is_stranded = may_be_stranded
@@ -194,7 +193,7 @@ impl<T: Tier> Phases<'_, T> {
                 return Some(());
             }
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             for node in &brokers {
                 let restore = if until > began + OPERATOR_AFTER {
                     restore_all_last_copies
@@ -295,5 +294,9 @@ fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) 
         view.image().partition(id).is_some_and(|decided| !decided.is_held_by_others(view.id()))
     };
     let stuck = view.partitions().filter(|it| is_stuck(it) && is_last(it.id));
-    stuck.filter(|partition| disks[0].restore(&(partition.folder() + "/"))).count() > 0
+    let mut has_restored = false;
+    for partition in stuck {
+        has_restored |= disks[0].restore(&(partition.folder() + "/"));
+    }
+    has_restored
 }

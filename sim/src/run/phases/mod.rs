@@ -37,7 +37,7 @@ impl<T: Tier> Phases<'_, T> {
         self.heal().await?;
         self.drain().await?;
         if self.is_stranded {
-            self.give_up();
+            self.elect_uncleanly();
         } else {
             self.read_all().await?;
             self.settle_groups().await?;

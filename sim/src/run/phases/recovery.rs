@@ -62,12 +62,12 @@ impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn settle_groups(&mut self) -> Option<()> {
         self.watch_groups(0).await?;
         if self.plan.idles {
-            self.tier.run_until(self.tier.now() + IDLE).await.then_some(())?;
+            self.tier.advance_to(self.tier.now() + IDLE).await?;
             self.watch_groups(1).await?;
             // The retention of a group's offsets starts when its last member leaves. Another client
             // keeps fetching them.
             self.tier.remove_clients(|client| (500..600).contains(&client.0));
-            self.tier.run_until(self.tier.now() + IDLE / 3).await.then_some(())?;
+            self.tier.advance_to(self.tier.now() + IDLE / 3).await?;
         }
         Some(())
     }
@@ -75,16 +75,14 @@ impl<T: Tier> Phases<'_, T> {
     /// The deadline restarts whenever a replica makes progress.
     pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
         self.report([])?;
-        final_clients::whole(&self.plan, &self.addresses, &self.book)
-            .into_iter()
-            .for_each(|(id, actor)| self.tier.add_client(id, actor));
+        for (id, actor) in final_clients::whole(&self.plan, &self.addresses, &self.book) {
+            self.tier.add_client(id, actor);
+        }
         let mut until = self.tier.now();
-        let (mut deadline, mut progress) = (
-            ProgressDeadline::new(until, REPLICAS_LIMIT),
-            self.tier.oracle(|it| Progress::towards(it.ends())),
-        );
-        let (mut reached, mut is_catching_up) =
-            (self.tier.oracle(|oracle| progress.look(oracle.ends())), false);
+        let mut deadline = ProgressDeadline::new(until, REPLICAS_LIMIT);
+        let mut progress = self.tier.oracle(|it| Progress::towards(it.ends()));
+        let mut reached = self.tier.oracle(|oracle| progress.look(oracle.ends()));
+        let mut is_catching_up = false;
         loop {
             if !is_catching_up {
                 let unsettled = self.unsettled().await;
@@ -99,7 +97,7 @@ impl<T: Tier> Phases<'_, T> {
                 }
             }
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             let before = std::mem::replace(
                 &mut reached,
                 self.tier.oracle(|oracle| progress.look(oracle.ends())),
@@ -251,7 +249,7 @@ fn duplicate_logs(view: View<'_>, disks: &[Disk]) -> Vec<String> {
 
 fn undeleted_segments(view: View<'_>, disks: &[Disk]) -> Vec<String> {
     let files: Vec<_> = disks.iter().map(Disk::files).collect();
-    let keeps_some = |partition: &&Partition| {
+    let has_deleted_data = |partition: &&Partition| {
         let Some(log) = partition.open_log().filter(|_| partition.id != View::METADATA) else {
             return false;
         };
@@ -264,7 +262,7 @@ fn undeleted_segments(view: View<'_>, disks: &[Disk]) -> Vec<String> {
                 .any(|base| base < all[0].base.0)
     };
     view.partitions()
-        .filter(keeps_some)
+        .filter(has_deleted_data)
         .map(|it| format!("{} still has deleted data on node {}", it.folder(), view.id()))
         .collect()
 }

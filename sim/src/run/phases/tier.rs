@@ -50,6 +50,10 @@ pub(crate) trait Tier {
     fn has_failed(&self) -> bool;
     /// Runs until then. Returns false once there is a violation.
     async fn run_until(&mut self, time: u64) -> bool;
+    /// Like `run_until`, for use with `?`.
+    async fn advance_to(&mut self, time: u64) -> Option<()> {
+        self.run_until(time).await.then_some(())
+    }
     fn report(&mut self, violation: String);
     /// Adds an operator's action to the timeline, if the tier keeps one.
     fn log_action(&mut self, _node: u32, _action: &str) {}

@@ -26,8 +26,10 @@ impl Disk {
     /// Restores a snapshot. No process may be using the disk.
     pub(crate) fn restore_copy(&self, copy: DiskCopy) {
         let mut state = self.lock_state();
-        (state.inodes, state.names, state.durable, state.changes) =
-            (copy.inodes, copy.names, copy.durable, copy.changes);
+        state.inodes = copy.inodes;
+        state.names = copy.names;
+        state.durable = copy.durable;
+        state.changes = copy.changes;
         state.used = state.count_used();
         state.watcher = None;
     }

@@ -58,17 +58,15 @@ impl Drop for Lock {
 
 impl std::fmt::Debug for Disk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Disk(life {})", self.incarnation)
+        write!(f, "Disk(incarnation {})", self.incarnation)
     }
 }
 
 impl Disk {
     /// Creates the empty disk number `disk` of `node`.
     pub fn new(chance: Chance, node: u32, disk: u32, latency: Arc<dyn Latency>) -> Self {
-        let (loss, torn) = (
-            chance.stream_of(Matter::Loss { node, disk }),
-            chance.stream_of(Matter::Torn { node, disk }),
-        );
+        let loss = chance.stream_of(Matter::Loss { node, disk });
+        let torn = chance.stream_of(Matter::Torn { node, disk });
         Self {
             state: Arc::new(Mutex::new(State::new(loss, torn))),
             latency,
@@ -285,9 +283,9 @@ impl Disk {
         let mut state = self.lock_state();
         let ino = state.file(path).expect("the file exists");
         state.change_file(ino, |inode| {
-            std::mem::take(&mut inode.corrupted_offline)
-                .into_iter()
-                .for_each(|(at, mask)| inode.edit(|bytes| bytes[at] ^= mask))
+            for (at, mask) in std::mem::take(&mut inode.corrupted_offline) {
+                inode.edit(|bytes| bytes[at] ^= mask);
+            }
         });
     }
 
@@ -333,7 +331,11 @@ impl Disk {
         let State { names, inodes, .. } = &mut *self.lock_state();
         let matching =
             names.iter().filter(|(path, _)| path.starts_with(prefix)).filter_map(|(_, ino)| *ino);
-        matching.filter(|ino| inodes[*ino].restore()).count() > 0
+        let mut has_restored = false;
+        for ino in matching {
+            has_restored |= inodes[ino].restore();
+        }
+        has_restored
     }
 
     /// Whether any file still has a flipped bit or a pending misdirected read.

@@ -89,10 +89,9 @@ impl Inode {
     /// The bytes without the bits that have rotted.
     pub(crate) fn written_bytes(&self) -> Vec<u8> {
         let mut bytes = self.cached.clone();
-        self.rotten
-            .iter()
-            .filter(|(at, _)| *at < self.size())
-            .for_each(|(at, mask)| bytes[*at as usize] ^= mask);
+        for (at, mask) in self.rotten.iter().filter(|(at, _)| *at < self.size()) {
+            bytes[*at as usize] ^= mask;
+        }
         bytes
     }
 
@@ -245,7 +244,9 @@ impl Inode {
             lost.torn += u64::from(kept < bytes.len());
             bytes.truncate(kept);
         }
-        last.iter().for_each(|change| apply(&mut self.durable, change));
+        if let Some(change) = &last {
+            apply(&mut self.durable, change);
+        }
         lost
     }
 

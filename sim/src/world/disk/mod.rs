@@ -281,10 +281,9 @@ impl State {
         if !self.changes.get(folder_of(path)).is_some_and(|changes| changes.iter().any(is_renamed))
         {
             self.changes.remove(path);
-            from_path(&self.durable, path)
-                .iter()
-                .filter(|it| *it != path)
-                .for_each(|entry| _ = self.durable.remove(entry));
+            for entry in from_path(&self.durable, path).iter().filter(|it| *it != path) {
+                _ = self.durable.remove(entry);
+            }
         }
     }
 
@@ -346,9 +345,9 @@ impl State {
             .collect();
         self.names = self.durable.clone();
         let alive: SortedSet<Ino> = self.names.values().flatten().copied().collect();
-        (0..self.inodes.len())
-            .filter(|ino| !alive.contains(ino))
-            .for_each(|ino| self.inodes[ino] = Inode::default());
+        for ino in (0..self.inodes.len()).filter(|ino| !alive.contains(ino)) {
+            self.inodes[ino] = Inode::default();
+        }
         names.keys().for_each(|path| self.record_path(path));
         self.used = self.count_used();
     }

@@ -22,7 +22,8 @@ pub(super) fn write_some(file: &mut Vec<u8>, writes: &[(usize, &[u8])], rng: &mu
                 unwritten.insert(sector);
                 is_torn = true;
             } else {
-                let (from, until) = (at.max(sector * SECTOR), end.min((sector + 1) * SECTOR));
+                let from = at.max(sector * SECTOR);
+                let until = end.min((sector + 1) * SECTOR);
                 file[from..until].copy_from_slice(&bytes[from - at..until - at]);
             }
         }

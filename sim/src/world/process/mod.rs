@@ -140,8 +140,8 @@ impl Process {
         self.consumer_with(|config| config.group = Some(group_config(group)))
     }
 
-    /// Creates a consumer whose default configuration is modified by `configure`. Unless `configure` gives it a
-    /// group, assign its partitions with [`Consumer::tell`].
+    /// Creates a consumer whose default configuration is modified by `configure`. Unless
+    /// `configure` gives it a group, assign its partitions with [`Consumer::tell`].
     #[must_use]
     pub fn consumer_with(&self, configure: impl FnOnce(&mut consumer::Config)) -> Consumer {
         let mut config =

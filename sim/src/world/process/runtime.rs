@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 /// The number of low bits that hold a machine's own connection or call id.
-const BITS: u32 = 32;
+const ID_BITS: u32 = 32;
 
 /// A client state machine and its pending events.
 pub(super) struct Slot<M: Machine> {
@@ -102,14 +102,14 @@ impl ProcessRuntime {
         self.now = now;
         let number = match &input {
             ToClient::Tick => return self.tick(),
-            ToClient::Connected { conn } => conn.0 >> BITS,
+            ToClient::Connected { conn } => conn.0 >> ID_BITS,
             ToClient::Closed { conn } => {
                 self.conns.remove(conn);
-                conn.0 >> BITS
+                conn.0 >> ID_BITS
             }
-            ToClient::Answer { call, .. } => call.0 >> BITS,
+            ToClient::Answer { call, .. } => call.0 >> ID_BITS,
         };
-        let local = |id: u64| id & ((1 << BITS) - 1);
+        let local = |id: u64| id & ((1 << ID_BITS) - 1);
         self.dispatch(
             number,
             match input {
@@ -149,10 +149,8 @@ impl ProcessRuntime {
 
     fn drain(&mut self, number: u64) {
         let Some(machine) = self.machines.get(&number).cloned() else { return };
-        let (conn_of, call_of) = (
-            |conn: ConnId| ConnId(number << BITS | conn.0),
-            |call: CallId| CallId(number << BITS | call.0),
-        );
+        let conn_of = |conn: ConnId| ConnId(number << ID_BITS | conn.0);
+        let call_of = |call: CallId| CallId(number << ID_BITS | call.0);
         while let Some(effect) = machine.borrow_mut().poll() {
             let effect = match effect {
                 FromClient::Connect { conn, to } => {
@@ -270,14 +268,15 @@ impl<M: Machine + 'static> Handle<M> {
 
 impl<M: Machine> Drop for Handle<M> {
     fn drop(&mut self) {
-        // The runtime is borrowed while the process terminates, and then releases everything itself.
+        // The runtime is borrowed while the process terminates, and then releases everything
+        // itself.
         let Ok(mut runtime) = self.runtime.try_borrow_mut() else { return };
         runtime.machines.remove(&self.number);
-        let (ends, number) = (self.number << BITS, self.number);
+        let (first_id, number) = (self.number << ID_BITS, self.number);
         let conns: Vec<ConnId> = runtime
             .conns
-            .range(ConnId(ends)..)
-            .take_while(|conn| conn.0 >> BITS == number)
+            .range(ConnId(first_id)..)
+            .take_while(|conn| conn.0 >> ID_BITS == number)
             .copied()
             .collect();
         for conn in conns {

@@ -435,8 +435,8 @@ impl World {
                 return Err(format!("{older:?} is back: {record:?} is gone"));
             }
         }
-        (self.stats.records_gone, self.stats.tombstones_gone) =
-            (gone, self.stats.tombstones_gone.max(tombstones_gone));
+        self.stats.records_gone = gone;
+        self.stats.tombstones_gone = self.stats.tombstones_gone.max(tombstones_gone);
         recovered.map_or(Ok(()), |recovered| segments_are(&batches, recovered))?;
         self.search(slow, &read)
     }

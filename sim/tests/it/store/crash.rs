@@ -622,8 +622,8 @@ fn check_derived_state(model: &Model, recovered: &Recovered) -> Result<(), Strin
                 expected.first_timestamp = header.max_timestamp;
             }
             if header.max_timestamp > expected.max_timestamp {
-                (expected.max_timestamp, expected.max_timestamp_offset) =
-                    (header.max_timestamp, header.last_offset());
+                expected.max_timestamp = header.max_timestamp;
+                expected.max_timestamp_offset = header.last_offset();
             }
             expected.bytes += u64::from(header.bytes);
         }
@@ -685,8 +685,8 @@ fn next_sequence(batches: &BTreeMap<i64, Batch>) -> i32 {
 
 fn epochs(batches: &BTreeMap<i64, Batch>) -> Epochs {
     let mut epochs = Epochs::default();
-    batches
-        .values()
-        .for_each(|batch| epochs.assign(batch.header().leader_epoch, batch.header().base_offset));
+    for batch in batches.values() {
+        epochs.assign(batch.header().leader_epoch, batch.header().base_offset);
+    }
     epochs
 }

@@ -156,11 +156,9 @@ impl Node {
     /// Leaves the files that an older release has.
     fn remove_checksums(&self) {
         let is_new = |path: &str| path.ends_with(".crc.tmp") || path.ends_with(".layout.tmp");
-        self.disk
-            .files()
-            .iter()
-            .filter(|(path, _)| is_new(path))
-            .for_each(|(path, _)| self.disk.remove_externally(path));
+        for (path, _) in self.disk.files().iter().filter(|(path, _)| is_new(path)) {
+            self.disk.remove_externally(path);
+        }
     }
 
     fn compact(&mut self, until: i64) -> Option<StoreFault> {
@@ -189,7 +187,9 @@ impl Node {
     /// Looks up each batch by offset and by time. Asserts that no result is wrong, and returns
     /// whether corruption was reported.
     fn finds_corruption(&mut self, offsets: Offsets, what: &str) -> bool {
-        let (all, until, mut is_found) = (batches(offsets), Offset(offsets[9] + 1), false);
+        let all = batches(offsets);
+        let until = Offset(offsets[9] + 1);
+        let mut is_found = false;
         for n in 0..10 {
             let loads = [1, 1 << 20].map(|max_bytes| StoreOp::Load {
                 log: LOG,
@@ -243,13 +243,13 @@ fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
     for stop in [Stop::Never, Stop::Clean, Stop::Kill] {
         for (n, (at, mask)) in (0..10).flat_map(|n| flips.iter().map(move |flip| (n, *flip))) {
             let what = format!("{stop:?}, batch {n}, byte {at} ^ {mask}");
-            let (mut node, segment) =
-                (Node::filled(offsets, stop), path(offsets[n / 5 * 5], "log"));
+            let mut node = Node::filled(offsets, stop);
+            let segment = path(offsets[n / 5 * 5], "log");
             node.flip(&segment, n % 5 * size + at, mask);
             if stop != Stop::Never {
-                node.start()
-                    .iter()
-                    .for_each(|log| assert_eq!(summary(log), summary(&intact), "{what}"));
+                for log in &node.start() {
+                    assert_eq!(summary(log), summary(&intact), "{what}");
+                }
             }
             assert!(node.finds_corruption(offsets, &what), "{what}");
             assert_eq!(
@@ -563,9 +563,9 @@ fn a_misdirected_read_that_begins_at_a_batch_does_not_truncate_a_compacted_log()
         node.stop(Stop::Kill);
         let before = node.disk.content(&path(0, "log"));
         node.disk.misdirect(&path(0, "log"), reads);
-        node.start()
-            .iter()
-            .for_each(|log| assert_eq!(log.segments[0].bytes, 1024, "{reads} reads"));
+        for log in &node.start() {
+            assert_eq!(log.segments[0].bytes, 1024, "{reads} reads");
+        }
         assert_eq!(node.disk.content(&path(0, "log")), before, "{reads} reads");
     }
 }

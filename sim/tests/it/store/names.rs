@@ -67,10 +67,8 @@ pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     let acknowledged = acknowledged.into_inner();
     for at in 0..LOGS {
         let name = format!("t-{at}");
-        let (was_made, was_deleted) = (
-            at < LOGS / 2 || acknowledged.contains(&(100 + at - LOGS / 2)),
-            acknowledged.contains(&(200 + at)),
-        );
+        let was_made = at < LOGS / 2 || acknowledged.contains(&(100 + at - LOGS / 2));
+        let was_deleted = acknowledged.contains(&(200 + at));
         let may_be_going = at < LOGS / 2 && at % 2 == 0;
         assert!(
             found.contains(&name) || !was_made || may_be_going,

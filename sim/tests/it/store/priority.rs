@@ -11,8 +11,8 @@ use klamm_store::{Identity, MetaProperties, Options, contract, format, open};
 #[test]
 fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {
     const DATA_LOGS: u32 = 200;
-    let (slow, owner) =
-        (Slow::new(1), Identity { cluster: "cluster".to_owned(), node: BrokerId(1) });
+    let slow = Slow::new(1);
+    let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
     slow.block_on(format(
         &disk,

@@ -75,8 +75,8 @@ fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
 
 #[test]
 fn a_truncation_without_space_for_the_first_snapshot_changes_nothing_and_can_be_repeated() {
-    let (mut store, truncate) =
-        (without_first_snapshot(4), StoreOp::Truncate { log: LOG, to: Offset(3) });
+    let mut store = without_first_snapshot(4);
+    let truncate = StoreOp::Truncate { log: LOG, to: Offset(3) };
     store.assert_rejected(truncate.clone());
     let Ok(Stored::Reopened(log)) = store.execute_on_full_disk(StoreOp::Reopen { log: LOG }) else {
         panic!("not reopened")
@@ -104,7 +104,8 @@ fn aborts_that_an_earlier_release_lost_in_a_move_are_found_again() {
 
 #[test]
 fn lost_aborts_are_found_again_after_their_producer_has_expired() {
-    let (moved, upgraded) = (("void-logs", ""), ("t-0/leader-epoch-checkpoint", "0\n1\n0 0\n"));
+    let moved = ("void-logs", "");
+    let upgraded = ("t-0/leader-epoch-checkpoint", "0\n1\n0 0\n");
     assert_eq!(recovered_aborts(Producers::default().encode(), &[moved]), [(0, 1)]);
     for files in [&[][..], &[moved, upgraded]] {
         assert_eq!(
@@ -135,13 +136,13 @@ fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64
     store.execute_ok(StoreOp::Append { log: LOG, at: Offset(0), batches });
     store.execute_ok(StoreOp::Sync { log: LOG });
     save_snapshot(&mut store, 2, snapshot);
-    files.iter().for_each(|(name, text)| {
+    for (name, text) in files.iter() {
         store.execute_ok(StoreOp::Save {
             dir: DirId(0),
             name: (*name).to_owned(),
             bytes: (*text).into(),
-        })
-    });
+        });
+    }
     let log = store.found(false).state.expect("it is intact");
     assert_eq!(log.snapshot, Some(Offset(2)));
     log.producers

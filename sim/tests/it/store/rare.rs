@@ -33,7 +33,8 @@ struct SlowReads(Slow);
 
 impl Latency for SlowReads {
     fn delay(&self, cost: Cost) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let (slow, times) = (self.0.clone(), if matches!(cost, Cost::Read(_)) { 1000 } else { 1 });
+        let slow = self.0.clone();
+        let times = if matches!(cost, Cost::Read(_)) { 1000 } else { 1 };
         Box::pin(async move {
             for _ in 0..times {
                 slow.delay(cost).await;
@@ -181,7 +182,8 @@ fn a_missing_last_batch_below_the_recovery_point_is_corruption() {
     passes!("a segment ended below the recovery point");
     let mut fixture = Fixture::new();
     fixture.overwrite(POINTS_FILE, checkpoint_at(35));
-    let (short, next) = (fixture.content(&segment(20)), fixture.content(&segment(40)));
+    let short = fixture.content(&segment(20));
+    let next = fixture.content(&segment(40));
     fixture.overwrite(&segment(20), short.slice(..short.len() / 2));
     let found = fixture.start();
     assert!(matches!(found, Err(StoreFault::Damaged { at: Offset(30), .. })), "{found:?}");
@@ -224,10 +226,8 @@ fn a_producer_snapshot_waits_for_the_epoch_checkpoint_on_a_full_disk() {
     passes!("a snapshot shares the fate of the epochs before it");
     const SNAPSHOT: &str = "t-0/00000000000000000060.snapshot";
     let mut fixture = Fixture::new();
-    let (epochs, snapshot) = (
-        save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n"),
-        save(SNAPSHOT, Producers::default().encode()),
-    );
+    let epochs = save("t-0/leader-epoch-checkpoint", "0\n1\n7 0\n");
+    let snapshot = save(SNAPSHOT, Producers::default().encode());
     fixture.disk.faults(|faults| faults.capacity = Some(0));
     assert_eq!(fixture.execute(epochs.clone()), Err(StoreFault::Full));
     fixture.disk.faults(|faults| faults.capacity = None);
@@ -344,8 +344,9 @@ fn setting_many_logs_aside_keeps_few_files_open() {
             topic: Uuid([3; 16]),
         });
     }
-    logs.clone()
-        .for_each(|log| fixture.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true }));
+    for log in logs.clone() {
+        fixture.store.start(Ticket(log.0), StoreOp::Delete { log, aside: true });
+    }
     for _ in logs {
         assert_eq!(fixture.slow.block_on(fixture.store.completion()).1, Ok(Stored::Done));
     }

@@ -38,7 +38,8 @@ struct KafkaDir {
 impl KafkaDir {
     /// Even seeds are compacted. One in three is shut down cleanly.
     fn new(seed: u64) -> Self {
-        let (mut dir, mut rng) = (Self::default(), klamm_protocol::rng::stream(seed, "kafka"));
+        let mut dir = Self::default();
+        let mut rng = klamm_protocol::rng::stream(seed, "kafka");
         for offset in 0..END {
             if offset % SEGMENT_OFFSETS == 0 && offset > 0 {
                 dir.snapshot(offset);
@@ -76,8 +77,9 @@ impl KafkaDir {
     /// Ends the producer's transaction if it has one and `is_commit` says how. Otherwise adds a
     /// record.
     fn append(&mut self, offset: i64, producer: ProducerId, is_commit: Option<bool>) {
-        let (base, epoch, time) =
-            (offset - offset % SEGMENT_OFFSETS, ProducerEpoch(0), Timestamp(offset));
+        let base = offset - offset % SEGMENT_OFFSETS;
+        let epoch = ProducerEpoch(0);
+        let time = Timestamp(offset);
         let batch = if let Some((is_commit, first)) =
             is_commit.and_then(|is_commit| Some((is_commit, self.open.remove(&producer)?)))
         {
@@ -86,9 +88,9 @@ impl KafkaDir {
                 self.aborted.push(AbortedTxn { producer, first, last: Offset(offset), stable });
                 let index = self.indexes.entry(base).or_default();
                 index.put_i16(0);
-                [producer.0, first.0, offset, stable.0]
-                    .into_iter()
-                    .for_each(|number| index.put_i64(number));
+                for number in [producer.0, first.0, offset, stable.0] {
+                    index.put_i64(number);
+                }
             }
             Marker { producer, epoch, is_commit, coordinator_epoch: 0 }.batch(time)
         } else {
@@ -106,10 +108,9 @@ impl KafkaDir {
             })
         };
         let segment = self.files.entry(format!("{FOLDER}/{base:020}.log")).or_default();
-        batch
-            .stamp(Offset(offset), LeaderEpoch(0))
-            .pieces()
-            .for_each(|piece| segment.extend_from_slice(piece));
+        for piece in batch.stamp(Offset(offset), LeaderEpoch(0)).pieces() {
+            segment.extend_from_slice(piece);
+        }
     }
 
     fn snapshot(&mut self, at: i64) {
@@ -267,12 +268,12 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
         slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| true)).unwrap();
         let mut store =
             slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default())).store;
-        let (mut dirty, before) =
-            (Offset::ZERO, assert_indexes_match_segments(&disk, "after the takeover"));
+        let mut dirty = Offset::ZERO;
+        let before = assert_indexes_match_segments(&disk, "after the takeover");
         for pass in 1..=8 {
             // With little memory for keys, a pass ends within a segment.
-            let (key_bytes, segment_bytes) =
-                ([70, 1 << 20][seed as usize % 2], [1, 1 << 20][seed as usize / 2 % 2]);
+            let key_bytes = [70, 1 << 20][seed as usize % 2];
+            let segment_bytes = [1, 1 << 20][seed as usize / 2 % 2];
             let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
             let terms = Box::new(Terms {
                 wall,

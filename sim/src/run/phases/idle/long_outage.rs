@@ -39,7 +39,8 @@ impl<T: Tier> IdlePhases<'_, T> {
         let mut nodes: Vec<u32> = self.plan.nodes().collect();
         nodes.shuffle(rng);
         let (victims, others) = nodes.split_at(rng.random_range(1..self.plan.nodes) as usize);
-        let (began, lasts) = (self.tier.now(), rng.random_range(60..=180u64) * SECOND);
+        let began = self.tier.now();
+        let lasts = rng.random_range(60..=180u64) * SECOND;
         let cut = |refuses| {
             others.iter().map(|other| Disruption::Cut { other: *other, refuses }).collect()
         };
@@ -56,11 +57,11 @@ impl<T: Tier> IdlePhases<'_, T> {
         };
         self.tier.oracle(|oracle| oracle.health().affect_all(u64::MAX));
         for victim in victims {
-            disruptions
-                .iter()
-                .for_each(|disruption| self.tier.disrupt(*victim, *disruption, lasts));
+            for disruption in &disruptions {
+                self.tier.disrupt(*victim, *disruption, lasts);
+            }
         }
-        self.tier.run_until(began + 15 * SECOND).await.then_some(())?;
+        self.tier.advance_to(began + 15 * SECOND).await?;
         let entry = self.plan.brokers().find(|node| others.contains(node)).unwrap_or(self.entry);
         self.stream(entry, 5, Duration::from_secs(1));
         self.recover(
@@ -98,14 +99,14 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// healthy.
     pub(super) async fn recover(&mut self, healed: u64, cause: &str) -> Option<()> {
         let (plan, mut until) = (self.plan, healed);
-        self.tier.run_until(until).await.then_some(())?;
+        self.tier.advance_to(until).await?;
         self.tier.remove_clients(|_| true);
         // The time to open the logs depends on their number of segments.
         while until < healed + UP_LIMIT
             && self.tier.oracle(|oracle| plan.nodes().any(|node| !oracle.is_running(node)))
         {
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
         }
         let deadline = plan.bounds().recovery();
         until += u64::try_from(deadline.as_nanos()).expect("timeouts are limited");
@@ -118,7 +119,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             };
         loop {
             let applied = self.tier.oracle(|oracle| oracle.applied());
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             let Some(missing) = self.tier.oracle(|oracle| oracle.unrecovered(plan, applied)) else {
                 return Some(());
             };

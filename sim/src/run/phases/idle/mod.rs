@@ -29,7 +29,7 @@ use klamm_protocol::rng::{self, Rng};
 use rand::seq::IndexedRandom as _;
 
 /// Retired segments are closed after three checks of a second each.
-const REST_LIMIT: u64 = 8 * SECOND;
+const BASELINE_LIMIT: u64 = 8 * SECOND;
 /// No rule waits longer for the recovery from an outage.
 const OUTAGE_LIMIT: u64 = 200 * SECOND;
 
@@ -45,8 +45,8 @@ struct IdlePhases<'a, T> {
 
 pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
     if !plan.absent.contains(&IDLE_PHASES) {
-        let (mut rng, brokers) =
-            (rng::stream(plan.seed, "finale"), plan.brokers().collect::<Vec<_>>());
+        let mut rng = rng::stream(plan.seed, "finale");
+        let brokers = plan.brokers().collect::<Vec<_>>();
         let entry = *brokers.choose(&mut rng).expect("a plan has a broker");
         IdlePhases { tier, plan, book, rng, entry, silent: None }.run().await;
     }
@@ -72,8 +72,7 @@ impl<T: Tier> IdlePhases<'_, T> {
 
         let outage = self.choose_outage().map(|outage| self.with_degraded_disk(outage));
         if let Some(Outage::Pause(victim) | Outage::Isolation(victim)) = outage {
-            self.silent =
-                Some(victim).filter(|victim| *victim != self.entry && self.rng.random_bool(0.5));
+            self.silent = (victim != self.entry && self.rng.random_bool(0.5)).then_some(victim);
         }
         self.run_scenarios_at_rest().await?;
         if self.rng.random_ratio(1, 3) {
@@ -95,16 +94,16 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
 
-        canary::clients(self.plan, self.book, canary::AT_THE_END)
-            .into_iter()
-            .for_each(|(id, actor)| self.add_client(id, actor));
+        for (id, actor) in canary::clients(self.plan, self.book, canary::AT_THE_END) {
+            self.add_client(id, actor);
+        }
         self.wait(2 * SECOND).await?;
         let outage = self.choose_unreachable().or(outage).or_else(|| self.choose_cut())?;
         self.run_outage(outage).await
     }
 
     async fn wait(&mut self, ns: u64) -> Option<()> {
-        self.tier.run_until(self.tier.now() + ns).await.then_some(())
+        self.tier.advance_to(self.tier.now() + ns).await
     }
 
     /// Runs a random subset of the general scenarios, and those for the plan's features.
@@ -170,26 +169,26 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// Runs scenarios side by side, until all have ended. Each of their requests has a timeout.
     async fn run_scenarios(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
         scenarios.iter().for_each(|scenario| self.start(*scenario));
-        let (mut until, mut offset) = (self.tier.now(), self.book.borrow().wall_offset_ms);
+        let mut until = self.tier.now();
+        let mut offset = self.book.borrow().wall_offset_ms;
         while self.book.borrow().scenarios > 0 {
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             if offset != self.book.borrow().wall_offset_ms {
                 offset = self.book.borrow().wall_offset_ms;
                 self.tier.oracle(|oracle| oracle.on_clocks_moved(offset));
                 self.tier.set_wall_offset(offset);
             }
         }
-        self.tier.run_until(until).await.then_some(())
+        self.tier.advance_to(until).await
     }
 
     async fn await_baseline(&mut self) -> Option<()> {
         let mut until = self.tier.now();
         for node in self.plan.nodes() {
-            let (limit, deleted) = (
-                until + REST_LIMIT,
-                self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default(),
-            );
+            let limit = until + BASELINE_LIMIT;
+            let deleted =
+                self.tier.resources(node).await.map(|it| it.deleted_files()).unwrap_or_default();
             let excess = |held: Option<Resources>| {
                 held.map_or(Some("is not running".to_owned()), |it| it.excess(self.plan, &deleted))
             };
@@ -198,7 +197,7 @@ impl<T: Tier> IdlePhases<'_, T> {
                     self.tier.report(format!("at-rest: node {node} {excess}"));
                 }
                 until += POLL;
-                self.tier.run_until(until).await.then_some(())?;
+                self.tier.advance_to(until).await?;
             }
         }
         Some(())
@@ -228,10 +227,12 @@ impl<T: Tier> IdlePhases<'_, T> {
         let is_possible = plan.controllers > 0
             && plan.lag_ms >= 30_000
             && !plan.absent.contains(&canary::AT_THE_END);
-        (is_possible
-            && self.silent.is_none()
-            && rng::stream(plan.seed, "unreachable leader").random_bool(0.5))
-        .then_some(())?;
+        if !is_possible
+            || self.silent.is_some()
+            || !rng::stream(plan.seed, "unreachable leader").random_bool(0.5)
+        {
+            return None;
+        }
         self.tier.oracle(|oracle| {
             let state = oracle
                 .image()
@@ -248,10 +249,8 @@ impl<T: Tier> IdlePhases<'_, T> {
     fn choose_cut(&mut self) -> Option<Outage> {
         let has_writer = !self.plan.absent.contains(&canary::AT_THE_END);
         self.tier.oracle(|oracle| {
-            let (state, controller) = (
-                oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?,
-                oracle.quorum()?.0,
-            );
+            let state = oracle.image().topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?;
+            let controller = oracle.quorum()?.0;
             let leader = state
                 .leader
                 .map(|id| id.0.cast_unsigned())
@@ -298,7 +297,7 @@ impl<T: Tier> IdlePhases<'_, T> {
                 ));
             }
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
         }
         Some(())
     }

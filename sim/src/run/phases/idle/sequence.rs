@@ -43,7 +43,7 @@ impl<T: Tier> IdlePhases<'_, T> {
                 self.book.borrow_mut().awaits_restart = false;
             }
             until = until.max(self.tier.now()) + POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
         }
         Some(())
     }
@@ -63,7 +63,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         let (mut until, mut stable_since) = (began, began);
         while until < stable_since + STABLE_FOR {
             until += POLL;
-            self.tier.run_until(until).await.then_some(())?;
+            self.tier.advance_to(until).await?;
             let is_back = (before.is_none() || epoch(self.tier) > before)
                 && self.tier.oracle(|oracle| oracle.is_running(node));
             let missing = self.tier.oracle(|oracle| oracle.incomplete(&brokers).pop());

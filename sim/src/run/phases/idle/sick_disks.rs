@@ -49,8 +49,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         disk: usize,
         fault: DiskFault,
     ) -> Option<()> {
-        let (outage, began, bounds) =
-            (Outage::Disk { node, disk, fault }, self.tier.now(), self.plan.bounds());
+        let outage = Outage::Disk { node, disk, fault };
+        let began = self.tier.now();
+        let bounds = self.plan.bounds();
         let is_controller =
             self.tier.oracle(|oracle| oracle.quorum().is_some_and(|(active, _)| active == node));
         let limit =
@@ -74,7 +75,8 @@ impl<T: Tier> IdlePhases<'_, T> {
             self.tier.report(format!("demotion: {what}, [{limit:?}] after {}", outage.describe()));
         }
         // The `progress` rule ends the run if a canary is late.
-        let (demoted, operations) = (self.tier.now(), self.book.borrow().operations.clone());
+        let demoted = self.tier.now();
+        let operations = self.book.borrow().operations.clone();
         let is_waiting = || {
             operations
                 .lock()
@@ -103,7 +105,8 @@ impl<T: Tier> IdlePhases<'_, T> {
             .nodes()
             .flat_map(|node| (0..self.plan.disks as usize).map(move |disk| (node, disk)))
             .collect();
-        let (before, mut has_fenced) = (self.tier.oracle(|oracle| oracle.image().clone()), false);
+        let before = self.tier.oracle(|oracle| oracle.image().clone());
+        let mut has_fenced = false;
         for _ in 0..8 {
             self.run_with_slow_disks(&all, Stall::Syncs, Duration::from_secs(1)).await?;
             let image = self.tier.oracle(|oracle| oracle.image().clone());
@@ -130,7 +133,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             for (stall, polls) in [(Some(stall), PULSE - 1), (None, 1)] {
                 disks.iter().for_each(|(node, disk)| self.tier.set_stall(*node, *disk, stall));
                 until += polls * POLL;
-                self.tier.run_until(until).await.then_some(())?;
+                self.tier.advance_to(until).await?;
             }
         }
         Some(())
