@@ -219,7 +219,7 @@ impl World {
         plan.trim = None;
         plan.operator = None;
         plan.reassign = None;
-        plan.minimum = None;
+        plan.min_isr_change_interval = None;
         plan.move_dirs = None;
         plan.quorum = None;
         plan.tiering = None;
@@ -233,7 +233,7 @@ impl World {
             plan.relay = 0;
             plan.metadata = None;
             plan.compaction = None;
-            plan.patience = None;
+            plan.quorum_timeouts = None;
             plan.fetchers = None;
         }
         // Records may be lost if a partition needs an operator to elect its leader.

@@ -1,6 +1,6 @@
 //! The `large` command.
 
-use super::{Job, RunResult, Tier, catch_panic, tell, timed};
+use super::{Job, RunResult, Tier, catch_panic, print_result, timed};
 use crate::plan::NODES_MAX;
 use crate::plan::Plan;
 use crate::run::{Size, run_large};

@@ -112,7 +112,7 @@ fn read(history: &History) -> Polled {
     let mut all = Polled::new();
     for mop in history.ops().iter().flat_map(|op| op.action.mops()) {
         let Mop::Poll(Some(polled)) = mop else { continue };
-        for (key, records) in &polled {
+        for (key, records) in polled {
             all.entry(*key).or_default().extend_from_slice(records);
         }
     }

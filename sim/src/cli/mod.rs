@@ -25,7 +25,7 @@ use crate::report::Recorder;
 use crate::report::outcome::{Outcome, rule_of};
 use crate::run;
 use crate::run::tape::Tape;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_protocol::probe::Mutation;
 use std::io::Write as _;
@@ -307,7 +307,7 @@ struct Job {
     tier: Tier,
     mutant: Option<Mutation>,
     tape: Tape,
-    chance: Chance,
+    decider: Decider,
     /// The command that replays it.
     replay: String,
 }
@@ -323,7 +323,7 @@ impl Job {
             tier: args.tier,
             mutant: args.mutant,
             tape,
-            chance: Chance::of_seed(seed),
+            decider: Decider::of_seed(seed),
             replay: replay_line(seed, args),
         }
     }
@@ -333,7 +333,7 @@ impl Job {
         Self {
             tier,
             mutant: None,
-            chance: Chance::of_seed(plan.seed),
+            decider: Decider::of_seed(plan.seed),
             tape: Tape::of(plan, None),
             replay: String::new(),
         }
@@ -381,7 +381,7 @@ impl Job {
     fn run_tier(&self, recorder: &Recorder) -> (Outcome, Features) {
         let plan = self.tape.plan.clone();
         match self.tier {
-            Tier::Mesh => run::run_with_features(plan, &self.chance, recorder),
+            Tier::Mesh => run::run_with_features(plan, &self.decider, recorder),
             Tier::Madsim => madsim_tier(plan, recorder),
         }
     }
@@ -449,7 +449,11 @@ pub fn main() -> ExitCode {
                 RunArgs { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..args },
             );
             run_and_print(
-                &if output.tape.is_some() { Job { chance: job.tape.chance(), ..job } } else { job },
+                &if output.tape.is_some() {
+                    Job { decider: job.tape.decider(), ..job }
+                } else {
+                    job
+                },
                 &output,
             )
         }

@@ -81,12 +81,12 @@ impl Job {
     fn of_tape(tape: Tape, tier: Tier, file: &Path) -> Result<Self, String> {
         let mutant = tape.mutant.as_deref().map(mutant).transpose()?;
         let replay = format!("cargo sim replay {} --tier {}", file.display(), tier.name());
-        Ok(Self { tier, mutant, chance: tape.chance(), replay, tape })
+        Ok(Self { tier, mutant, decider: tape.decider(), replay, tape })
     }
 
     /// The tape with all decisions of the run.
     pub(super) fn recorded_tape(&self, result: &RunResult) -> Tape {
-        let mut tape = self.tape.clone().with(self.chance.decisions());
+        let mut tape = self.tape.clone().with(self.decider.decisions());
         tape.violated_rule = result.first_rule();
         tape
     }
@@ -110,7 +110,7 @@ pub(super) fn replay_and_print(
         );
     }
     let ended = run_and_print(&job, output);
-    match job.chance.missing() {
+    match job.decider.missing() {
         _ if matches!(tier, Tier::Madsim) => {
             println!("the madsim tier uses only the tape's plan, not its decisions")
         }
@@ -125,7 +125,7 @@ pub(super) fn replay_and_print(
 /// Runs a tape in a thread of its own.
 fn attempt(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Attempt {
     let job =
-        Job { tier, mutant, chance: tape.chance(), replay: String::new(), tape: tape.clone() };
+        Job { tier, mutant, decider: tape.decider(), replay: String::new(), tape: tape.clone() };
     let result = job.run_in_thread();
     let (virtual_ns, inputs) = result
         .outcome
@@ -135,7 +135,7 @@ fn attempt(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutati
         violated_rule: result.first_rule(),
         virtual_ns,
         inputs,
-        decisions: job.chance.decisions(),
+        decisions: job.decider.decisions(),
     }
 }
 
@@ -188,7 +188,7 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
     }
     println!("violated rule: {}", small.violated_rule.as_deref().unwrap_or_default());
     let result =
-        Job { tier, mutant, chance: small.chance(), replay: String::new(), tape: small.clone() }
+        Job { tier, mutant, decider: small.decider(), replay: String::new(), tape: small.clone() }
             .run_in_thread();
     if let Some(violation) = result.violations().first() {
         println!("violation: {violation}");

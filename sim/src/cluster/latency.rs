@@ -1,6 +1,6 @@
 //! Disk latency on the mesh: operations complete through the mesh's event queue.
 
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use crate::world::disk::{Cost, Latency};
 use rand::RngExt as _;
 
@@ -38,15 +38,15 @@ pub struct MeshLatency {
 /// The latency model of a disk.
 #[derive(Debug)]
 pub(crate) struct LatencyModel {
-    chance: Chance,
+    decider: Decider,
     node: u32,
     factor: f64,
 }
 
 impl LatencyModel {
     /// The latency model for a node's disks.
-    pub(crate) fn new(chance: Chance, node: u32) -> Self {
-        Self { chance, node, factor: 1.0 }
+    pub(crate) fn new(decider: Decider, node: u32) -> Self {
+        Self { decider, node, factor: 1.0 }
     }
 
     /// Makes every operation `factor` times as slow as usual.
@@ -65,7 +65,7 @@ impl LatencyModel {
             Cost::Sync(bytes) => ("sync", 600_000, Some((bytes, 200)), 0.0),
         };
         let transfer = bytes_per_us.map_or(0, |(bytes, rate)| bytes * 1_000 / rate);
-        let millionths = self.chance.decide(Matter::Pace { node: self.node, operation }, |rng| {
+        let millionths = self.decider.decide(Subject::Pace { node: self.node, operation }, |rng| {
             if rng.random_bool(at_once) {
                 return 0;
             }
@@ -82,10 +82,10 @@ impl LatencyModel {
 impl MeshLatency {
     /// A disk of a node.
     #[must_use]
-    pub fn new(chance: Chance, node: u32) -> Self {
+    pub fn new(decider: Decider, node: u32) -> Self {
         Self {
             shared: Arc::default(),
-            model: Arc::new(Mutex::new(LatencyModel::new(chance, node))),
+            model: Arc::new(Mutex::new(LatencyModel::new(decider, node))),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::model::reference::Question;
 use crate::world::actor::ClientId;
-use crate::world::chance::Message;
+use crate::world::decisions::Message;
 use klamm_core::broker::batches_of;
 use klamm_core::broker::io::Lane;
 use klamm_log::store::Region;

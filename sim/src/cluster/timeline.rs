@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 /// Scheduled events, ordered by time, then by creation order.
 #[derive(Debug)]
-pub struct Timeline<E> {
+pub(super) struct Timeline<E> {
     now: u64,
     scheduled: u64,
     /// The time, sequence number and slot of each event.
@@ -29,12 +29,12 @@ impl<E> Default for Timeline<E> {
 impl<E> Timeline<E> {
     /// Nanoseconds since the run began.
     #[must_use]
-    pub fn now(&self) -> u64 {
+    pub(super) fn now(&self) -> u64 {
         self.now
     }
 
     /// Schedules `event` for `at`, or for now if that has passed.
-    pub fn at(&mut self, at: u64, event: E) {
+    pub(super) fn at(&mut self, at: u64, event: E) {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
@@ -45,18 +45,18 @@ impl<E> Timeline<E> {
     }
 
     /// Schedules `event` in `delay` nanoseconds.
-    pub fn after(&mut self, delay: u64, event: E) {
+    pub(super) fn after(&mut self, delay: u64, event: E) {
         self.at(self.now.saturating_add(delay), event);
     }
 
     /// Whether no events are scheduled.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
     /// Advances to the next event that is due no later than `until`.
-    pub fn next(&mut self, until: u64) -> Option<E> {
+    pub(super) fn next(&mut self, until: u64) -> Option<E> {
         let Reverse((at, _, slot)) = *self.order.peek()?;
         if at > until {
             return None;

@@ -43,7 +43,7 @@ impl Plan {
 
     /// The maximum error of the clocks that the cluster must trust: the sum of the steps within its
     /// tolerance, and of larger ones if they can affect a majority.
-    pub(crate) fn believed_clock_error_ms(&self) -> i64 {
+    pub(crate) fn trusted_clock_error_ms(&self) -> i64 {
         let wrong_nodes = self.clock_steps().filter(|by| *by > CLOCK_TOLERANCE_MS).count()
             + usize::from(self.has_wrong_clock());
         let may_be_majority = self.nodes > 1 && wrong_nodes > 1;

@@ -417,7 +417,7 @@ impl Fault {
     }
 
     /// When the node has stale metadata, in ns after the injection.
-    pub(crate) fn old_metadata(self) -> Option<Range<u64>> {
+    pub(crate) fn stale_metadata(self) -> Option<Range<u64>> {
         if let Self::Laggards { lasts, late } = self {
             return Some(lasts.saturating_sub(late)..lasts);
         }

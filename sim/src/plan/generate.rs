@@ -60,7 +60,7 @@ impl Plan {
             quorum: None,
             quorum_timeouts: None,
             reassign: None,
-            minimum: None,
+            min_isr_change_interval: None,
             racks: 0,
             disks: 1,
             move_dirs: None,
@@ -144,7 +144,10 @@ impl Plan {
             racks: *pick(&mut stream("near"), &[2, 3, 0, 0]),
             quorum_timeouts: quorum::quorum_timeouts(self.delay.1, &mut stream("patience")),
             reassign: *pick(&mut stream("reassign"), &[None, Some(2 * SECOND), Some(5 * SECOND)]),
-            minimum: *pick(&mut stream("minimum"), &[None, Some(SECOND), Some(4 * SECOND)]),
+            min_isr_change_interval: *pick(
+                &mut stream("minimum"),
+                &[None, Some(SECOND), Some(4 * SECOND)],
+            ),
             idles: false,
             compaction: self.compaction.map(CompactionKnobs::on_cluster),
             ..self
@@ -250,9 +253,9 @@ fn producers(seed: u64, rng: &mut Rng) -> Vec<ProducerKnobs> {
     let mut producers: Vec<ProducerKnobs> = (0..rng.random_range(1..=3))
         .map(|at| refine(producer(at == 0, rng), &mut refinements))
         .collect();
-    let mut doubts = rng::stream(seed, "doubts");
+    let mut errors = rng::stream(seed, "doubts");
     for knobs in producers.iter_mut().filter(|knobs| knobs.idempotent) {
-        knobs.doubts = *pick(&mut doubts, &[0, 0, 0, 30]);
+        knobs.spurious_error_percent = *pick(&mut errors, &[0, 0, 0, 30]);
     }
     producers
 }

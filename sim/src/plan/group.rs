@@ -1,6 +1,6 @@
 //! The consumer groups of a run and the behavior of their members.
 
-use super::{pick, words};
+use super::{pick, serialize};
 use crate::random::Random as _;
 use klamm_protocol::assign::Assignor;
 use klamm_protocol::rng::Rng;
@@ -40,7 +40,8 @@ pub struct GroupKnobs {
     pub think: Duration,
     /// The approximate interval between a member's unusual actions.
     #[serde(with = "serialize::ns")]
-    pub mood: Duration,
+    #[serde(rename = "mood")]
+    pub disruption_interval: Duration,
     /// Whether an evicted member claims its previous partitions when it rejoins, as old clients do.
     #[serde(default)]
     pub claims_old: bool,
@@ -106,7 +107,7 @@ fn group(rng: &mut Rng) -> GroupKnobs {
         ),
         max_records: *pick(rng, &[1, 10, 500]),
         think: Duration::from_millis(*pick(rng, &[5, 50, 400])),
-        mood: Duration::from_millis(*pick(rng, &[1_500, 5_000, 20_000])),
+        disruption_interval: Duration::from_millis(*pick(rng, &[1_500, 5_000, 20_000])),
         claims_old: false,
     }
 }

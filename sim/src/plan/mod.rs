@@ -53,7 +53,7 @@ pub use traffic::Traffic;
 
 /// The path under which the manual names [`Fault`].
 pub mod current {
-    pub use super::{Fault, Plan};
+    pub use super::Fault;
 }
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -100,7 +100,8 @@ pub struct Plan {
     /// The approximate interval between partition reassignments, in ns.
     pub reassign: Option<u64>,
     /// The approximate interval between changes of a topic's `min.insync.replicas`, in ns.
-    pub minimum: Option<u64>,
+    #[serde(rename = "minimum")]
+    pub min_isr_change_interval: Option<u64>,
     /// The number of racks. Some clients fetch from the replica in their rack (KIP-392). If 0, no
     /// racks are configured.
     pub racks: u32,
@@ -229,8 +230,8 @@ pub struct ProducerKnobs {
     pub buffer_memory: usize,
     /// The percentage of successful writes that are answered with NOT_ENOUGH_REPLICAS_AFTER_APPEND.
     /// Apache Kafka may do that, but klamm never does.
-    #[serde(default)]
-    pub doubts: u32,
+    #[serde(default, rename = "doubts")]
+    pub spurious_error_percent: u32,
     /// The maximum number of records to send.
     #[serde(default)]
     pub records: Option<u64>,
@@ -353,7 +354,7 @@ fn producer(first: bool, rng: &mut Rng) -> ProducerKnobs {
         record_bytes: *pick(rng, &[0, 20, 200, 2_000]),
         time_spread_ms: 0,
         buffer_memory: 32 << 20,
-        doubts: 0,
+        spurious_error_percent: 0,
         records: None,
     }
 }

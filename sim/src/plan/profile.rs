@@ -126,7 +126,7 @@ impl Profile {
             Self::Moves => move_frequency(plan),
             Self::Disks => 2 * usize::from(plan.disks > 1),
             // These profiles have prerequisites.
-            Self::Metadata if plan.minimum.is_none() => return 0,
+            Self::Metadata if plan.min_isr_change_interval.is_none() => return 0,
             Self::Unclean if !may_elect_replica_behind_log_start(plan) => return 0,
             Self::Returns if plan.reassign.is_none() || plan.relay > 0 => return 0,
             Self::Rot if plan.segment_bytes > 4_000 => return 0,
@@ -238,8 +238,12 @@ fn consumer_protocol_members(plan: &Plan) -> usize {
 
 /// Scores how often replicas, minimum ISR sizes and voters change.
 fn move_frequency(plan: &Plan) -> usize {
-    let intervals =
-        [plan.reassign, plan.move_dirs, plan.minimum, plan.quorum.map(|quorum| quorum.every)];
+    let intervals = [
+        plan.reassign,
+        plan.move_dirs,
+        plan.min_isr_change_interval,
+        plan.quorum.map(|quorum| quorum.every),
+    ];
     intervals.into_iter().flatten().map(|every| if every <= 2 * SECOND { 4 } else { 2 }).sum()
 }
 
@@ -329,7 +333,7 @@ fn interrupted_catch_ups(plan: &Plan) -> usize {
         return 0;
     };
     let is_loss = |fault: Fault| match plan.durability {
-        Durability::PageCache if fault.takes_power() => true,
+        Durability::PageCache if fault.loses_power() => true,
         Durability::PageCache | Durability::Fsync => {
             matches!(fault, Fault::Wipe { .. })
                 || (matches!(fault, Fault::WipeVoter { .. }) && plan.controllers == 0)

@@ -43,7 +43,7 @@ impl Plan {
     pub(crate) fn loses_a_copy(&self) -> bool {
         let is_cached = self.durability == Durability::PageCache;
         let loses_data =
-            |fault: &Fault| fault.destroys_disk() || (is_cached && fault.takes_power());
+            |fault: &Fault| fault.destroys_disk() || (is_cached && fault.loses_power());
         self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
 

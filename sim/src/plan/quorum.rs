@@ -14,7 +14,8 @@ pub struct QuorumKnobs {
     /// The number of initial voters. The other controllers may be added.
     pub first: u32,
     /// The minimum number of voters that an operator leaves, according to its own view.
-    pub least: usize,
+    #[serde(rename = "least")]
+    pub min_voters: usize,
     /// The approximate interval between an operator's changes, in ns.
     pub every: u64,
     /// Whether a second operator makes uncoordinated changes.
@@ -30,7 +31,7 @@ pub struct QuorumKnobs {
 pub(super) fn quorum(controllers: u32, rng: &mut Rng) -> Option<QuorumKnobs> {
     let knobs = QuorumKnobs {
         first: if rng.random_bool(0.5) { controllers } else { rng.random_range(1..=controllers) },
-        least: *pick(rng, &[1, 2, 2, 3]),
+        min_voters: *pick(rng, &[1, 2, 2, 3]),
         every: *pick(rng, &[SECOND / 4, SECOND, 3 * SECOND]),
         rival: rng.random_bool(0.5),
         restores: rng.random_bool(0.5),

@@ -340,7 +340,7 @@ pub(super) fn with_read_errors_at_losses(
     rng: &mut Rng,
 ) -> Vec<(u64, Fault)> {
     let is_loss = |fault: Fault| {
-        fault.destroys_disk() || (durability == Durability::PageCache && fault.takes_power())
+        fault.destroys_disk() || (durability == Durability::PageCache && fault.loses_power())
     };
     let losses: Vec<u64> =
         faults.iter().filter(|(_, fault)| is_loss(*fault)).map(|(at, _)| *at).collect();

@@ -53,7 +53,7 @@ pub(super) fn with_one_power_loss(
 }
 
 pub(super) fn loses_power_after_kills(faults: &[(u64, Fault)]) -> bool {
-    faults.windows(2).any(|pair| pair[1].1.takes_power() && pair[0].0 + 1 == pair[1].0)
+    faults.windows(2).any(|pair| pair[1].1.loses_power() && pair[0].0 + 1 == pair[1].0)
 }
 
 /// In three quarters of the remaining runs, moves the power loss to just before the broker rejoins
@@ -84,7 +84,7 @@ pub(super) fn with_reboot_in_proposal(
 
 impl Fault {
     /// Whether one machine loses power.
-    pub(crate) fn takes_power(self) -> bool {
+    pub(crate) fn loses_power(self) -> bool {
         matches!(self, Self::PowerLoss { .. } | Self::RebootInProposal { .. })
     }
 }
@@ -105,7 +105,7 @@ mod tests {
             let losses = plan
                 .faults
                 .iter()
-                .filter(|(_, fault)| fault.takes_power() || fault.destroys_disk())
+                .filter(|(_, fault)| fault.loses_power() || fault.destroys_disk())
                 .count();
             assert_eq!((losses, plan.durability), (1, Durability::PageCache), "seed {}", plan.seed);
             assert!(plan.loses_a_copy() && plan.topics.iter().all(|topic| topic.min_isr > 1));

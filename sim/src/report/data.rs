@@ -1,12 +1,12 @@
 //! The data of a report, reduced to fit a page, with a list of what was omitted. Times are in ns
 //! since the start of the run.
 
+use super::downsample;
 use super::finding::{Finding, Witness, track_of_key};
 use super::messages::{End, Message, Messages};
 use super::operations::{Operation, Operations};
 use super::recording::{Band, Point, Recording, ReplicaRole, State, Track};
 use super::story::{Line, story};
-use super::thin;
 use klamm_checker::history::{History, Key, Mop, Stage};
 use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SharedSort as _;

@@ -1,7 +1,7 @@
 //! The events recorded during a run, as plain data in chronological order.
 
+use super::downsample;
 use super::messages::Messages;
-use super::thin;
 use crate::check::Oracle;
 use crate::workload::Book;
 use klamm_checker::history::{History, Process};

@@ -1,10 +1,10 @@
 //! A minimal history that explains a violation: the changes to the affected partition, the node
 //! failures meanwhile, and the operations that reveal it.
 
+use super::downsample;
 use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
 use super::recording::{Band, Point, Recording, ReplicaRole, State, Track};
-use super::thin;
 use klamm_checker::history::Stage;
 use klamm_metadata::controller::image::Partition as Decided;
 use klamm_protocol::collections::{SharedSort as _, SortedSet};

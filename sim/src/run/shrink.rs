@@ -9,7 +9,7 @@ use crate::plan::{Fault, Plan};
 use crate::plan::{SIMPLER, STALL_BEYOND_LOAD};
 use crate::run::tape::Tape;
 use crate::workload::clients::{self, ADMIN};
-use crate::world::chance::{Decisions, Matter};
+use crate::world::decisions::{Decisions, Subject};
 use std::collections::BTreeSet;
 
 /// The result of one attempt.
@@ -266,7 +266,7 @@ impl Shrinker<'_> {
         for (at, _) in tape.plan.faults.iter_mut().filter(|(at, _)| *at >= until) {
             // A fault's target and parameters are keyed by its time.
             let subjects = |at| {
-                [Matter::Victim { at }, Matter::FaultParameters { at }]
+                [Subject::Victim { at }, Subject::FaultParameters { at }]
                     .map(|subject| subject.to_string())
             };
             for (was, is) in subjects(*at).into_iter().zip(subjects(earlier(*at))) {
@@ -399,7 +399,7 @@ mod tests {
         const SECOND: u64 = 1_000_000_000;
         let faults = vec![(16 * SECOND, Fault::Pause(1)), (24 * SECOND, Fault::Pause(2))];
         let mut tape = Tape::of(Plan { load: 32 * SECOND, faults, ..Plan::plain(0, 1) }, None);
-        let victim = |at| Matter::Victim { at }.to_string();
+        let victim = |at| Subject::Victim { at }.to_string();
         tape.decisions.insert(victim(24 * SECOND), vec![Some(2)]);
         let run = |tape: &Tape| {
             let violated_rule =

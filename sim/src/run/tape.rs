@@ -3,7 +3,7 @@
 //! seed, and counted.
 
 use crate::plan::Plan;
-use crate::world::chance::{Chance, Decisions, KINDS, kind_of};
+use crate::world::decisions::{Decider, Decisions, KINDS, kind_of};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -48,8 +48,8 @@ impl Tape {
     /// The source of random decisions for a replay. The decisions made can be read from it
     /// afterwards.
     #[must_use]
-    pub fn chance(&self) -> Chance {
-        Chance::of_tape(self.plan.seed, self.decisions.clone(), self.defaults.clone())
+    pub fn decider(&self) -> Decider {
+        Decider::of_tape(self.plan.seed, self.decisions.clone(), self.defaults.clone())
     }
 
     /// Records all decisions of a replay, except those that equal the default.
@@ -213,7 +213,7 @@ mod tests {
         for victim in [1, 2] {
             let mut tape = Tape::of(plan.clone().with_one_sender(1), None);
             tape.decisions.insert("victim 500000000".to_owned(), vec![Some(victim)]);
-            let outcome = run::run_plan(tape.plan.clone(), &tape.chance(), &Recorder::default());
+            let outcome = run::run_plan(tape.plan.clone(), &tape.decider(), &Recorder::default());
             let targets: Vec<u64> = outcome
                 .notes
                 .iter()
@@ -228,8 +228,8 @@ mod tests {
     fn a_replay_makes_the_same_decisions() {
         let plan = Plan { load: 3_000_000_000, ..Plan::general(5) };
         let replay = |tape: &Tape| {
-            let chance = tape.chance();
-            (run::run_plan(tape.plan.clone(), &chance, &Recorder::default()).trace, chance)
+            let decider = tape.decider();
+            (run::run_plan(tape.plan.clone(), &decider, &Recorder::default()).trace, decider)
         };
         let tape = Tape::of(plan.clone(), None);
         let (trace, drawn) = replay(&tape);

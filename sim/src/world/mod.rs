@@ -3,7 +3,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod bucket;
-pub mod chance;
+pub mod decisions;
 pub mod disk;
 pub(crate) mod health;
 pub(crate) mod process;

@@ -6,7 +6,7 @@ use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::Outcome;
 use klamm_sim::report::{self, Recorder, Report, RunInfo};
 use klamm_sim::run;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use serde_json::Value;
 
 /// A violation that concerns a partition which every cluster run has.
@@ -33,7 +33,7 @@ fn recorded(seed: u64, violations: &[&str]) -> (Outcome, Report) {
     let violations = violations.iter().map(|&violation| violation.to_owned()).collect();
     let recorded = std::thread::spawn(move || {
         let recorder = Recorder::on();
-        let outcome = run::run_plan(Plan::general(seed).on(3), &Chance::of_seed(seed), &recorder);
+        let outcome = run::run_plan(Plan::general(seed).on(3), &Decider::of_seed(seed), &recorder);
         let report = recorder.report(run_info(&outcome, violations));
         (outcome, report)
     });

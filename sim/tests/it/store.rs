@@ -23,7 +23,7 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LogId, Offset};
 use klamm_protocol::passes;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::contract;
 use latency::Slow;
@@ -46,7 +46,7 @@ fn the_contract_holds_on_the_faulty_disk() {
         let slow = Slow::new(seed);
         slow.block_on(contract::suite(|name| {
             Disk::new(
-                Chance::of_seed(klamm_protocol::rng::stream(seed, name).random()),
+                Decider::of_seed(klamm_protocol::rng::stream(seed, name).random()),
                 1,
                 0,
                 slow.latency(),

@@ -28,7 +28,7 @@ use crate::report::{Recorder, State};
 use crate::world::actor::Actor;
 use crate::world::actor::ClientId;
 use crate::world::bucket::Pending;
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use crate::world::trace::Trace;
 use clock::Clock;
 use klamm_core::broker::Input;
@@ -143,7 +143,7 @@ pub struct Mesh {
     clients: SortedMap<ClientId, ClientState>,
     links: Links,
     net: Net,
-    chance: Chance,
+    decider: Decider,
     trace: Trace,
     counts: Counts,
     notes: Vec<(u64, u32, Level, String)>,
@@ -160,14 +160,14 @@ pub struct Mesh {
 impl Mesh {
     /// An empty cluster.
     #[must_use]
-    pub fn new(chance: Chance, config: NetworkConfig, oracle: Oracle) -> Self {
+    pub fn new(decider: Decider, config: NetworkConfig, oracle: Oracle) -> Self {
         Self {
             timeline: Timeline::default(),
             hosts: SortedMap::new(),
             clients: SortedMap::new(),
             links: Links::default(),
-            net: Net::new(chance.clone(), config),
-            chance,
+            net: Net::new(decider.clone(), config),
+            decider,
             trace: Trace::default(),
             counts: Counts::default(),
             notes: Vec::new(),
@@ -356,7 +356,8 @@ impl Mesh {
 
     /// Crashes a node after this many more effects or disk operations.
     pub(crate) fn crash_after(&mut self, id: u32, after: u64, power: bool) {
-        if self.chance.decide(Matter::CrashUnit { node: id }, |rng| rng.random_range(0..=1)) == 1 {
+        if self.decider.decide(Subject::CrashUnit { node: id }, |rng| rng.random_range(0..=1)) == 1
+        {
             return self.crash_in_disk(id, after, power);
         }
         let host = self.host_mut(id);

@@ -8,7 +8,7 @@ use crate::plan::security::SASL_PORT;
 use crate::report::End;
 use crate::world::actor;
 use crate::world::actor::ClientId;
-use crate::world::chance::{Chance, Matter, Message};
+use crate::world::decisions::{Decider, Message, Subject};
 use klamm_core::broker::Input;
 use klamm_core::broker::io::Lane;
 use klamm_protocol::address::Address;
@@ -44,7 +44,7 @@ type Direction = (ClientId, ClientId);
 #[derive(Debug)]
 pub(super) struct Net {
     pub(super) config: NetworkConfig,
-    chance: Chance,
+    decider: Decider,
     /// The time until which each direction is blocked.
     cuts: SortedMap<Direction, u64>,
     /// The time until which each direction is slow, and the maximum added delay.
@@ -60,10 +60,10 @@ pub(super) struct Net {
 }
 
 impl Net {
-    pub(super) fn new(chance: Chance, config: NetworkConfig) -> Self {
+    pub(super) fn new(decider: Decider, config: NetworkConfig) -> Self {
         Self {
             config,
-            chance,
+            decider,
             cuts: SortedMap::new(),
             slow: SortedMap::new(),
             refusing: SortedMap::new(),
@@ -76,13 +76,13 @@ impl Net {
 
     fn delay(&self, (from, to): Direction, what: Message, now: u64) -> u64 {
         let ((min, max), lost_one_in) = (self.config.delay, self.config.lost_one_in);
-        let usual = self.chance.decide(Matter::Delay { from, to, what }, |rng| {
+        let usual = self.decider.decide(Subject::Delay { from, to, what }, |rng| {
             let retransmitted = lost_one_in > 0 && rng.random_ratio(1, lost_one_in);
             rng.random_range(min..=max) + if retransmitted { 200_000_000 } else { 0 }
         });
         let longer = match self.slow.get(&(from, to)) {
             Some((until, by)) if *until > now => {
-                self.chance.decide(Matter::Slow { from, to }, |rng| rng.random_range(0..=*by))
+                self.decider.decide(Subject::Slow { from, to }, |rng| rng.random_range(0..=*by))
             }
             Some(_) | None => 0,
         };
@@ -96,7 +96,7 @@ impl Net {
 
     /// How long a crashed process still accepts connections, in ns: a few ms in half of the cases.
     pub(in crate::cluster) fn teardown_time(&self, node: u32) -> u64 {
-        self.chance.decide(Matter::Teardown { node }, |rng| {
+        self.decider.decide(Subject::Teardown { node }, |rng| {
             if rng.random_bool(0.5) { rng.random_range(0..20_000_000) } else { 0 }
         })
     }
@@ -457,8 +457,8 @@ impl Mesh {
     pub(super) fn end_links_of(&mut self, node: u32) {
         let arrives = self
             .net
-            .chance
-            .decide(Matter::FinalDelivery { node }, |rng| u64::from(rng.random_bool(0.5)))
+            .decider
+            .decide(Subject::FinalDelivery { node }, |rng| u64::from(rng.random_bool(0.5)))
             > 0;
         for id in self.links.matching(|link| link.node == node) {
             if arrives && self.links.get(id).is_some_and(|link| link.open) {

@@ -2,7 +2,7 @@
 //! snapshot replaces a log, and while a cleaned segment replaces other segments.
 
 use crate::plan::Plan;
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use klamm_config::Durability;
 use klamm_log::log::snapshot::CHECKPOINT;
 use klamm_log::store::StoreOp;
@@ -15,7 +15,7 @@ pub(super) const CLEANED: &str = "a cleaned segment takes the place of others";
 /// Chooses the swaps during which a node crashes.
 #[derive(Debug)]
 pub struct Swaps {
-    chance: Chance,
+    decider: Decider,
     /// Crash during metadata swaps.
     of_metadata: bool,
     /// Crash during swaps of cleaned segments.
@@ -29,12 +29,12 @@ impl Swaps {
     /// The plan's setting, or `None` if it has no such crashes. If all acknowledged data is
     /// durable, some crashes are power losses.
     #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, chance: Chance) -> Option<Self> {
+    pub(crate) fn of_plan(plan: &Plan, decider: Decider) -> Option<Self> {
         let of_metadata = plan.metadata.is_some_and(|knobs| knobs.crashes_in_swap);
         let of_cleaned = plan.compaction.is_some_and(|knobs| knobs.crashes_in_swap);
         let power = plan.durability == Durability::Fsync;
         (of_metadata || of_cleaned).then_some(Self {
-            chance,
+            decider,
             of_metadata,
             of_cleaned,
             power,
@@ -52,7 +52,7 @@ impl Swaps {
         {
             return None;
         }
-        let mut rng = self.chance.rng(Matter::Swap { node });
+        let mut rng = self.decider.rng(Subject::Swap { node });
         let crashes = rng.random_ratio(1, if is_restart { 2 } else { 30 });
         crashes.then(|| (rng.random_range(0..12), self.power && rng.random_bool(0.5)))
     }
@@ -67,7 +67,7 @@ impl Swaps {
         let cleaned = self.cleaned.entry(node).or_default();
         *cleaned += 1;
         let one_in = if *cleaned <= 4 { 4 } else { 12 };
-        let mut rng = self.chance.rng(Matter::Cleaning { node });
+        let mut rng = self.decider.rng(Subject::Cleaning { node });
         let within: u32 = rng.random_range(0..7);
         rng.random_ratio(1, one_in)
             .then(|| (rng.random_range(0..1 << within), self.power && rng.random_bool(0.5)))

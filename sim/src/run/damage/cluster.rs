@@ -9,7 +9,7 @@ use crate::run::wait_for;
 use crate::workload::Book;
 use crate::workload::script::{Api, Outcome, Script, ScriptActor};
 use crate::world::actor::ClientId;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use crate::world::disk::Disk;
 use klamm_config::{BrokerConfig, Durability, Endpoint, LogDir};
 use klamm_core::broker::{Broker, Config, View};
@@ -75,18 +75,18 @@ impl Cluster {
         seed: u64,
         properties: &'static [(&'static str, &'static str)],
     ) -> Self {
-        let chance = Chance::of_seed(seed);
+        let decider = Decider::of_seed(seed);
         let voters = NODES.map(|node| (BrokerId(node.cast_signed()), nodes::directory(node)));
         let mesh = Mesh::new(
-            chance.clone(),
+            decider.clone(),
             NetworkConfig::default(),
             Oracle::new(voters.into(), Durability::Fsync),
         );
         let mut cluster = Self { mesh, properties, seed, clients: 0, scrub_rate: 0 };
         for node in NODES {
-            let latency = MeshLatency::new(chance.clone(), node);
+            let latency = MeshLatency::new(decider.clone(), node);
             let disks = [0, 1]
-                .map(|number| Disk::new(chance.clone(), node, number, Arc::new(latency.clone())));
+                .map(|number| Disk::new(decider.clone(), node, number, Arc::new(latency.clone())));
             wait_for(&latency, async {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
                 bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;

@@ -3,7 +3,7 @@
 use super::SECOND;
 use crate::plan::Plan;
 use crate::random::Random as _;
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use klamm_config::Durability;
 
 /// Other nodes crash before the restarted one has caught up.
@@ -16,8 +16,8 @@ pub(crate) struct FollowUpCrash {
     pub(crate) down: u64,
 }
 
-pub(crate) fn follow_up_crash(plan: &Plan, chance: &Chance, node: u32) -> Option<FollowUpCrash> {
-    let mut rng = (plan.relay > 0).then(|| chance.rng(Matter::FollowUpCrash { node }))?;
+pub(crate) fn follow_up_crash(plan: &Plan, decider: &Decider, node: u32) -> Option<FollowUpCrash> {
+    let mut rng = (plan.relay > 0).then(|| decider.rng(Subject::FollowUpCrash { node }))?;
     if !rng.random_ratio(plan.relay, 100) {
         return None;
     }
@@ -37,8 +37,8 @@ pub(crate) fn follow_up_crash(plan: &Plan, chance: &Chance, node: u32) -> Option
 
 /// Whether the node is shut down again, possibly while it loads: after how many ns, and for how
 /// long.
-pub(crate) fn early_shutdown(plan: &Plan, chance: &Chance, node: u32) -> Option<(u64, u64)> {
-    let mut rng = (plan.recall > 0).then(|| chance.rng(Matter::EarlyShutdown { node }))?;
+pub(crate) fn early_shutdown(plan: &Plan, decider: &Decider, node: u32) -> Option<(u64, u64)> {
+    let mut rng = (plan.recall > 0).then(|| decider.rng(Subject::EarlyShutdown { node }))?;
     rng.random_ratio(plan.recall, 100).then(|| {
         let within: u32 = rng.random_range(10..30);
         (rng.random_range(0..1 << within), rng.random_range(10_000_000..SECOND))

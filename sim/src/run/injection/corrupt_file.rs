@@ -67,7 +67,7 @@ impl CorruptionLimits {
     fn must_stay_intact(&self, disk: &Disk, path: &str) -> bool {
         let folder = path.split_once('/').map_or("", |(folder, _)| folder);
         if BOUNDED_FILES.iter().any(|name| path.ends_with(name)) {
-            disk.is_spoilt(BOUNDS_FILE)
+            disk.is_corrupted_offline(BOUNDS_FILE)
         } else if path.ends_with(suffix_of(CorruptFile::Producers)) {
             !self.replicated.contains_key(folder)
                 && disk.content(&format!("{folder}/{:020}.log", 0)).is_none()
@@ -145,14 +145,14 @@ fn corrupt_bound(
     bounds: &CorruptionLimits,
 ) -> Option<Option<(String, PartitionId)>> {
     let mut rng = rng::stream(pick, "durable bound");
-    let content = disk.content(BOUNDS_FILE).filter(|_| !disk.is_spoilt(BOUNDS_FILE))?;
+    let content = disk.content(BOUNDS_FILE).filter(|_| !disk.is_corrupted_offline(BOUNDS_FILE))?;
     let files = |folder: &str| {
         BOUNDED_FILES.map(|name| {
             if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") }
         })
     };
     let is_needed = |folder: &str| {
-        is_torn(disk, folder) || files(folder).iter().any(|path| disk.is_spoilt(path))
+        is_torn(disk, folder) || files(folder).iter().any(|path| disk.is_corrupted_offline(path))
     };
     let replaceable =
         |folder: &str| bounds.replicated.get(folder).copied().filter(|_| bounds.may_lose_replica);
@@ -179,7 +179,9 @@ fn corrupt_bound(
     let intact = files(folder)
         .into_iter()
         .filter_map(|path| Some((disk.content(&path).filter(|it| !it.is_empty())?.len(), path)));
-    if let Some((len, path)) = intact.filter(|(_, path)| !disk.is_spoilt(path)).choose(&mut rng) {
+    if let Some((len, path)) =
+        intact.filter(|(_, path)| !disk.is_corrupted_offline(path)).choose(&mut rng)
+    {
         disk.corrupt_bit(&path, rng.random_range(0..len), rng.random_range(0..3));
     }
     Some(Some((folder.clone(), id)))
@@ -191,7 +193,7 @@ fn corrupt_last_entries(disk: &Disk, pick: u64) -> bool {
     let mut rng = rng::stream(pick, "last index entries");
     let mut flip_one = |suffix: &str, entry_bytes: u64| {
         let indexes = disk.files().into_iter().filter(|(path, len)| {
-            path.ends_with(suffix) && *len >= entry_bytes && !disk.is_spoilt(path)
+            path.ends_with(suffix) && *len >= entry_bytes && !disk.is_corrupted_offline(path)
         });
         let (path, len) = indexes.choose(&mut rng)?;
         disk.corrupt_bit(
@@ -210,7 +212,7 @@ fn corrupt_state_file(disk: &Disk, pick: u64, bounds: &CorruptionLimits) -> bool
         let is_target = |(path, len): &&(String, u64)| {
             path.ends_with(name)
                 && *len > 0
-                && !disk.is_spoilt(path)
+                && !disk.is_corrupted_offline(path)
                 && !bounds.must_stay_intact(disk, path)
         };
         let all: Vec<_> = files.iter().filter(is_target).collect();
@@ -232,7 +234,7 @@ fn corrupt_state_file(disk: &Disk, pick: u64, bounds: &CorruptionLimits) -> bool
 /// A node has exited with this message. If that names a corrupt state file, the operator restores
 /// the file. Returns whether it does.
 pub(crate) fn restore_state_file(disk: &Disk, why: &str) -> bool {
-    let is_named = |path: &&str| why.contains(path) && disk.is_spoilt(path);
+    let is_named = |path: &&str| why.contains(path) && disk.is_corrupted_offline(path);
     let Some(path) = ESSENTIAL_FILES.into_iter().find(is_named) else { return false };
     disk.undo_corruption(path);
     true
@@ -278,7 +280,8 @@ fn corrupt_kind(disks: &[Disk], what: CorruptFile, pick: u64, bounds: &Corruptio
     let at = (pick >> 32) as usize;
     files.retain(|(disk, path)| !bounds.must_stay_intact(disk, path));
     if what == CorruptFile::Metadata {
-        let needed = needed_snapshot(&disks[0]).filter(|_| !disks[0].is_spoilt(STARTS_FILE));
+        let needed =
+            needed_snapshot(&disks[0]).filter(|_| !disks[0].is_corrupted_offline(STARTS_FILE));
         let needed = if bounds.may_lose_metadata { Some(Offset::ZERO) } else { needed };
         files.retain(|(_, path)| {
             SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed)

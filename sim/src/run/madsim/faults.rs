@@ -59,7 +59,7 @@ impl Runner {
     /// A node restarts during the load.
     pub(super) fn inject_after_restart(&mut self, node: u32) {
         if let Some(FollowUpCrash { victims, after, power, down }) =
-            injection::follow_up_crash(&self.plan, &self.chance, node)
+            injection::follow_up_crash(&self.plan, &self.decider, node)
         {
             for state in self
                 .states
@@ -75,7 +75,7 @@ impl Runner {
                 }
             }
         }
-        if let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.chance, node) {
+        if let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.decider, node) {
             self.state(node).ledger.count_planned("recall");
             self.alarm(self.now() + wait, Alarm::EarlyShutdown(node, down));
         }
@@ -562,7 +562,7 @@ impl Runner {
 /// This may corrupt the last copy. At the end, an operator restores whatever is still corrupt.
 /// Returns whether there was a segment that could be corrupted.
 fn corrupt_segments(node: u32, disk: &Disk, pick: u64, misreads: u32) -> bool {
-    let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_spoilt(HIGHS_FILE));
+    let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_corrupted_offline(HIGHS_FILE));
     let highs = file
         .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
         .unwrap_or_default();

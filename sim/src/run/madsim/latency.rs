@@ -3,7 +3,7 @@
 use super::SharedTrace;
 use super::host::{self, NodeEvent};
 use crate::cluster::latency::LatencyModel;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use crate::world::disk::{self, Cost};
 use klamm_sys::clock::Clock;
 use klamm_sys::net::weather;
@@ -38,14 +38,14 @@ pub(super) struct Latency {
 impl Latency {
     pub(super) fn new(
         number: u32,
-        chance: Chance,
+        decider: Decider,
         clock: Clock,
         log: SharedTrace,
         sender: mpsc::UnboundedSender<NodeEvent>,
     ) -> Self {
         Self {
             number,
-            model: Mutex::new(LatencyModel::new(chance, number)),
+            model: Mutex::new(LatencyModel::new(decider, number)),
             crash: Mutex::default(),
             clock,
             log,

@@ -30,7 +30,7 @@ use crate::workload::Book;
 use crate::workload::clients;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use crate::world::disk::Disk;
 use crate::world::trace::Trace;
 use host::{Host, NodeEvent};
@@ -167,7 +167,7 @@ struct Runner {
     resets: u64,
     violations: Vec<String>,
     is_healed: bool,
-    chance: Chance,
+    decider: Decider,
     rng: Rng,
     /// Chooses the kind of each network partition.
     cuts: Rng,
@@ -211,7 +211,7 @@ impl Runner {
             resets: 0,
             violations: Vec::new(),
             is_healed: false,
-            chance: Chance::of_seed(plan.seed),
+            decider: Decider::of_seed(plan.seed),
             rng: rng::stream(plan.seed, "runner"),
             cuts: rng::stream(plan.seed, "cuts"),
             recorder,
@@ -227,7 +227,7 @@ impl Runner {
         observe::start(
             oracle,
             runner.clock.clone(),
-            Swaps::of_plan(&runner.plan, runner.chance.clone()),
+            Swaps::of_plan(&runner.plan, runner.decider.clone()),
         );
         for node in runner.plan.nodes() {
             let state = runner.start_node(node, &sender).await;
@@ -241,7 +241,7 @@ impl Runner {
             &runner.addresses(),
             &runner.book,
             &runner.side,
-            &Chance::of_seed(runner.plan.seed),
+            &Decider::of_seed(runner.plan.seed),
         );
         initial.into_iter().for_each(|(id, actor)| runner.add_client(id, actor));
         for at in 0..runner.plan.faults.len() {
@@ -258,7 +258,7 @@ impl Runner {
     ) -> NodeState {
         let latency = Arc::new(Latency::new(
             node,
-            Chance::of_seed(self.plan.seed),
+            Decider::of_seed(self.plan.seed),
             self.clock.clone(),
             self.log.clone(),
             sender.clone(),
@@ -296,7 +296,7 @@ impl Runner {
     ) -> Vec<Disk> {
         let mut disks = Vec::new();
         for (number, directory) in directories {
-            let disk = Disk::new(Chance::of_seed(self.plan.seed), node, number, latency.clone());
+            let disk = Disk::new(Decider::of_seed(self.plan.seed), node, number, latency.clone());
             if let Some(bytes) = nodes::first_checkpoint(&self.plan, node)
                 .filter(|_| directory == nodes::directory(node))
             {

@@ -52,7 +52,7 @@ impl Runner {
         let (sender, _events) = mpsc::unbounded_channel();
         let latency = Arc::new(Latency::new(
             NODE,
-            self.chance.clone(),
+            self.decider.clone(),
             self.clock.clone(),
             self.log.clone(),
             sender.clone(),

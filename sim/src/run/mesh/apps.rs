@@ -10,7 +10,7 @@ use crate::run::injection;
 use crate::workload::clients;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use std::time::Duration;
 
 /// Applications must finish within this time after the cluster has healed.
@@ -40,8 +40,8 @@ pub(crate) struct Apps<'a> {
 /// # Errors
 /// The applications did not finish, or the cluster violated an invariant.
 pub(crate) fn run_apps(plan: Plan, apps: Apps<'_>) -> Result<Ended, String> {
-    let chance = Chance::of_seed(plan.seed);
-    let mut runner = Runner::new(plan, chance, &Recorder::default());
+    let decider = Decider::of_seed(plan.seed);
+    let mut runner = Runner::new(plan, decider, &Recorder::default());
     for (id, actor) in apps.clients {
         runner.apps.push(id);
         runner.mesh.add_actor(id, actor);

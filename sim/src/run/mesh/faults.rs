@@ -9,7 +9,7 @@ use crate::run::injection::{
     self, FollowUpCrash, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Rollback,
 };
 use crate::world::actor::ClientId;
-use crate::world::chance::Matter;
+use crate::world::decisions::Subject;
 use crate::world::disk::{FaultCounts, Stall};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_protocol::id::{DirId, Offset};
@@ -18,7 +18,7 @@ impl Runner {
     pub(super) fn inject(&mut self, at: usize) {
         let (time, fault) = self.plan.faults[at];
         self.fault_time = time;
-        self.rng = self.chance.rng(Matter::FaultParameters { at: time });
+        self.rng = self.decider.rng(Subject::FaultParameters { at: time });
         let now = self.mesh.now();
         let node = fault.target(self.plan.nodes).unwrap_or_else(|| self.some_node());
         // The metadata of the active controller is never stale.
@@ -331,7 +331,7 @@ impl Runner {
         (state.down, state.formats) = (down, state.formats + 1);
         state.ledger.on_disk_replaced(FaultCounts::default());
         let formats = state.formats;
-        self.mesh.replace(node, formatted(&self.plan, &self.chance, node, formats));
+        self.mesh.replace(node, formatted(&self.plan, &self.decider, node, formats));
         self.mesh.oracle().formatted(node, nodes::metadata_directory(node, formats));
         self.publish_directory_id(node, formats);
         self.state(node).ledger.count_effective(name);
@@ -399,7 +399,7 @@ impl Runner {
         self.mesh.log_event(node, "lost its second disk".to_owned());
         let replacement = with_new_second_disk(
             &self.plan,
-            &self.chance,
+            &self.decider,
             node,
             self.mesh.node(node),
             formats,
@@ -496,7 +496,7 @@ impl Runner {
             return;
         }
         let Some(FollowUpCrash { victims, after, power, down }) =
-            injection::follow_up_crash(&self.plan, &self.chance, node)
+            injection::follow_up_crash(&self.plan, &self.decider, node)
         else {
             return;
         };
@@ -516,7 +516,7 @@ impl Runner {
         if self.healed || now < SECOND {
             return;
         }
-        let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.chance, node) else {
+        let Some((wait, down)) = injection::early_shutdown(&self.plan, &self.decider, node) else {
             return;
         };
         self.state(node).ledger.count_planned("recall");
@@ -540,7 +540,7 @@ impl Runner {
     /// The node that a tape names, if it exists and fits. Otherwise the one that was drawn.
     fn victim(&self, drawn: u32, fits: impl Fn(u32) -> bool) -> u32 {
         let named = u32::try_from(
-            self.chance.decide(Matter::Victim { at: self.fault_time }, |_| drawn.into()),
+            self.decider.decide(Subject::Victim { at: self.fault_time }, |_| drawn.into()),
         )
         .ok();
         named.filter(|node| (1..=self.plan.nodes).contains(node) && fits(*node)).unwrap_or(drawn)

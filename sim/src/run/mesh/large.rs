@@ -11,7 +11,7 @@ use crate::run::phases::tier::Tier as _;
 use crate::workload::clients::SCENARIOS;
 use crate::workload::many_topics;
 use crate::world::actor::ClientId;
-use crate::world::chance::Chance;
+use crate::world::decisions::Decider;
 use klamm_protocol::id::BrokerId;
 
 const CONTROLLERS: u32 = 3;
@@ -48,7 +48,7 @@ pub(crate) fn run_large(seed: u64, size: Size, on_phase: &mut dyn FnMut(&str, u6
         ..Plan::plain(seed, 3)
     };
     let mut large = Large {
-        runner: Runner::new(plan, Chance::of_seed(seed), &Recorder::default()),
+        runner: Runner::new(plan, Decider::of_seed(seed), &Recorder::default()),
         on_phase,
         clients: 0,
     };

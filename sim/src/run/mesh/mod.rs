@@ -23,7 +23,7 @@ use crate::run::injection::{self, Ledger, OldDisks};
 use crate::workload::Book;
 use crate::workload::clients;
 use crate::world::actor::ClientId;
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use crate::world::disk::Disk;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::io::Level;
@@ -72,7 +72,7 @@ struct Runner {
     /// A partition legitimately has no electable replica, so clients are not required to make
     /// progress on the healed cluster.
     is_stranded: bool,
-    chance: Chance,
+    decider: Decider,
     /// The random stream of the latest fault.
     rng: rng::Rng,
     /// The planned time of the latest fault.
@@ -115,24 +115,24 @@ impl Plan {
     /// Runs the plan on the mesh. All random decisions come from its seed.
     #[must_use]
     pub fn run(self) -> Outcome {
-        let chance = Chance::of_seed(self.seed);
-        run_plan(self, &chance, &Recorder::default())
+        let decider = Decider::of_seed(self.seed);
+        run_plan(self, &decider, &Recorder::default())
     }
 }
 
 /// Runs a plan with the given random decisions, and records its events. Recording does not affect
 /// the run.
 #[must_use]
-pub fn run_plan(plan: Plan, chance: &Chance, recorder: &Recorder) -> Outcome {
-    run_with_features(plan, chance, recorder).0
+pub fn run_plan(plan: Plan, decider: &Decider, recorder: &Recorder) -> Outcome {
+    run_with_features(plan, decider, recorder).0
 }
 
 pub(crate) fn run_with_features(
     plan: Plan,
-    chance: &Chance,
+    decider: &Decider,
     recorder: &Recorder,
 ) -> (Outcome, Features) {
-    let mut runner = Runner::new(plan, chance.clone(), recorder);
+    let mut runner = Runner::new(plan, decider.clone(), recorder);
     runner.add_clients();
     runner.load();
     runner.run_phases(async |phases| phases.run().await);
@@ -141,17 +141,17 @@ pub(crate) fn run_with_features(
 }
 
 impl Runner {
-    fn new(plan: Plan, chance: Chance, recorder: &Recorder) -> Self {
+    fn new(plan: Plan, decider: Decider, recorder: &Recorder) -> Self {
         let config = NetworkConfig { delay: plan.delay, bytes: plan.codec, ..Default::default() };
         let mut mesh = Mesh::new(
-            chance.clone(),
+            decider.clone(),
             config,
             Oracle::new(nodes::first_voters(&plan), plan.durability),
         );
         let (mut states, mut old_disks) = (SortedMap::new(), OldDisks::default());
         for node in plan.nodes() {
             mesh.oracle().formatted(node, nodes::directory(node));
-            let machine = formatted(&plan, &chance, node, 0);
+            let machine = formatted(&plan, &decider, node, 0);
             old_disks.on_formatted(&plan, node, machine.disks(), mesh.oracle());
             mesh.add_node(node, machine);
             states.insert(node, NodeState::default());
@@ -166,7 +166,7 @@ impl Runner {
             violations: Vec::new(),
             healed: false,
             is_stranded: false,
-            rng: chance.rng(Matter::FaultParameters { at: 0 }),
+            rng: decider.rng(Subject::FaultParameters { at: 0 }),
             fault_time: 0,
             second_disk_loss: None,
             reboot: None,
@@ -178,7 +178,7 @@ impl Runner {
             recorder: recorder.clone(),
             apps: Vec::new(),
             plan,
-            chance,
+            decider,
         };
         runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
         let origin = runner.mesh.client_now().wall;
@@ -193,7 +193,7 @@ impl Runner {
         }
         runner.mesh.record(recorder.clone());
         recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
-        runner.mesh.set_swaps(Swaps::of_plan(&runner.plan, runner.chance.clone()));
+        runner.mesh.set_swaps(Swaps::of_plan(&runner.plan, runner.decider.clone()));
         runner.plan.nodes().for_each(|node| runner.publish_directory_id(node, 0));
         if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
             // Otherwise the first address that a node gives up would be its host name.
@@ -212,7 +212,7 @@ impl Runner {
 
     fn add_clients(&mut self) {
         let initial =
-            clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.chance);
+            clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.decider);
         initial.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
     }
 
@@ -441,10 +441,10 @@ impl Runner {
 }
 
 /// A node whose disks have been reformatted `formats` times.
-fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
-    let latency = MeshLatency::new(chance.clone(), node);
+fn formatted(plan: &Plan, decider: &Decider, node: u32, formats: u32) -> Node {
+    let latency = MeshLatency::new(decider.clone(), node);
     let disks: Vec<Disk> = (0..plan.disks)
-        .map(|disk| Disk::new(chance.clone(), node, disk, Arc::new(latency.clone())))
+        .map(|disk| Disk::new(decider.clone(), node, disk, Arc::new(latency.clone())))
         .collect();
     let directories = nodes::directories(plan, node, formats, 0);
     // After a reformat it has to join the quorum like a new node, if it is made a voter.
@@ -465,7 +465,7 @@ fn formatted(plan: &Plan, chance: &Chance, node: u32, formats: u32) -> Node {
 /// A node whose second disk has been replaced the given number of times.
 fn with_new_second_disk(
     plan: &Plan,
-    chance: &Chance,
+    decider: &Decider,
     number: u32,
     node: &Node,
     formats: u32,
@@ -473,7 +473,7 @@ fn with_new_second_disk(
 ) -> Node {
     let latency = node.latency().clone();
     let directories = nodes::directories(plan, number, formats, seconds);
-    let second = Disk::new(chance.clone(), number, 1, Arc::new(latency.clone()));
+    let second = Disk::new(decider.clone(), number, 1, Arc::new(latency.clone()));
     format(number, directories[1], &second, &latency);
     Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], latency)
 }

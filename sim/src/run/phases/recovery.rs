@@ -75,7 +75,7 @@ impl<T: Tier> Phases<'_, T> {
     /// The deadline restarts whenever a replica makes progress.
     pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
         self.report([])?;
-        for (id, actor) in final_clients::whole(&self.plan, &self.addresses, &self.book) {
+        if let Some((id, actor)) = final_clients::whole(&self.plan, &self.addresses, &self.book) {
             self.tier.add_client(id, actor);
         }
         let mut until = self.tier.now();

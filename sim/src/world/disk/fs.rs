@@ -4,7 +4,7 @@
 use super::descriptors::{Descriptor, Descriptors};
 use super::watch::Change;
 use super::{Cost, FaultCounts, Faults, Ino, Latency, NameChange, State, below, folder_of};
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use crate::world::disk::inode::{Inode, SECTOR};
 use bytes::Bytes;
 use klamm_config::quorum::METADATA_FOLDER;
@@ -64,9 +64,9 @@ impl std::fmt::Debug for Disk {
 
 impl Disk {
     /// Creates the empty disk number `disk` of `node`.
-    pub fn new(chance: Chance, node: u32, disk: u32, latency: Arc<dyn Latency>) -> Self {
-        let loss = chance.stream_of(Matter::Loss { node, disk });
-        let torn = chance.stream_of(Matter::Torn { node, disk });
+    pub fn new(decider: Decider, node: u32, disk: u32, latency: Arc<dyn Latency>) -> Self {
+        let loss = decider.stream_of(Subject::Loss { node, disk });
+        let torn = decider.stream_of(Subject::Torn { node, disk });
         Self {
             state: Arc::new(Mutex::new(State::new(loss, torn))),
             latency,
@@ -263,12 +263,12 @@ impl Disk {
     }
 
     /// Whether `corrupt_bit` has changed the file.
-    pub(crate) fn is_spoilt(&self, path: &str) -> bool {
-        !self.spoilt_bytes(path).is_empty()
+    pub(crate) fn is_corrupted_offline(&self, path: &str) -> bool {
+        !self.corrupted_positions(path).is_empty()
     }
 
     /// The positions that `corrupt_bit` has changed.
-    pub(crate) fn spoilt_bytes(&self, path: &str) -> Vec<usize> {
+    pub(crate) fn corrupted_positions(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
         state
             .file(path)

@@ -101,7 +101,7 @@ impl Inode {
 
     /// Whether these bytes are at position `at` both with and without the unsynced writes. Bytes
     /// that have rotted are not compared.
-    pub(crate) fn keeps(&self, at: usize, bytes: &[u8]) -> bool {
+    pub(crate) fn has_durably(&self, at: usize, bytes: &[u8]) -> bool {
         let has_rotted =
             |index: usize| self.rotten.iter().any(|(flipped, _)| *flipped == (at + index) as u64);
         let matches = |found: &[u8]| {

@@ -26,7 +26,7 @@ pub(crate) use inode::{Inode, SECTOR};
 pub(crate) use stall::Stall;
 
 use crate::random::Random as _;
-use crate::world::chance::DecisionStream;
+use crate::world::decisions::DecisionStream;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::rng;
 use std::collections::BTreeSet;
@@ -383,7 +383,7 @@ fn rename_in_keys(changes: &mut SortedMap<String, Vec<NameChange>>, from: &str, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::chance::Chance;
+    use crate::world::decisions::Decider;
     use bytes::Bytes;
     use klamm_sys::fs::{File as _, Fs as _, Open};
     use std::sync::Arc;
@@ -405,7 +405,7 @@ mod tests {
     }
 
     fn disk(seed: u64) -> Disk {
-        Disk::new(Chance::of_seed(seed), 1, 0, Arc::new(NoLatency))
+        Disk::new(Decider::of_seed(seed), 1, 0, Arc::new(NoLatency))
     }
 
     /// Creates a file `a` with the durable bytes `synced`, followed by the unsynced bytes

@@ -187,7 +187,7 @@ impl Consumer {
 
     /// Sends any command to the underlying state machine. Read the results with
     /// [`event`](Self::event).
-    pub fn tell(&mut self, command: Command) {
+    pub fn send_command(&mut self, command: Command) {
         self.handle.send_command(command);
     }
 

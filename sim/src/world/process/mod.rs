@@ -55,7 +55,7 @@ pub struct Process {
 impl Process {
     /// The number of times that the process has started: 1 before its first crash.
     #[must_use]
-    pub fn life(&self) -> u32 {
+    pub fn incarnation(&self) -> u32 {
         self.incarnation
     }
 
@@ -141,7 +141,7 @@ impl Process {
     }
 
     /// Creates a consumer whose default configuration is modified by `configure`. Unless
-    /// `configure` gives it a group, assign its partitions with [`Consumer::tell`].
+    /// `configure` gives it a group, assign its partitions with [`Consumer::send_command`].
     #[must_use]
     pub fn consumer_with(&self, configure: impl FnOnce(&mut consumer::Config)) -> Consumer {
         let mut config =

@@ -16,7 +16,7 @@ use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, format, open};
 use rand::RngExt as _;
@@ -82,7 +82,7 @@ struct World {
 /// Runs a seed, and returns the first violation, if any.
 pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let owner = Identity { cluster: String::new(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,

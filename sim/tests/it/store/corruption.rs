@@ -13,7 +13,7 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
 use klamm_store::{
@@ -47,7 +47,7 @@ impl Node {
     }
 
     fn empty_on(slow: Slow, folder: &str) -> Self {
-        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
+        let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },

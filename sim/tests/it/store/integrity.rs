@@ -12,7 +12,7 @@ use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, OpenError, Options, Store, contract, format, open};
 use std::collections::BTreeSet;
@@ -73,7 +73,7 @@ fn batches(offsets: Offsets) -> Vec<Batch> {
 impl Node {
     fn empty() -> Self {
         let slow = Slow::new(1);
-        let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
+        let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
@@ -247,7 +247,7 @@ fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
             let segment = path(offsets[n / 5 * 5], "log");
             node.flip(&segment, n % 5 * size + at, mask);
             if stop != Stop::Never {
-                for log in &node.start() {
+                if let Ok(log) = &node.start() {
                     assert_eq!(summary(log), summary(&intact), "{what}");
                 }
             }
@@ -563,7 +563,7 @@ fn a_misdirected_read_that_begins_at_a_batch_does_not_truncate_a_compacted_log()
         node.stop(Stop::Kill);
         let before = node.disk.content(&path(0, "log"));
         node.disk.misdirect(&path(0, "log"), reads);
-        for log in &node.start() {
+        if let Ok(log) = &node.start() {
             assert_eq!(log.segments[0].bytes, 1024, "{reads} reads");
         }
         assert_eq!(node.disk.content(&path(0, "log")), before, "{reads} reads");

@@ -7,7 +7,7 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
 use klamm_store::takeover::take_over;
@@ -39,7 +39,7 @@ fn segment(log: usize) -> String {
 impl Node {
     fn new(seed: u64, logs: u64) -> Self {
         let slow = Slow::new(seed);
-        let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
+        let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },

@@ -4,14 +4,14 @@
 use super::latency::Slow;
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 
 #[test]
 fn log_ids_of_a_directory_that_fails_at_startup_are_reassigned() {
     let slow = Slow::new(7);
-    let disks = [0, 1].map(|disk| Disk::new(Chance::of_seed(7), 1, disk, slow.latency()));
+    let disks = [0, 1].map(|disk| Disk::new(Decider::of_seed(7), 1, disk, slow.latency()));
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     for disk in &disks {
         slow.block_on(format(

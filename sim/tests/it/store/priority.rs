@@ -4,7 +4,7 @@ use super::latency::Slow;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Options, contract, format, open};
 
@@ -13,7 +13,7 @@ fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {
     const DATA_LOGS: u32 = 200;
     let slow = Slow::new(1);
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
-    let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
     slow.block_on(format(
         &disk,
         &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },

@@ -12,7 +12,7 @@ use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::{Cost, Disk, Latency};
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
 use klamm_sys::fs::{File as _, Fs as _, Open};
@@ -84,7 +84,7 @@ fn shape(log: &Recovered) -> (i64, i64, Vec<i64>) {
 impl Fixture {
     fn new() -> Self {
         let slow = Slow::new(0);
-        let disk = Disk::new(Chance::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
+        let disk = Disk::new(Decider::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
         slow.block_on(format(
             &disk,
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },

@@ -10,7 +10,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
 use klamm_protocol::wire::records::marker::Marker;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
 use klamm_store::{Identity, MetaProperties, Options, format, open};
@@ -52,7 +52,7 @@ fn bytes_of(batch: usize) -> Range<usize> {
 /// and the numbers of the batches that are gone.
 fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
     let (slow, dir, log) = (Slow::new(1), DirId(0), LogId(0));
-    let disk = Disk::new(Chance::of_seed(1), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,

@@ -4,7 +4,7 @@
 use super::latency::Slow;
 use klamm_log::store::op::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
 
@@ -26,7 +26,7 @@ pub(crate) enum Left {
 /// acknowledged before the crash.
 pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let slow = Slow::new(seed);
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
         &disk,

@@ -8,7 +8,7 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};
 use klamm_sys::fs::{File as _, Fs as _, Open};
@@ -31,7 +31,7 @@ fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
 
 /// Logs of four segments for which no sync was requested.
 fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) }))
         .expect("a fresh disk");
     let mut store = started(slow, &disk);

@@ -13,7 +13,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
 use klamm_protocol::wire::records::marker::Marker;
-use klamm_sim::world::chance::Chance;
+use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::takeover::{CLEANER_FILE, take_over};
 use klamm_store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
@@ -175,7 +175,7 @@ fn owner() -> Identity {
 
 fn prepared(seed: u64) -> (KafkaDir, Slow, Disk) {
     let (kafka, slow) = (KafkaDir::new(seed), Slow::new(seed));
-    let disk = Disk::new(Chance::of_seed(seed), 1, 0, slow.latency());
+    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     slow.block_on(kafka.write(&disk)).expect("a healthy disk");
     (kafka, slow, disk)
 }

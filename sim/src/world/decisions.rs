@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The subject of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Matter {
+pub enum Subject {
     /// The latency of a message, in ns.
     Delay {
         /// The sender.
@@ -152,7 +152,7 @@ impl fmt::Display for Message {
 }
 
 /// The subject's name on a tape.
-impl fmt::Display for Matter {
+impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Delay { from, to, what } => {
@@ -205,7 +205,7 @@ struct State {
     seed: u64,
     /// A hash map, because it is used for each message and disk operation. Its order affects
     /// nothing.
-    streams: HashMap<Matter, Box<Stream>, BuildHasherDefault<Trace>>,
+    streams: HashMap<Subject, Box<Stream>, BuildHasherDefault<Trace>>,
     given: Option<Decisions>,
     /// The default for decisions that the tape lacks, by the first word of the subject's name.
     defaults: BTreeMap<String, u64>,
@@ -215,15 +215,15 @@ struct State {
 
 /// The source of all random decisions in one run. Clones share the state.
 #[derive(Clone)]
-pub struct Chance(Arc<Mutex<State>>);
+pub struct Decider(Arc<Mutex<State>>);
 
-impl fmt::Debug for Chance {
+impl fmt::Debug for Decider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Chance of seed {}", self.state().seed)
+        write!(f, "Decider of seed {}", self.state().seed)
     }
 }
 
-impl Chance {
+impl Decider {
     fn new(
         seed: u64,
         given: Option<Decisions>,
@@ -257,20 +257,20 @@ impl Chance {
         self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// The next decision on `matter`: from the tape, or else from `draw`.
-    pub fn decide(&self, matter: Matter, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
-        self.state().decide(matter, draw)
+    /// The next decision on `subject`: from the tape, or else from `draw`.
+    pub fn decide(&self, subject: Subject, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
+        self.state().decide(subject, draw)
     }
 
     /// A generator seeded by one decision, for choices that take many draws.
-    pub fn rng(&self, matter: Matter) -> Rng {
-        rng::stream(self.decide(matter, |rng| rng.random()), "of one decision")
+    pub fn rng(&self, subject: Subject) -> Rng {
+        rng::stream(self.decide(subject, |rng| rng.random()), "of one decision")
     }
 
     /// A handle to the decisions of one subject.
     #[must_use]
-    pub fn stream_of(&self, matter: Matter) -> DecisionStream {
-        DecisionStream { chance: self.clone(), matter }
+    pub fn stream_of(&self, subject: Subject) -> DecisionStream {
+        DecisionStream { decider: self.clone(), subject }
     }
 
     /// The decisions so far, if they were recorded.
@@ -279,7 +279,7 @@ impl Chance {
         self.state()
             .streams
             .iter()
-            .map(|(matter, stream)| (matter.to_string(), stream.made.clone()))
+            .map(|(subject, stream)| (subject.to_string(), stream.made.clone()))
             .collect()
     }
 
@@ -291,10 +291,10 @@ impl Chance {
 }
 
 impl State {
-    fn decide(&mut self, matter: Matter, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
+    fn decide(&mut self, subject: Subject, draw: impl FnOnce(&mut Rng) -> u64) -> u64 {
         let (seed, given, defaults) = (self.seed, &mut self.given, &self.defaults);
-        let stream = self.streams.entry(matter).or_insert_with(|| {
-            let name = matter.to_string();
+        let stream = self.streams.entry(subject).or_insert_with(|| {
+            let name = subject.to_string();
             let given = given.as_mut().and_then(|given| given.remove(&name)).unwrap_or_default();
             assert!(KINDS.contains(&kind_of(&name)), "KINDS lacks the kind of `{name}`");
             let defaults = defaults.get(kind_of(&name)).copied();
@@ -323,19 +323,19 @@ impl State {
 /// The decisions of one subject.
 #[derive(Clone, Debug)]
 pub struct DecisionStream {
-    chance: Chance,
-    matter: Matter,
+    decider: Decider,
+    subject: Subject,
 }
 
 impl DecisionStream {
     /// A generator seeded by the next decision.
     pub fn rng(&self) -> Rng {
-        self.chance.rng(self.matter)
+        self.decider.rng(self.subject)
     }
 
     /// A fraction of `all`, given in millionths by the next decision.
     pub(crate) fn fraction_of(&self, all: usize) -> usize {
-        let millionths = self.chance.decide(self.matter, |rng| rng.random_range(0..=1_000_000));
+        let millionths = self.decider.decide(self.subject, |rng| rng.random_range(0..=1_000_000));
         usize::try_from(all as u128 * u128::from(millionths.min(1_000_000)) / 1_000_000)
             .expect("a fraction fits its whole")
     }
@@ -345,44 +345,44 @@ impl DecisionStream {
 mod tests {
     use super::*;
 
-    const ONE: Matter = Matter::Teardown { node: 1 };
-    const OTHER: Matter = Matter::Teardown { node: 2 };
+    const ONE: Subject = Subject::Teardown { node: 1 };
+    const OTHER: Subject = Subject::Teardown { node: 2 };
 
-    fn draws(chance: &Chance, matter: Matter, count: usize) -> Vec<u64> {
-        (0..count).map(|_| chance.decide(matter, |rng| rng.random_range(0..1000))).collect()
+    fn draws(decider: &Decider, subject: Subject, count: usize) -> Vec<u64> {
+        (0..count).map(|_| decider.decide(subject, |rng| rng.random_range(0..1000))).collect()
     }
 
     #[test]
     fn subjects_have_independent_streams() {
-        let (alone, beside) = (Chance::of_seed(7), Chance::of_seed(7));
+        let (alone, beside) = (Decider::of_seed(7), Decider::of_seed(7));
         draws(&beside, OTHER, 3);
         assert_eq!(draws(&alone, ONE, 5), draws(&beside, ONE, 5));
-        assert_ne!(draws(&alone, OTHER, 5), draws(&Chance::of_seed(8), OTHER, 5));
+        assert_ne!(draws(&alone, OTHER, 5), draws(&Decider::of_seed(8), OTHER, 5));
     }
 
     #[test]
     fn a_default_replaces_a_missing_decision() {
         let written = Decisions::from([("door node-1".to_owned(), vec![None, Some(5)])]);
-        let chance = Chance::of_tape(7, written, BTreeMap::from([("door".to_owned(), 9)]));
+        let decider = Decider::of_tape(7, written, BTreeMap::from([("door".to_owned(), 9)]));
         assert_eq!(
-            (draws(&chance, ONE, 3), draws(&chance, OTHER, 1), chance.missing()),
+            (draws(&decider, ONE, 3), draws(&decider, OTHER, 1), decider.missing()),
             (vec![9, 5, 9], vec![9], 0)
         );
     }
 
     #[test]
     fn a_tape_is_replayed_and_missing_decisions_are_drawn_and_counted() {
-        let first = Chance::of_tape(7, Decisions::new(), BTreeMap::new());
+        let first = Decider::of_tape(7, Decisions::new(), BTreeMap::new());
         let (made, of_other) = (draws(&first, ONE, 4), draws(&first, OTHER, 2));
         let mut tape = first.decisions();
         assert_eq!(tape["door node-1"], made.iter().map(|value| Some(*value)).collect::<Vec<_>>());
-        let again = Chance::of_tape(8, tape.clone(), BTreeMap::new());
+        let again = Decider::of_tape(8, tape.clone(), BTreeMap::new());
         assert_eq!(
             (draws(&again, OTHER, 2), draws(&again, ONE, 4), again.missing()),
             (of_other, made.clone(), 0)
         );
         tape.get_mut("door node-1").expect("recorded")[1] = None;
-        let edited = Chance::of_tape(7, tape, BTreeMap::new());
+        let edited = Decider::of_tape(7, tape, BTreeMap::new());
         assert_eq!(
             (draws(&edited, ONE, 5)[..4].to_vec(), edited.missing()),
             (made, 2),
