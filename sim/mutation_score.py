@@ -93,7 +93,7 @@ def candidates(seed: int) -> list[Mutation]:
             lines, function = Path(found["file"]).read_text().split("\n"), found["function"]["span"]
             start, end = ((found["span"][side]["line"] - 1, found["span"][side]["column"] - 1) for side in ("start", "end"))
             body = body_of(lines, function["start"]["line"] - 1, function["end"]["line"] - 1)
-            is_in_mutant = found["genre"] != "FnValue" and "mutant!(" in lines[start[0]]
+            is_in_mutant = found["genre"] != "FnValue" and re.search(r"\b(mutant|guard|required)!", lines[start[0]])
             if body and not is_in_mutant and len(chosen) < limit:
                 chosen.append(Mutation(len(chosen), area, found["name"], found["file"], body, start, end, found["replacement"]))
     return chosen

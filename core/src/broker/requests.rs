@@ -298,7 +298,7 @@ impl Broker {
             }
             Request::CreateTopics(body) => {
                 let brokers = metadata.cluster_size(cx);
-                self.plan(token, |planner| planner.create_topics_with(&body, brokers));
+                self.plan(token, |planner| planner.create_topics(&body, brokers));
             }
             Request::DeleteTopics(body) => {
                 self.plan(token, |planner| planner.delete_topics(version, &body))
@@ -410,12 +410,15 @@ impl Broker {
 
     fn update_features(&mut self, origin: Origin, body: &UpdateFeaturesRequest) {
         let Self { cx, replicas, metadata, .. } = self;
-        let (mut plan, upgrades_kraft) =
-            features::plan_beside_kraft(&mut cx.planner(metadata.planned()), origin.version, body);
+        let (mut plan, upgrades_kraft) = features::plan_with_kraft_upgrade(
+            &mut cx.planner(metadata.planned()),
+            origin.version,
+            body,
+        );
         if upgrades_kraft
             && let Err(why) = metadata.upgrade_kraft_version(cx, replicas, body.validate_only)
         {
-            plan = features::kraft_refusal(why);
+            plan = features::kraft_upgrade_error(why);
         }
         // Even without records of its own, the response waits until those of the quorum are
         // committed.

@@ -8,8 +8,8 @@ use klamm_core::broker::{
 };
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Cleaned, FoundTime, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{
     BrokerId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, PartitionIndex, Ticket, Uuid,
@@ -64,7 +64,7 @@ impl MemoryLog {
             }
             found.segments[0].append(header);
         }
-        found.epochs.cut_start(self.start);
+        found.epochs.truncate_from_start(self.start);
         found.end = self.end();
         found
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use klamm_protocol::{
-    ApiKey, Refused, decode_request, decode_response, encode_request, encode_response,
+    ApiKey, RequestError, decode_request, decode_response, encode_request, encode_response,
 };
 
 struct Captured {
@@ -79,7 +79,10 @@ fn round_trip(c: &Captured) -> Option<&'static str> {
         if c.request {
             let refused = decode_request(c.frame.clone()).expect_err("it is not spoken");
             assert!(
-                matches!(refused, Refused::UnknownApi { .. } | Refused::UnsupportedVersion(_)),
+                matches!(
+                    refused,
+                    RequestError::UnknownApi { .. } | RequestError::UnsupportedVersion(_)
+                ),
                 "{what}: {refused}"
             );
         }

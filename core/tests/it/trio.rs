@@ -11,8 +11,8 @@ use klamm_log::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Located, Region, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{
     BrokerId, CallId, ConnId, CorrelationId, DirId, LeaderEpoch, ListenerId, LogId, Offset,

@@ -172,6 +172,7 @@ impl Settings {
         let empty = Properties::new();
         let layer = |source| self.0.get(&source).unwrap_or(&empty);
         let layers = Layers {
+            detected_memory: None,
             broker: layer(Source::Broker),
             cluster: layer(Source::Cluster),
             fixed: layer(Source::Static),

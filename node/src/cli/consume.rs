@@ -480,7 +480,7 @@ impl Consume {
         };
         if !self.exit_at_end
             || machine.positions().next().is_none()
-            || first_behind(&|part| machine.high(part)).is_some()
+            || first_behind(&|part| machine.high_watermark(part)).is_some()
         {
             end.blocked_since = None;
             return Ok(false);

@@ -7,12 +7,12 @@ mod clean;
 
 use super::{Identity, MetaProperties, Opened, Options, Store, format, open};
 use bytes::Bytes;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, Recovered};
-use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_log::store::{FoundTime, Located, StoreFault};
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerId, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -556,7 +556,8 @@ async fn segments_below_the_start_stay_until_they_are_discarded(fs: &AnyFs) {
         s.done(StoreOp::Save { dir: DIR, name, bytes: Producers::default().encode() }).await;
     }
     let starts = checkpoint::encode(&BTreeMap::from([("t-0".to_owned(), Offset(15))]));
-    s.done(StoreOp::Save { dir: DIR, name: STARTS_FILE.to_owned(), bytes: starts.into() }).await;
+    s.done(StoreOp::Save { dir: DIR, name: START_OFFSETS_FILE.to_owned(), bytes: starts.into() })
+        .await;
     drop(s);
     let (mut s, found) = Subject::again(fs).await;
     let (log, state) = (found.logs[0].log, found.logs[0].state.as_ref().expect("whole"));

@@ -66,8 +66,7 @@ pub use worker::Worker;
 
 use bytes::Bytes;
 use klamm_log::log::FoundDir;
-use klamm_log::store::StoreFault;
-use klamm_log::store::{self, StoreOp};
+use klamm_log::store::{Outcome, StoreFault, StoreOp};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{DirId, Ticket};
 use klamm_sys::fs::AnyFs;

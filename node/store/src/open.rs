@@ -33,7 +33,7 @@ use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::files::ran_with_fsync;
-use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE, SYNCED_METADATA};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE, SYNCED_METADATA};
 use klamm_log::log::snapshot::CHECKPOINT;
 use klamm_log::log::{FoundDir, FoundLog, replaced};
 use klamm_log::store::StoreFault;
@@ -218,7 +218,7 @@ fn infer_bounds(all: &mut [(DirId, Result<Ready, OpenError>)]) {
     for ready in dirs() {
         let highs = ready
             .saved
-            .get(HIGHS_FILE)
+            .get(HIGH_WATERMARKS_FILE)
             .and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)))
             .unwrap_or_default();
         lacks_a_log |= highs.keys().any(|folder| !present.contains(folder));
@@ -304,7 +304,7 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     substitute_lost_files(&fs, &checksums, &bounds, &mut saved).await.map_err(disk)?;
     let may_have_synced =
         ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
-    let starts = decode_offsets(saved.get(STARTS_FILE));
+    let starts = decode_offsets(saved.get(START_OFFSETS_FILE));
     // A bound of which only the end is known can be far too low for a voter to rely on.
     let synced = bounds
         .get(METADATA_FOLDER)
@@ -323,11 +323,11 @@ async fn substitute_lost_files(
     bounds: &Bounds,
     saved: &mut BTreeMap<String, Bytes>,
 ) -> io::Result<()> {
-    if !saved.contains_key(STARTS_FILE) && !checksums.of(STARTS_FILE).is_empty() {
+    if !saved.contains_key(START_OFFSETS_FILE) && !checksums.of(START_OFFSETS_FILE).is_empty() {
         let rebuilt = reconcile::starts_file(bounds.all());
-        match replace(fs, STARTS_FILE, rebuilt.clone()).await {
+        match replace(fs, START_OFFSETS_FILE, rebuilt.clone()).await {
             Err(error) if !is_full(&error) => return Err(error),
-            Ok(()) | Err(_) => saved.insert(STARTS_FILE.to_owned(), rebuilt),
+            Ok(()) | Err(_) => saved.insert(START_OFFSETS_FILE.to_owned(), rebuilt),
         };
     }
     // The broker must not take these for absent if they are corrupt or lost.

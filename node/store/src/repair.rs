@@ -27,7 +27,7 @@ use bytes::Bytes;
 use interrupted::Interrupted;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::EPOCH_FILE;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::log::repair::{NO_EPOCH, first_dropped, marker_path};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerId, Uuid};
@@ -168,7 +168,7 @@ impl Directory {
         require_settled(&inventory)?;
         let first = inventory.logs.keys().next().copied();
         let point = self.checkpointed(POINTS_FILE, folder).await?;
-        let checkpointed = self.checkpointed(STARTS_FILE, folder).await?;
+        let checkpointed = self.checkpointed(START_OFFSETS_FILE, folder).await?;
         let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
         let synced = bound.end.max(point);
         let start = bound.start.min(first.unwrap_or(checkpointed));

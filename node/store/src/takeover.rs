@@ -28,7 +28,7 @@ use klamm_log::files::FILES;
 use klamm_log::files::PENDING_MOVES_FILE;
 use klamm_log::files::encode_epoch;
 use klamm_log::log::aborted::{Aborted, index_path};
-use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
 use klamm_log::log::producers::Producers;
 use klamm_protocol::id::{DirId, Offset};
 use klamm_sys::fs::AnyFs;
@@ -218,7 +218,8 @@ async fn add_to_snapshot(fs: &AnyFs, path: &str, aborted: Aborted) -> io::Result
 /// Removes what an earlier run of klamm recorded about the node. With the epoch of a clean
 /// shutdown, the broker stays eligible as a leader (KIP-966).
 async fn replace_node_files(fs: &AnyFs, epoch: Option<i64>) -> io::Result<()> {
-    let own = FILES.into_iter().filter(|name| ![HIGHS_FILE, STARTS_FILE].contains(name));
+    let own =
+        FILES.into_iter().filter(|name| ![HIGH_WATERMARKS_FILE, START_OFFSETS_FILE].contains(name));
     remove_durably(fs, "", own.chain([PENDING_MOVES_FILE]).map(str::to_owned)).await?;
     match epoch {
         Some(epoch) => replace(fs, EPOCH_FILE, encode_epoch(epoch, Durability::PageCache)).await,

@@ -49,10 +49,8 @@ fn check_warns_about_each_limit_that_kafkas_data_nearly_reaches() {
 #[test]
 fn kafkas_producers_count_until_they_expire() {
     let (site, none) = (kafka_site("limits-producers"), Properties::new());
-    let (inspection, limits) = (
-        Inspection::of(&[site.path("data")]),
-        Limits::new(Layers { broker: &none, cluster: &none, fixed: &none }),
-    );
+    let (inspection, limits) =
+        (Inspection::of(&[site.path("data")]), Limits::new(Layers::of_static(&none)));
     let producers = |now| {
         inspection
             .usage(&limits, Timestamp(now))

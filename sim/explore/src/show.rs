@@ -6,7 +6,7 @@
 use klamm_client::producer::Why;
 use klamm_core::broker::io::Halt;
 use klamm_metadata::controller::image::Partition;
-use klamm_metadata::quorum::{Election, Replica};
+use klamm_metadata::quorum::{ElectionState, Replica};
 use std::fmt::Display;
 
 /// `[a, b, c]`
@@ -49,7 +49,7 @@ pub fn partition(partition: &Partition) -> String {
 }
 
 /// A voter's persistent quorum state.
-pub(crate) fn election(election: &Election) -> String {
+pub(crate) fn election(election: &ElectionState) -> String {
     format!(
         "epoch {}, leader {}, voted for {}",
         election.epoch,

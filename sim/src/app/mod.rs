@@ -55,7 +55,7 @@ use crate::plan::SECOND;
 use crate::run::{Apps, run_apps};
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::script::{Script, ScriptActor};
-use crate::workload::{Book, topics_made};
+use crate::workload::{SharedState, topics_created};
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
 use crate::world::process::{MainFn, Supervisor};
@@ -172,7 +172,7 @@ impl World {
     pub fn run_until(self, is_done: impl Fn() -> bool) -> Result<Ended, String> {
         let plan = self.plan();
         let addresses: Vec<_> = plan.brokers().map(Mesh::address).collect();
-        let book = Book::default();
+        let book = SharedState::default();
         let topic = |(name, partitions): &(String, u32)| NewTopic {
             name: name.clone(),
             partitions: *partitions,
@@ -195,7 +195,7 @@ impl World {
         }
         let crashes_until = if self.has_random_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST_CLIENT_ID..).zip(self.processes) {
-            let has_topics = topics_made(&book);
+            let has_topics = topics_created(&book);
             let is_configured = is_configured.clone();
             let can_start = Box::new(move || has_topics() && is_configured.get());
             let supervisor = Supervisor::new(

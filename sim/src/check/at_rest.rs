@@ -1,6 +1,6 @@
 //! When all clients have left, every table, budget and file of a node is back at its baseline.
 
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_protocol::collections::SortedSet;

@@ -3,7 +3,7 @@
 
 use super::Oracle;
 use super::replica::LogEntry;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::{Retention, TieringKnobs};
 use crate::workload::tiering::Uploaded;
 use crate::world::bucket::{Bucket, Change, Objects, parse_key};

@@ -14,7 +14,7 @@ use klamm_coordinator::groups::Rebuilt;
 use klamm_core::broker::View;
 use klamm_explore::show;
 use klamm_log::log::Log;
-use klamm_log::log::clean::Terms;
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::producers::Producers;
 use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
@@ -255,7 +255,7 @@ impl Tombstones {
     pub(super) fn clean(
         &mut self,
         (until, horizons_below): (Offset, Offset),
-        terms: &Terms,
+        terms: &CleanOptions,
     ) -> SortedSet<Offset> {
         self.cleaned = self.cleaned.max(until);
         let mut gone = SortedSet::new();
@@ -304,10 +304,10 @@ impl Oracle {
         view: View<'_>,
         (ticket, log): (Ticket, LogId),
         (until, horizons_below): (Offset, Offset),
-        terms: &Terms,
+        terms: &CleanOptions,
     ) -> Verdict {
         let Some(partition) = view.by_log(log) else { return Ok(()) };
-        let (id, high) = (partition.id, partition.high());
+        let (id, high) = (partition.id, partition.high_watermark());
         let active = partition.open_log().map_or(until, |log| log.segments().active().base);
         let node_state = self.node_mut(node);
         node_state.cleaning.insert(ticket, log);
@@ -471,7 +471,7 @@ impl Oracle {
             ));
         }
         if let Some(offset) =
-            keys.survivor(found, all.start..all.end.min(partition.high()).max(all.start))
+            keys.survivor(found, all.start..all.end.min(partition.high_watermark()).max(all.start))
         {
             return Err(format!(
                 "the record at offset {offset} has outlived the tombstone of its key"

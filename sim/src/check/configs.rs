@@ -97,10 +97,7 @@ fn deletes_as_intended(
     correct_file: &Properties,
 ) -> bool {
     let none = Properties::new();
-    let intended = TopicConfig::new(
-        own,
-        Layers { broker: &none, fixed: correct_file, ..layers },
-    );
+    let intended = TopicConfig::new(own, Layers { broker: &none, fixed: correct_file, ..layers });
     (config.retention_ms, config.retention_bytes, config.unclean_election)
         == (intended.retention_ms, intended.retention_bytes, intended.unclean_election)
 }

@@ -360,9 +360,9 @@ impl Oracle {
         for batch in committed_log.content.values().filter_map(|held| held.batch.as_ref()) {
             let header = batch.header();
             if header.is_control() {
-                controller.pass(header);
+                controller.append_control(header);
             } else {
-                controller.take_in(batch)?;
+                controller.append(batch)?;
             }
             controller.commit(header.next_offset())?;
             if header.next_offset() == self.applied {
@@ -392,7 +392,7 @@ fn from(replica: &Replica, start: Offset) -> impl Iterator<Item = (Offset, Offse
 /// Whether all replicas are in sync, there is a leader, and no reassignment is in progress.
 fn is_complete(state: &PartitionState) -> bool {
     let is_full = state.isr.iter().collect::<SortedSet<_>>() == state.replicas.iter().collect();
-    state.leader.is_some() && is_full && !state.is_moving() && state.elr.is_empty()
+    state.leader.is_some() && is_full && !state.is_reassigning() && state.elr.is_empty()
 }
 
 fn first_difference<T: PartialEq>(

@@ -4,7 +4,7 @@
 use crate::world::disk::Disk;
 use bytes::Buf;
 use klamm_log::log::Recovered;
-use klamm_log::log::producers::{Producers, Remembered};
+use klamm_log::log::producers::{BatchMetadata, Producers};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Offset;
@@ -136,7 +136,7 @@ fn wrong_transactions(recovered: &Recovered, batches: &[&Batch]) -> Option<Strin
 fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Option<String> {
     producers.ids().find_map(|id| {
         let producer = producers.get(id)?;
-        let is_contradicted = |batch: &&Remembered| {
+        let is_contradicted = |batch: &&BatchMetadata| {
             let logged = log.iter().find(|logged| {
                 (logged.base_offset..logged.next_offset()).contains(&batch.last_offset)
             });
@@ -205,7 +205,7 @@ fn entries(
     size: usize,
     decode: impl Fn(&mut &[u8]) -> Entry,
 ) -> Vec<Entry> {
-    let (bytes, flipped) = (disk.content(path).unwrap_or_default(), disk.spoilt_bytes(path));
+    let (bytes, flipped) = (disk.content(path).unwrap_or_default(), disk.corrupted_positions(path));
     let intact = bytes
         .chunks_exact(size)
         .enumerate()

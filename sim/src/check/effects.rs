@@ -12,7 +12,7 @@ use klamm_core::broker::{Effect, Input, View};
 use klamm_explore::show;
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreOp;
-use klamm_metadata::quorum::Election;
+use klamm_metadata::quorum::ElectionState;
 use klamm_protocol::id::{LogId, Offset, Ticket};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, Response};
@@ -165,7 +165,7 @@ impl Oracle {
             StoreOp::Restart { log, at } => node_state.on_restart(view, ticket, *log, *at),
             StoreOp::Delete { log, .. } => node_state.on_delete(view, ticket, *log),
             StoreOp::Save { name, bytes, .. } if name == ELECTION_FILE => {
-                if let Ok(election) = Election::decode(&String::from_utf8_lossy(bytes)) {
+                if let Ok(election) = ElectionState::decode(&String::from_utf8_lossy(bytes)) {
                     node_state.saving.insert(ticket, election);
                 }
             }
@@ -226,24 +226,24 @@ impl Oracle {
     /// process that saved it crashed before the save completed.
     pub fn on_disk_opened(&mut self, node: u32, disk: &Disk) {
         if let Some(path) =
-            corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_spoilt(path))
+            corruption::ESSENTIAL_FILES.into_iter().find(|path| disk.is_corrupted_offline(path))
         {
             self.report(node, Err(format!("started with a corrupt state file [{path}]")));
         }
         if let Some(Ok(election)) = disk
             .durable_content(ELECTION_FILE)
-            .map(|file| Election::decode(&String::from_utf8_lossy(&file)))
+            .map(|file| ElectionState::decode(&String::from_utf8_lossy(&file)))
         {
             self.check_election(node, election);
         }
     }
 
-    pub(super) fn check_election(&mut self, node: u32, election: Election) {
+    pub(super) fn check_election(&mut self, node: u32, election: ElectionState) {
         let directory = self.node_mut(node).directory;
-        let verdict = self.voter_epochs.reach(directory, election.epoch.0);
+        let verdict = self.voter_epochs.advance(directory, election.epoch.0);
         self.report(node, verdict);
         if let Some(voted) = election.voted {
-            let verdict = self.votes.give((directory, election.epoch), voted).map_err(|_| {
+            let verdict = self.votes.assign((directory, election.epoch), voted).map_err(|_| {
                 let first =
                     show::or_none(self.votes.get(&(directory, election.epoch)).map(show::voter));
                 format!(

@@ -269,7 +269,7 @@ impl Features {
                     && [was, now].iter().all(|it| it.directory(*broker).is_some_and(is_known))
             };
             let features = [
-                (Feature::Reassignments, now.is_moving()),
+                (Feature::Reassignments, now.is_reassigning()),
                 (Feature::DirectoryMoves, now.replicas.iter().any(is_move)),
                 (Feature::LeaderChanges, elected.is_some()),
                 (

@@ -51,7 +51,7 @@ fn is_from_store(result: &PartitionData) -> bool {
 }
 
 fn check_partition(view: View<'_>, partition: &Partition, result: &PartitionData) -> Verdict {
-    let high = partition.high();
+    let high = partition.high_watermark();
     if partition.follower().is_some()
         && result.error_code == ErrorCode::NONE
         && result.high_watermark > high

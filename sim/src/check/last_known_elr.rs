@@ -22,7 +22,7 @@ impl Oracle {
         let open = &mut self.node_mut(node).open_logs;
         if partition.open_log().is_some() {
             open.insert(partition.id);
-        } else if !matches!(partition.role, Role::Offline { loss: Loss::Given, .. }) {
+        } else if !matches!(partition.role, Role::Offline { loss: Loss::Replaceable, .. }) {
             open.remove(&partition.id);
         }
     }

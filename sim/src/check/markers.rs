@@ -29,9 +29,9 @@ pub(super) struct Decision {
 
 impl Decision {
     fn is_uncommitted(self, partition: &Partition) -> bool {
-        partition
-            .leader()
-            .is_some_and(|leader| leader.epoch == self.epoch && leader.high() <= self.offset)
+        partition.leader().is_some_and(|leader| {
+            leader.epoch == self.epoch && leader.high_watermark() <= self.offset
+        })
     }
 }
 

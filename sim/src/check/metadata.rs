@@ -19,7 +19,7 @@ impl Oracle {
         if stride == 1 || (applied.0 % stride == 0 && node.is_multiple_of(16)) {
             let mut hasher = crate::world::trace::Trace::default();
             image.hash(&mut hasher);
-            self.images.give(applied, hasher.finish()).map_err(|_| {
+            self.images.assign(applied, hasher.finish()).map_err(|_| {
                 format!("the metadata image at offset {applied} differs between nodes")
             })?;
         }
@@ -27,7 +27,7 @@ impl Oracle {
             return Ok(());
         }
         for (id, broker) in image.brokers() {
-            self.registrations.reach(id.0, broker.epoch)?;
+            self.registrations.advance(id.0, broker.epoch)?;
         }
         let is_orphan =
             |of: &&Resource| of.kind == ResourceKind::Topic && image.topic(&of.name).is_none();
@@ -92,7 +92,7 @@ impl Oracle {
         let state = &topic.partitions[&index];
         let former = before.partition(id);
         if let Some(former) = former {
-            invariant::succession(former, state)?;
+            invariant::partition_change(former, state)?;
             self.check_recorded_start(&topic.name, id, &former.tiered_start, &state.tiered_start)?;
         } else {
             check_new_partition([before, image], id, state)?;
@@ -134,9 +134,9 @@ impl Oracle {
                 continue;
             }
             let replica = node_state.replicas.get(&id).unwrap_or(&none);
-            let held = committed_log
-                .check_durable_on(replica)
-                .and_then(|()| invariant::placed(state, *member, committed_log.high));
+            let held = committed_log.check_durable_on(replica).and_then(|()| {
+                invariant::has_assigned_directory(state, *member, committed_log.high)
+            });
             held.map_err(|what| {
                 format!(
                     "broker {member} is electable (ISR {}, ELR {}): {what}",

@@ -54,8 +54,8 @@ use klamm_core::broker::View;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Partition as PartitionState;
 use klamm_metadata::controller::image::Resource;
-use klamm_metadata::invariant::{Given, Rising, Verdict};
-use klamm_metadata::quorum::{Election, Replica as Voter};
+use klamm_metadata::invariant::{Assignments, Monotonic, Verdict};
+use klamm_metadata::quorum::{ElectionState, Replica as Voter};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{
@@ -107,7 +107,7 @@ struct NodeState {
     fingerprints: SortedMap<PartitionId, Fingerprint>,
     led: SortedMap<PartitionId, Leadership>,
     /// Election states that are being saved.
-    saving: SortedMap<Ticket, Election>,
+    saving: SortedMap<Ticket, ElectionState>,
     /// Producer snapshots that are being saved.
     snapshots: SortedMap<Ticket, epochs::Snapshot>,
     switches: SortedMap<Ticket, copies::Switch>,
@@ -169,10 +169,10 @@ pub struct Oracle {
     committed_logs: SortedMap<PartitionId, CommittedLog>,
     /// Partitions that may lose committed records, because an operator has accepted that.
     accepted_losses: BTreeSet<PartitionId>,
-    leaders: Given<(PartitionId, LeaderEpoch), u32>,
-    quorum_leaders: Given<LeaderEpoch, u32>,
-    votes: Given<(Uuid, LeaderEpoch), Voter>,
-    voter_epochs: Rising<Uuid, i32>,
+    leaders: Assignments<(PartitionId, LeaderEpoch), u32>,
+    quorum_leaders: Assignments<LeaderEpoch, u32>,
+    votes: Assignments<(Uuid, LeaderEpoch), Voter>,
+    voter_epochs: Monotonic<Uuid, i32>,
     /// The durable end of the metadata log on each lost disk.
     lost_disks: SortedMap<Voter, Offset>,
     producer_ids: producer_ids::ProducerIds,
@@ -194,9 +194,9 @@ pub struct Oracle {
     coordinators: Option<Box<coordinators::Coordinators>>,
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
-    registrations: Rising<i32, i64>,
+    registrations: Monotonic<i32, i64>,
     /// The hash of the metadata image at each offset.
-    images: Given<Offset, u64>,
+    images: Assignments<Offset, u64>,
     /// The newest metadata that any node has applied, and the offset up to which it was applied.
     image: Image,
     applied: Offset,
@@ -221,10 +221,10 @@ impl Oracle {
             first_voters,
             committed_logs: SortedMap::new(),
             accepted_losses: BTreeSet::new(),
-            leaders: Given::new("leadership"),
-            quorum_leaders: Given::new("leadership of the metadata quorum"),
-            votes: Given::new("the vote"),
-            voter_epochs: Rising::new("the voter's epoch"),
+            leaders: Assignments::new("leadership"),
+            quorum_leaders: Assignments::new("leadership of the metadata quorum"),
+            votes: Assignments::new("the vote"),
+            voter_epochs: Monotonic::new("the voter's epoch"),
             lost_disks: SortedMap::new(),
             producer_ids: producer_ids::ProducerIds::new(),
             keeps_producers: false,
@@ -237,8 +237,8 @@ impl Oracle {
             stores: store::Stores::default(),
             coordinators: None,
             batches: SortedMap::new(),
-            registrations: Rising::new("broker epoch"),
-            images: Given::new("metadata of offset"),
+            registrations: Monotonic::new("broker epoch"),
+            images: Assignments::new("metadata of offset"),
             image: Image::default(),
             applied: Offset(-1),
             deleted: BTreeSet::new(),

@@ -27,7 +27,7 @@ impl Oracle {
     pub(crate) fn on_disks_rolled_back(&mut self, node: u32, copied: CopiedReplicas) {
         let directory = self.node_mut(node).directory;
         self.on_formatted(node, directory);
-        self.voter_epochs.forget(&directory);
+        self.voter_epochs.reset(&directory);
         let node_state = self.node_mut(node);
         node_state.replicas = copied.0;
         node_state.has_old_disks = true;

@@ -1,7 +1,7 @@
 //! A producer id is assigned once: to one idempotent producer, or to one transactional id. Each new
 //! instance of that gets an epoch of its own.
 
-use klamm_metadata::invariant::{Given, Verdict};
+use klamm_metadata::invariant::{Assignments, Verdict};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{ConnId, CorrelationId, ProducerId};
 use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
@@ -15,17 +15,17 @@ pub(super) struct ProducerIds {
     /// instance.
     pending: SortedMap<Call, (String, bool)>,
     /// The node that assigned each id.
-    ids: Given<i64, u32>,
+    ids: Assignments<i64, u32>,
     owners: SortedMap<ProducerId, String>,
     /// The node that assigned each epoch of an id to a new instance.
-    epochs: SortedMap<ProducerId, Given<i64, u32>>,
+    epochs: SortedMap<ProducerId, Assignments<i64, u32>>,
 }
 
 impl ProducerIds {
     pub(super) fn new() -> Self {
         Self {
             pending: SortedMap::new(),
-            ids: Given::new("producer id"),
+            ids: Assignments::new("producer id"),
             owners: SortedMap::new(),
             epochs: SortedMap::new(),
         }
@@ -48,18 +48,20 @@ impl ProducerIds {
         if !response.error_code.is_none() {
             return Ok(());
         }
-        let Some((owner, is_new_instance)) = pending else { return self.ids.give_once(id.0, node) };
+        let Some((owner, is_new_instance)) = pending else {
+            return self.ids.assign_once(id.0, node);
+        };
         if is_new_instance {
             let epochs = self
                 .epochs
                 .entry(id)
-                .or_insert_with(|| Given::new("a transactional producer's epoch"));
-            epochs.give_once(response.producer_epoch.0.into(), node)?;
+                .or_insert_with(|| Assignments::new("a transactional producer's epoch"));
+            epochs.assign_once(response.producer_epoch.0.into(), node)?;
         }
         if self.owners.insert(id, owner.clone()) == Some(owner) {
             Ok(())
         } else {
-            self.ids.give_once(id.0, node)
+            self.ids.assign_once(id.0, node)
         }
     }
 }

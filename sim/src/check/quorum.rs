@@ -60,11 +60,11 @@ impl Oracle {
             let Some(leader) = partition.leader() else { continue };
             let before =
                 replica.voters(..at).next_back().map_or(Offset::UNKNOWN, |(before, _)| before);
-            if leader.high() <= leader.epoch_start.max(before) {
+            if leader.high_watermark() <= leader.epoch_start.max(before) {
                 return Err(format!(
                     "voter change at offset {at} is too early: the high watermark is {}, the \
                      leader's epoch started at {}, the previous change is at {before}",
-                    leader.high(),
+                    leader.high_watermark(),
                     leader.epoch_start
                 ));
             }
@@ -93,13 +93,13 @@ impl Oracle {
             return Ok(());
         }
         if has_advanced {
-            invariant::committed_in_own_epoch(leader.high(), leader.epoch_start)?;
+            invariant::committed_in_own_epoch(leader.high_watermark(), leader.epoch_start)?;
         }
         let ends = |voters: &Voters| {
             voters.iter().filter_map(|voter| self.durable_of(voter)).collect::<Vec<_>>()
         };
         let check = |voters: &Voters| {
-            invariant::committed_by_majority(leader.high(), voters.len(), ends(voters))
+            invariant::committed_by_majority(leader.high_watermark(), voters.len(), ends(voters))
         };
         let before = self.voters_below(replica, known);
         let describe = |what: String| {

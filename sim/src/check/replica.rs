@@ -95,8 +95,10 @@ impl Kind {
     pub(super) fn of(partition: &Partition) -> Self {
         match partition.owner {
             Owner::Controller => Self::Metadata,
-            Owner::Clients | Owner::Groups if partition.config.cleanup.compact => Self::Compacted,
-            Owner::Clients | Owner::Groups => Self::Plain,
+            Owner::Clients | Owner::Coordinator if partition.config.cleanup.compact => {
+                Self::Compacted
+            }
+            Owner::Clients | Owner::Coordinator => Self::Plain,
         }
     }
 }

@@ -110,7 +110,10 @@ impl Oracle {
             return Ok(());
         }
         if &*partition.topic == SHARE_STATE {
-            return check_pruned(replica, start..partition.leader().map_or(start, Leader::high));
+            return check_pruned(
+                replica,
+                start..partition.leader().map_or(start, Leader::high_watermark),
+            );
         }
         let keys =
             self.committed_logs.get(&id).and_then(|committed_log| committed_log.keys.as_ref());

@@ -3,7 +3,7 @@
 use super::Oracle;
 use super::features::Features;
 use super::rules::{Rules, Run};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
 use klamm_config::Durability;
@@ -15,7 +15,7 @@ impl Oracle {
     pub(crate) fn enable_rules(&mut self, plan: &Plan, operations: Operations) {
         self.rules = Some(Box::new(Rules::new(Run::new(plan, operations))));
         self.loses_page_cache = plan.durability == Durability::PageCache
-            && plan.faults.iter().any(|(_, fault)| fault.takes_power());
+            && plan.faults.iter().any(|(_, fault)| fault.loses_power());
         self.keeps_producers = true;
         self.access.allows_by_default =
             plan.security().is_some_and(|knobs| knobs.allows_by_default);

@@ -151,7 +151,7 @@ impl Oracle {
 
     fn check_quorum_leader(&mut self, node: u32, epoch: LeaderEpoch) {
         let is_new = self.quorum_leaders.get(&epoch).is_none();
-        let verdict = self.quorum_leaders.give(epoch, node).map_err(|_| {
+        let verdict = self.quorum_leaders.assign(epoch, node).map_err(|_| {
             format!(
                 "two leaders of the metadata quorum in epoch {epoch}: {} and {node}",
                 show::or_none(self.quorum_leaders.get(&epoch))
@@ -171,7 +171,7 @@ impl Oracle {
         partition: &'a Partition,
         led: bool,
     ) -> Verdict {
-        let (id, high) = (partition.id, partition.high());
+        let (id, high) = (partition.id, partition.high_watermark());
         let log = view.log(partition).expect("a replica with a fingerprint has a log");
         let committed = self.committed_high(id);
         if led && log.start() > committed && !self.may_lose(view.image(), id) {
@@ -299,7 +299,7 @@ impl Oracle {
         isr: &Isr,
     ) -> Verdict {
         let id = partition.id;
-        self.leaders.give((id, leader.epoch), node).map_err(|_| {
+        self.leaders.assign((id, leader.epoch), node).map_err(|_| {
             format!(
                 "two leaders in epoch {}: {} and {node}",
                 leader.epoch,
@@ -314,8 +314,8 @@ impl Oracle {
         if led.epoch != epoch {
             *led = new_leadership();
         }
-        if !led.counted.iter().eq(isr.counting()) {
-            led.counted = isr.counting().copied().collect();
+        if !led.counted.iter().eq(isr.maximal_members()) {
+            led.counted = isr.maximal_members().copied().collect();
         }
         self.check_counted_replicas(id)?;
         // A replica that the controller has removed meanwhile no longer counts.
@@ -342,7 +342,7 @@ impl Oracle {
         let joining = proposed.into_iter().flatten().filter(|member| !is_out(member));
         let all = members.chain(joining).copied();
         invariant::committed_by_all(
-            leader.high(),
+            leader.high_watermark(),
             all.filter_map(|member| Some((member, self.end_of(member, id)?))),
         )
     }
@@ -353,7 +353,7 @@ impl Oracle {
         let leader = state.leader.and_then(|leader| self.nodes.get(&u32::try_from(leader.0).ok()?));
         match leader.and_then(|node_state| node_state.led.get(&id)) {
             Some(led) if led.epoch == state.leader_epoch => {
-                invariant::counts_for_leader(&state.isr, &led.counted)
+                invariant::leader_waits_for_isr(&state.isr, &led.counted)
             }
             Some(_) | None => Ok(()),
         }
@@ -414,7 +414,8 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
     let leadership = partition.leader().map(|leader| {
         let with = |all: u64, member: &BrokerId| all | 1 << (member.0 % 32);
         let mask = |isr: &Isr| {
-            isr.counting().fold(0, with) << 32 | isr.proposed().into_iter().flatten().fold(0, with)
+            isr.maximal_members().fold(0, with) << 32
+                | isr.proposed().into_iter().flatten().fold(0, with)
         };
         let isr = leader.isr().map_or((0, 0), |isr| (isr.partition_epoch(), mask(isr)));
         (leader.epoch, isr.0, isr.1)
@@ -423,7 +424,7 @@ fn fingerprint<'a>(view: View<'a>, partition: &'a Partition) -> Option<Fingerpri
         local_start: log.start(),
         end: log.end(),
         durable: log.durable(),
-        high: partition.high(),
+        high: partition.high_watermark(),
         leadership,
         log_start: view.log_start(partition),
     })

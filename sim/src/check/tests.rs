@@ -9,7 +9,7 @@ use bytes::Bytes;
 use klamm_config::quorum::{METADATA_FOLDER, voter};
 use klamm_config::{BrokerConfig, Durability, LogDir, Properties};
 use klamm_core::broker::{Broker, Config, Effect, RecoveredNode, View};
-use klamm_log::log::clean::Terms;
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_log::log::{FoundDir, FoundLog, Log, Recovered};
@@ -20,7 +20,7 @@ use klamm_log::partition::{Owner, Partition, Role};
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_metadata::controller::{Image, Record, record};
 use klamm_metadata::invariant::Verdict;
-use klamm_metadata::quorum::Election;
+use klamm_metadata::quorum::ElectionState;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{
     BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId,
@@ -264,7 +264,7 @@ fn a_compacted_log_may_lack_only_removable_records() {
 #[test]
 fn a_tombstone_is_removable_after_its_delete_horizon() {
     let mut tombstones = keyed(&[("a", "1"), ("a", ""), ("b", "")]).tombstones;
-    let terms = |wall| Terms {
+    let terms = |wall| CleanOptions {
         wall: Timestamp(wall),
         delete_retention_ms: 100,
         keeps_tombstones: false,
@@ -379,7 +379,7 @@ fn only_a_process_that_could_not_open_the_new_disk_may_register_the_lost_one() {
 fn a_proposed_replica_with_a_stale_broker_epoch_does_not_count() {
     let [me, other] = [1, 2].map(BrokerId);
     let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
-    isr.fetched(Instant(1), other, 10, Offset(0)..Offset(5), Offset(5));
+    isr.on_fetch(Instant(1), other, 10, Offset(0)..Offset(5), Offset(5));
     isr.propose([me, other].into());
     let mut image = Image::default();
     let mut has_stale_broker_epoch = |epoch| {
@@ -644,7 +644,7 @@ fn a_voter_votes_once_per_epoch_and_its_epoch_never_decreases() {
     let mut votes = |epoch, id| {
         oracle.check_election(
             1,
-            Election {
+            ElectionState {
                 epoch: LeaderEpoch(epoch),
                 leader: None,
                 voted: Some((BrokerId(id), DISK)),
@@ -721,7 +721,7 @@ fn a_new_quorum_leader_has_all_committed_records() {
     let elected = |end| {
         let mut oracle = oracle();
         oracle.on_formatted(1, DISK);
-        oracle.votes.give((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
+        oracle.votes.assign((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
         oracle
             .committed_logs
             .entry(View::METADATA)
@@ -744,7 +744,7 @@ fn a_new_quorum_leader_has_all_committed_records() {
 
 #[test]
 fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
-    let terms = log(0).terms(&following(0, 0).config, Timestamp(0), 0, false);
+    let terms = log(0).clean_options(&following(0, 0).config, Timestamp(0), 0, false);
     let cleans = |active, until| {
         oracle().check_cleaning(
             1,

@@ -2,7 +2,7 @@
 //! is not ahead, and stamps with one that is not behind.
 
 use super::Oracle;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use klamm_config::TopicConfig;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
@@ -51,7 +51,7 @@ impl Oracle {
             origin_ms: origin.0,
             offset_ms: 0,
             elapsed_ms: 0,
-            believed_error_ms: plan.believed_clock_error_ms(),
+            believed_error_ms: plan.trusted_clock_error_ms(),
             drift_ppm: plan.drift_ppm(),
             stamp_lag_ms: plan.stamp_lag_ms(),
             dated_ahead_ms: plan.dated_ahead_ms(),

@@ -73,7 +73,7 @@ enum ModelKind {
 
 impl Explore {
     fn quorum(&self) -> QuorumModel {
-        let defaults = quorum::Bounds::USUAL;
+        let defaults = quorum::Bounds::DEFAULT;
         QuorumModel {
             bounds: quorum::Bounds {
                 voters: self.voters.unwrap_or(defaults.voters),
@@ -90,7 +90,7 @@ impl Explore {
     }
 
     fn partition(&self) -> PartitionModel {
-        let defaults = partition::Bounds::USUAL;
+        let defaults = partition::Bounds::DEFAULT;
         PartitionModel {
             bounds: partition::Bounds {
                 flight: self.flight.unwrap_or(defaults.flight),
@@ -137,17 +137,17 @@ fn run_model(model: &impl Model, limits: Limits) -> ExitCode {
     });
     bar.finish_and_clear();
     print_result(&count, &end, before.elapsed().as_secs_f64());
-    ExitCode::from(u8::from(end != End::Whole))
+    ExitCode::from(u8::from(end != End::Complete))
 }
 
 fn print_result(count: &Count, end: &End, seconds: f64) {
     let verdict = match end {
-        End::Whole => "complete".to_owned(),
-        End::Short(limit) => format!(
+        End::Complete => "complete".to_owned(),
+        End::LimitReached(limit) => format!(
             "incomplete: reached the --{limit} limit with {} states unexplored",
             count.frontier
         ),
-        End::Broken { what, steps } => {
+        End::Violation { what, steps } => {
             for (number, step) in steps.iter().enumerate() {
                 println!("{:4}. {step}", number + 1);
             }

@@ -1,7 +1,7 @@
 //! Connections between clients and nodes. In each direction, messages arrive in order, but may be
 //! delayed or lost.
 
-use crate::model::reference::Question;
+use crate::model::reference::PendingRequest;
 use crate::world::actor::ClientId;
 use crate::world::decisions::Message;
 use klamm_core::broker::batches_of;
@@ -26,7 +26,7 @@ pub(super) struct Awaited {
     pub(super) api: ApiKey,
     pub(super) version: i16,
     /// The request against which the reference model checks the response.
-    pub(super) question: Option<Box<Question>>,
+    pub(super) question: Option<Box<PendingRequest>>,
 }
 
 /// A response that a node is sending. It is sent once its regions have been read and all earlier

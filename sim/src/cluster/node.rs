@@ -19,12 +19,12 @@ use klamm_protocol::id::{ConnId, DirId, ListenerId, Ticket, Uuid};
 use klamm_protocol::time::Now;
 use klamm_server::observer::Activity;
 use klamm_store::{self as store, Identity, Opened, Options, Store};
-use klamm_sys::fs::File as _;
+use klamm_sys::fs::AnyFs;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-type Opening = Pin<Box<dyn Future<Output = Opened<Disk>> + Send>>;
+type Opening = Pin<Box<dyn Future<Output = Opened> + Send>>;
 type Closing = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 type Reading = Pin<Box<dyn Future<Output = std::io::Result<Bytes>> + Send>>;
 
@@ -49,7 +49,7 @@ enum Lifecycle {
 
 struct Up {
     broker: Broker,
-    store: Store<Disk>,
+    store: Store,
     /// Reads in progress by number, each with its connection.
     reads: SortedMap<u64, (LinkId, Reading)>,
 }
@@ -226,8 +226,13 @@ impl Node {
     pub fn start(&mut self) {
         assert!(self.is_down(), "only a node that is down can start");
         self.incarnations += 1;
-        let disks = (0..).map(DirId).zip(self.disks.iter().cloned()).collect();
-        let (identity, options) = (self.spec.identity.clone(), self.spec.options);
+        let disks = (0..).map(DirId).zip(self.disks.iter().cloned().map(AnyFs::new)).collect();
+        let identity = self.spec.identity.clone();
+        let options = store::Options {
+            journal_bytes: self.spec.config.broker.journal_bytes(),
+            salt: self.incarnations << 32,
+            ..self.spec.options
+        };
         self.state =
             Lifecycle::Recovering(Box::pin(
                 async move { store::open(disks, &identity, options).await },
@@ -301,7 +306,7 @@ impl Node {
                     let mut checksum = Checksum::default();
                     let end = at + u64::from(region.len);
                     while at < end {
-                        let piece = file.read_at(at, (end - at).min(16 << 10) as usize).await?;
+                        let piece = file.read_once(at, (end - at).min(16 << 10) as usize).await?;
                         if piece.is_empty() {
                             return Err(std::io::ErrorKind::UnexpectedEof.into());
                         }
@@ -333,11 +338,7 @@ impl Node {
             Lifecycle::Down => None,
             Lifecycle::Recovering(opening) => match opening.as_mut().poll(&mut cx) {
                 Poll::Pending => None,
-                Poll::Ready(mut opened) => {
-                    opened.store.use_journal(
-                        self.spec.config.broker.journal_bytes(),
-                        self.incarnations << 32,
-                    );
+                Poll::Ready(opened) => {
                     let mut recovered = RecoveredNode::default();
                     for (dir, found) in opened.dirs {
                         match found {

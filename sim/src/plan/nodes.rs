@@ -242,6 +242,7 @@ pub(crate) fn store_options(plan: &Plan) -> StoreOptions {
         index_run: plan.index_run,
         open_files: plan.open_files,
         recoveries: 2,
+        ..StoreOptions::DEFAULT
     }
 }
 

@@ -2,8 +2,8 @@
 
 use crate::plan::SECOND;
 use crate::report::Witness;
-use crate::workload::Shared;
-use crate::workload::gone::Gone;
+use crate::workload::WorkloadState;
+use crate::workload::deleted_records::DeletedRecords;
 use crate::world::trace::Trace;
 use klamm_checker::check::{self, Report, Verdict as Judgement};
 use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
@@ -71,9 +71,9 @@ pub(crate) struct RunEnd {
     /// The violations that the runner found.
     pub(crate) violations: Vec<String>,
     /// The violations that the clients found, and their history.
-    pub(crate) book: Shared,
+    pub(crate) book: WorkloadState,
     /// The same for clients whose sends may be lost or duplicated.
-    pub(crate) side: Shared,
+    pub(crate) side: WorkloadState,
     /// Whether records acknowledged without acks=all may be lost, in a leader change or in a power
     /// loss before they were synced.
     pub(crate) may_lose_unsynced: bool,
@@ -112,8 +112,9 @@ impl Outcome {
             let mut allow: BTreeSet<check::Kind> =
                 is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Without the final read, the log start offsets are unknown too.
-            allow.extend((is_unread && book.gone.may_delete()).then_some(check::Kind::LostWrite));
-            let judged = without_deleted(&history, &book.gone);
+            allow
+                .extend((is_unread && book.deleted.may_delete()).then_some(check::Kind::LostWrite));
+            let judged = without_deleted(&history, &book.deleted);
             let mut found = check_history(&judged, &book.group_processes, allow);
             found.extend(check_reads(&side.recorder.finish(), may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());
@@ -195,7 +196,7 @@ fn probes() -> BTreeMap<&'static str, u64> {
 
 /// Changes the sends of legitimately deleted records to an unknown outcome, because those records
 /// need not have been read.
-fn without_deleted(history: &History, gone: &Gone) -> History {
+fn without_deleted(history: &History, gone: &DeletedRecords) -> History {
     let is_gone = |op: &Op| {
         let sent = |mop: &Mop| matches!(mop, Mop::Send { key, offset: Some(offset), .. } if offset.0 < gone.start(*key));
         op.stage == Stage::Ok && op.action.mops().iter().any(sent)

@@ -3,7 +3,7 @@
 use super::downsample;
 use super::messages::Messages;
 use crate::check::Oracle;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use klamm_checker::history::{History, Process};
 use klamm_core::broker::View;
 use klamm_core::broker::io::Level;
@@ -123,7 +123,7 @@ pub(crate) struct Recording {
     pub(super) messages: Messages,
     /// The shared state of the idempotent clients, and of those whose sends may be lost or
     /// duplicated.
-    books: Vec<Book>,
+    books: Vec<SharedState>,
     pub(super) histories: Vec<History>,
     /// The first violation that a client found, and its time. It does not end the run.
     pub(super) client_violation: Option<(u64, String)>,
@@ -134,7 +134,7 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// Registers the state in which the clients record their history.
-    pub(crate) fn register_books(&mut self, books: [&Book; 2]) {
+    pub(crate) fn register_books(&mut self, books: [&SharedState; 2]) {
         self.books = books.into_iter().cloned().collect();
     }
 
@@ -289,6 +289,6 @@ fn point_of(at: u64, view: View<'_>, partition: &Partition) -> Point {
         start,
         end,
         durable,
-        high: if log.is_some() { partition.high().0 } else { 0 },
+        high: if log.is_some() { partition.high_watermark().0 } else { 0 },
     }
 }

@@ -6,8 +6,8 @@ use super::script::{
     ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch,
     produce_request, require, require_ok,
 };
+use crate::plan::Plan;
 use crate::plan::bounds::REQUEST_TIMEOUT;
-use crate::plan::current::Plan;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::actor::{Actor, ClientId};
 use klamm_protocol::collections::SortedMap;

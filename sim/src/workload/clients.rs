@@ -1,9 +1,9 @@
 //! The clients that a plan starts with, and their settings.
 
 use crate::plan::SECOND;
-use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKnobs};
+use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
 use crate::workload::admin::{AdminActor, NewTopic};
 use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
@@ -33,7 +33,7 @@ use crate::workload::{
 };
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
-use crate::world::chance::{Chance, Matter};
+use crate::world::decisions::{Decider, Subject};
 use klamm_checker::history::Key;
 use klamm_client::consumer::{GroupConfig, Protocol};
 use klamm_client::io::Common;
@@ -67,7 +67,7 @@ pub(crate) fn initial(
     at: &[Address],
     shared: &SharedState,
     non_idempotent: &SharedState,
-    chance: &Chance,
+    chance: &Decider,
 ) -> Vec<(ClientId, BoxedActor)> {
     for shared in [shared, non_idempotent] {
         let shared = &mut *shared.borrow_mut();
@@ -133,11 +133,11 @@ fn readers(
     at: &[Address],
     shared: &SharedState,
     non_idempotent: &SharedState,
-    chance: &Chance,
+    chance: &Decider,
 ) -> Vec<(ClientId, BoxedActor)> {
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in 0..plan.readers {
-        let mut rng = chance.rng(Matter::Reader { number });
+        let mut rng = chance.rng(Subject::Reader { number });
         let max_wait = Duration::from_millis(rng.random_range(0..1_000));
         let think = Duration::from_millis(rng.random_range(1..300));
         for (part, keys) in keys_per_reader(plan, keys(plan)).into_iter().enumerate() {
@@ -211,7 +211,7 @@ pub(crate) fn ids(plan: &Plan) -> BTreeSet<u32> {
     let (shared, non_idempotent) = (SharedState::default(), SharedState::default());
     let at: Vec<Address> = plan.brokers().map(node_address).collect();
     let idle_phases = Some(IDLE_PHASES).filter(|id| !plan.absent.contains(id));
-    initial(plan, &at, &shared, &non_idempotent, &Chance::of_seed(plan.seed))
+    initial(plan, &at, &shared, &non_idempotent, &Decider::of_seed(plan.seed))
         .into_iter()
         .map(|(id, _)| id.0)
         .chain(idle_phases)
@@ -376,7 +376,7 @@ fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)>
 fn may_reject_timestamps(plan: &Plan) -> bool {
     const AHEAD_MAX_MS: i64 = 3_600_000;
     let spread = plan.producers.iter().map(|knobs| knobs.time_spread_ms).max().unwrap_or(0);
-    spread + plan.believed_clock_error_ms() >= AHEAD_MAX_MS
+    spread + plan.trusted_clock_error_ms() >= AHEAD_MAX_MS
 }
 
 /// The error in ms of a clock that has had the maximum drift throughout the load.
@@ -387,7 +387,7 @@ fn max_drift_ms(plan: &Plan) -> i64 {
 fn deleted_records(plan: &Plan) -> DeletedRecords {
     let drifts = plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Drift(by) if *by > 0));
     let drifted = if drifts { max_drift_ms(plan) } else { 0 };
-    let skew_ms = plan.believed_clock_error_ms() + plan.dated_ahead_ms() + drifted;
+    let skew_ms = plan.trusted_clock_error_ms() + plan.dated_ahead_ms() + drifted;
     DeletedRecords::new(plan.trim.and_then(|trim| trim.retention), skew_ms)
 }
 
@@ -401,7 +401,7 @@ pub(super) fn guaranteed_retention(
     let drifted = if drifts { 2 * max_drift_ms(plan) } else { 0 };
     let retention = compacted::GuaranteedRetention::new(
         knobs,
-        plan.believed_clock_error_ms() + plan.stamp_lag_ms() + drifted,
+        plan.trusted_clock_error_ms() + plan.stamp_lag_ms() + drifted,
     );
     // Kafka does not report how far it has compacted, so a consumer can read a value from it after
     // another replica has removed the tombstone.
@@ -513,7 +513,7 @@ fn task_clients(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(Clien
     if let Some(every) = plan.reassign.map(Duration::from_nanos) {
         all.push((ClientId(605), client(at, Reassigner::of_plan(plan, every, shared.clone()))));
     }
-    if let Some(every) = plan.minimum.map(Duration::from_nanos) {
+    if let Some(every) = plan.min_isr_change_interval.map(Duration::from_nanos) {
         all.push((ClientId(608), client(at, MinIsrOperator::of_plan(plan, every, shared.clone()))));
     }
     all.extend(
@@ -618,7 +618,7 @@ fn member_options(
             .collect(),
         max_records: knobs.max_records,
         think: knobs.think,
-        disruption_interval: knobs.mood,
+        disruption_interval: knobs.disruption_interval,
         is_mixed: knobs.consumer.as_ref().is_some_and(|knobs| knobs.is_mixed),
         claims_old: knobs.claims_old,
         starts_at: Instant(if is_rival { 8 * SECOND } else { u64::from(member) * SECOND }),
@@ -659,7 +659,7 @@ fn producer_options(
         burst_interval: plan.is_light.then(|| LIGHT_RECORD_EVERY * knobs.processes as u32),
         record_bytes: knobs.record_bytes,
         time_spread_ms: knobs.time_spread_ms,
-        injected_error_percent: knobs.doubts,
+        injected_error_percent: knobs.spurious_error_percent,
         records: knobs.records,
     }
 }

@@ -4,7 +4,7 @@
 use super::sequence;
 use super::{PARTITIONS, SharedState, compacted};
 use crate::plan::LOG_DIRS;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;

@@ -11,7 +11,7 @@ use super::recovery::RecoveryMonitor;
 use super::task::TaskClient;
 use super::{PARTITIONS, SharedState, partition_name, topic_partition_of, transactions};
 use crate::plan::CompactionKnobs;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::world::actor::{BoxedActor, ClientId};
 use klamm_checker::history::Key;
 use klamm_explore::show;

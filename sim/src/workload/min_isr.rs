@@ -6,7 +6,7 @@
 
 use super::SharedState;
 use crate::plan::TopicKnobs;
-use crate::plan::current::{Fault, Plan};
+use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;
@@ -57,7 +57,7 @@ impl MinIsrOperator {
         let next = Instant::default().after(every);
         let mut rng = rng::stream(plan.seed, "minimum in sync");
         let mut rise = |(at, fault): &(u64, Fault)| {
-            let late = fault.old_metadata().filter(|late| !late.is_empty())?;
+            let late = fault.stale_metadata().filter(|late| !late.is_empty())?;
             // Before the first lagging follower rejoins.
             let after = if matches!(fault, Fault::Laggards { .. }) {
                 late.start

@@ -8,7 +8,7 @@ use super::SharedState;
 use super::connection::Connection;
 use super::task::Task;
 use crate::plan::PARTITIONS;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::random::Random as _;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};

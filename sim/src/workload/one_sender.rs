@@ -2,9 +2,9 @@
 //! plan starts.
 
 use super::clients::{self, ADMIN, FIRST_PRODUCER};
+use crate::plan::Plan;
 use crate::plan::ProducerKnobs;
 use crate::plan::SECOND;
-use crate::plan::current::Plan;
 
 impl Plan {
     /// Reduces the plan to one client that sends `records` records sequentially, so that the logs'

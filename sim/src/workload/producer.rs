@@ -149,7 +149,7 @@ impl ProducerActor {
                 Effect::Connect { conn, to } => {
                     self.out.push_back(FromClient::Connect { conn, to })
                 }
-                Effect::Send { conn, call, version, request, answered } => {
+                Effect::Send { conn, call, version, request, expects_response: answered } => {
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                     if !answered {
                         self.machine.handle_input(now, Input::Written { call });
@@ -287,7 +287,7 @@ impl Actor for ProducerActor {
             ToClient::Closed { conn } => Input::Closed { conn },
             ToClient::Answer { call, mut response } => {
                 self.inject_error(&mut response);
-                Input::Answer { call, response }
+                Input::Response { call, response }
             }
         };
         self.machine.handle_input(now, input);

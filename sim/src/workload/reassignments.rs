@@ -2,7 +2,7 @@
 //! preferred leader elections.
 
 use super::{PARTITIONS, SharedState, compacted, sequence};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;

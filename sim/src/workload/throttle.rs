@@ -2,7 +2,7 @@
 //! off, and removes them before the cluster is healed.
 
 use super::SharedState;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
 use crate::workload::task::Task;

@@ -4,7 +4,7 @@
 use super::SharedState;
 use super::connection::Connection;
 use super::task::{Task, TaskClient};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
 use klamm_protocol::address::Address;

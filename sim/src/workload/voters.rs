@@ -7,7 +7,7 @@
 //! the voters must match its responses exactly.
 
 use super::SharedState;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
 use crate::random::Random as _;
 use crate::workload::connection::Connection;
@@ -149,7 +149,7 @@ impl Voters {
             return InFlight::Remove(stale_voter, Defect::None);
         }
         let non_voters = self.non_voters(&voters);
-        let may_remove = voters.len() > self.knobs.least
+        let may_remove = voters.len() > self.knobs.min_voters
             && now.at.0 > self.knobs.wipes_until
             && self.all_replaced(&voters);
         if !non_voters.is_empty() {
@@ -463,7 +463,7 @@ mod tests {
         let plan = Plan::general(1).on(3);
         let knobs = QuorumKnobs {
             first: 3,
-            least: 2,
+            min_voters: 2,
             every: 1,
             rival: false,
             wipes_until: 0,

@@ -8,18 +8,18 @@ use klamm_explore::quorum::{self, QuorumModel};
 const LIMITS: Limits = Limits { states: 50_000, bytes: u64::MAX };
 
 fn election() -> QuorumModel {
-    QuorumModel { bounds: quorum::Bounds { flight: 2, crashes: 0, ..quorum::Bounds::USUAL } }
+    QuorumModel { bounds: quorum::Bounds { flight: 2, crashes: 0, ..quorum::Bounds::DEFAULT } }
 }
 
 fn replication() -> PartitionModel {
     PartitionModel {
-        bounds: partition::Bounds { writes: 2, shrinks: 0, ..partition::Bounds::USUAL },
+        bounds: partition::Bounds { writes: 2, shrinks: 0, ..partition::Bounds::DEFAULT },
     }
 }
 
 fn explore_fully(model: &impl Model) -> Count {
     let (count, end) = explore(model, LIMITS, |_| {});
-    assert_eq!(end, End::Whole, "{count:?}");
+    assert_eq!(end, End::Complete, "{count:?}");
     count
 }
 
@@ -46,7 +46,7 @@ mod mutants {
         activate(Some(mutant));
         let (count, end) = explore(model, LIMITS, |_| {});
         activate(None);
-        matches!(end, End::Broken { .. }).then_some(count.depth)
+        matches!(end, End::Violation { .. }).then_some(count.depth)
     }
 
     #[test]
@@ -58,7 +58,7 @@ mod mutants {
 
     #[test]
     fn a_partition_mutant_is_found_with_the_shortest_trace() {
-        let model = PartitionModel { bounds: partition::Bounds::USUAL };
+        let model = PartitionModel { bounds: partition::Bounds::DEFAULT };
         assert_eq!(depth(&model, Mutation::AckBeforeHw), Some(1));
         assert_eq!(depth(&model, Mutation::HwCommittedIsr), Some(8));
     }

@@ -45,12 +45,12 @@ fn the_contract_holds_on_the_faulty_disk() {
     for seed in 0..8 {
         let slow = Slow::new(seed);
         slow.block_on(contract::suite(|name| {
-            Disk::new(
+            AnyFs::new(Disk::new(
                 Decider::of_seed(klamm_protocol::rng::stream(seed, name).random()),
                 1,
                 0,
                 slow.latency(),
-            )
+            ))
         }));
     }
 }

@@ -68,7 +68,13 @@ impl Consumers {
             ..GroupConfig::default()
         };
         let mut coordinator = Coordinator::new(config, 7);
-        coordinator.elected(at(0), OFFSETS_PARTITION, Offset::ZERO, Offset::ZERO, Offset::ZERO);
+        coordinator.start_loading(
+            at(0),
+            OFFSETS_PARTITION,
+            Offset::ZERO,
+            Offset::ZERO,
+            Offset::ZERO,
+        );
         Self { coordinator, end: Offset::ZERO, asked: 0 }
     }
 
@@ -115,8 +121,8 @@ impl Consumers {
                 Decision::Reply { body, .. } => answer = Some(body),
                 Decision::Append { partition, mark, batch } => {
                     self.end = Offset(self.end.0 + i64::from(batch.header().records));
-                    self.coordinator.placed(partition, mark, self.end);
-                    self.coordinator.high(partition, self.end);
+                    self.coordinator.on_appended(partition, mark, self.end);
+                    self.coordinator.on_committed(partition, self.end);
                 }
                 Decision::Load { .. } | Decision::Warn(_) => panic!("an empty log is not loaded"),
             }

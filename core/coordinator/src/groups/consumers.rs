@@ -12,7 +12,7 @@ use super::group::{Group as ClassicGroup, MemberId};
 use super::held::Body;
 use super::records::Event;
 use super::{Caller, Coordinator, GroupConfig, Mark, Slot, Topics};
-use klamm_config::consumer_groups::Pace;
+use klamm_config::consumer_groups::Timeouts;
 use klamm_config::group;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
@@ -376,13 +376,13 @@ impl Coordinator {
 }
 
 /// A group's session timeout and heartbeat interval: its own configs, or else the broker's.
-fn timeouts_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Pace {
+fn timeouts_of(config: &GroupConfig, group: &str, topics: &dyn Topics) -> Timeouts {
     let session_ms = i32::try_from(config.consumer_session.as_millis()).unwrap_or(i32::MAX);
-    let defaults = Pace { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
-    group::pace(topics.group_config(group), defaults, config.consumer_min, config.consumer_max)
+    let defaults = Timeouts { session_ms, heartbeat_ms: config.consumer_heartbeat_ms };
+    group::timeouts(topics.group_config(group), defaults, config.consumer_min, config.consumer_max)
 }
 
-fn session(pace: Pace) -> Duration {
+fn session(pace: Timeouts) -> Duration {
     Duration::from_millis(u64::try_from(pace.session_ms).unwrap_or(0))
 }
 

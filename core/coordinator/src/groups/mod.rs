@@ -40,14 +40,14 @@ pub use lifecycle::Rebuilt;
 pub use share::ShareTask;
 pub use topics::Topics;
 
-use klamm_config::Layers;
 use consumer::Assignor;
 use entry::{AnyGroup, GroupEntry};
 use group::{Context, Outcome};
 use held::Held;
 use klamm_config::BrokerConfig;
+use klamm_config::Layers;
 use klamm_config::Properties;
-use klamm_config::consumer_groups::{Migration, Pace};
+use klamm_config::consumer_groups::{Migration, Timeouts};
 use klamm_config::limits::Limits;
 use klamm_config::share::ShareConfig;
 use klamm_config::streams::StreamsConfig;
@@ -107,9 +107,9 @@ pub struct GroupConfig {
     pub consumer_heartbeat_ms: i32,
     /// `group.consumer.min.…`: lower bounds for a group's own session timeout and heartbeat
     /// interval.
-    pub consumer_min: Pace,
+    pub consumer_min: Timeouts,
     /// `group.consumer.max.…`: the corresponding upper bounds.
-    pub consumer_max: Pace,
+    pub consumer_max: Timeouts,
     /// `group.consumer.migration.policy`
     pub migration: Migration,
     /// `group.consumer.max.size`
@@ -136,10 +136,10 @@ impl GroupConfig {
             partitions: config.offsets_partitions,
             initial_delay: ms(config.group_initial_rebalance_delay_ms.into()),
             max_size: size(config.group_max_size),
-            consumer_session: ms(config.consumer_groups.pace.session_ms.into()),
-            consumer_heartbeat_ms: config.consumer_groups.pace.heartbeat_ms,
-            consumer_min: config.consumer_groups.least,
-            consumer_max: config.consumer_groups.most,
+            consumer_session: ms(config.consumer_groups.timeouts.session_ms.into()),
+            consumer_heartbeat_ms: config.consumer_groups.timeouts.heartbeat_ms,
+            consumer_min: config.consumer_groups.min,
+            consumer_max: config.consumer_groups.max,
             migration: config.consumer_groups.migration,
             consumer_max_size: size(config.consumer_groups.max_size),
             assignors: config
@@ -168,8 +168,8 @@ impl Default for GroupConfig {
             session_max_ms: 1_800_000,
             consumer_session: Duration::from_secs(45),
             consumer_heartbeat_ms: 5_000,
-            consumer_min: Pace { session_ms: 45_000, heartbeat_ms: 5_000 },
-            consumer_max: Pace { session_ms: 60_000, heartbeat_ms: 15_000 },
+            consumer_min: Timeouts { session_ms: 45_000, heartbeat_ms: 5_000 },
+            consumer_max: Timeouts { session_ms: 60_000, heartbeat_ms: 15_000 },
             migration: Migration::BOTH,
             consumer_max_size: usize::try_from(i32::MAX).expect("32 bits fit"),
             assignors: Assignor::ALL.to_vec(),

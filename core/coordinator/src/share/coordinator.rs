@@ -5,13 +5,13 @@
 //! committed up to there. The topic is never compacted. Instead, a shard periodically appends a
 //! snapshot of each share partition, and then has the records before them deleted.
 
-use klamm_config::Layers;
 use super::protocol;
 use super::shard::{Capacity, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
 use crate::groups::appends::InFlightAppends;
 use crate::groups::decision::Decision;
 use crate::groups::{Mark, partition_for};
+use klamm_config::Layers;
 use klamm_config::Properties;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits, share_of_new};
@@ -82,7 +82,8 @@ impl ShareCoordinator {
     pub fn new(layers: Layers<'_>) -> Self {
         Self {
             prune_interval: Duration::from_millis(
-                number(layers.fixed, "share.coordinator.state.topic.prune.interval.ms").unsigned_abs(),
+                number(layers.fixed, "share.coordinator.state.topic.prune.interval.ms")
+                    .unsigned_abs(),
             ),
             bytes_max: Limits::new(layers).get(Limit::GroupCoordinatorBytes),
             partitions: 1,

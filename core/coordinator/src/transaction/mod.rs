@@ -21,9 +21,9 @@ pub use rules::{Operation, Reply};
 pub(crate) use state::Transaction;
 pub use state::{Partitions, Producer, Status};
 
-use klamm_config::Layers;
 use crate::groups::Mark;
 use crate::groups::decision::Decision;
+use klamm_config::Layers;
 use klamm_config::Properties;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits};
@@ -61,7 +61,8 @@ pub struct Config {
 impl Config {
     /// Reads the settings from a broker's properties.
     pub fn of(layers: Layers<'_>) -> Self {
-        let check_ms = number(layers.fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
+        let check_ms =
+            number(layers.fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
         Self {
             timeout_max_ms: number(layers.fixed, "transaction.max.timeout.ms"),
             expiration_ms: number(layers.fixed, "transactional.id.expiration.ms"),

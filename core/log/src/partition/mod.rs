@@ -45,7 +45,7 @@ pub struct Partition {
     pub corruption: Option<Corruption>,
     /// The previous leader state. The replica does not lead while its log is reopened, but its
     /// pending ISR change may still be accepted.
-    pub previous_leadership: Option<Leadership>,
+    pub previous_leadership: Option<PreviousLeadership>,
     /// The batch to append first, once the log is open.
     pub first: Option<Batch>,
     /// The log operation that failed because the disk was full, until it succeeds.
@@ -154,7 +154,7 @@ pub enum Loss {
 
 /// The state that a leader keeps in case it resumes in the same leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Leadership {
+pub struct PreviousLeadership {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
     /// The ISR, including any pending change.
@@ -166,10 +166,10 @@ pub struct Leadership {
 impl Role {
     /// The leader state to keep if this role ends now.
     #[must_use]
-    pub fn leadership(&self, now: Instant) -> Option<Leadership> {
+    pub fn leadership(&self, now: Instant) -> Option<PreviousLeadership> {
         mutant!(LedForgotten, return None);
         match self {
-            Self::Leader(leader) => leader.isr().map(|isr| Leadership {
+            Self::Leader(leader) => leader.isr().map(|isr| PreviousLeadership {
                 epoch: leader.epoch,
                 isr: isr.clone(),
                 until: now,

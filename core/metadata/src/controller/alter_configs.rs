@@ -387,7 +387,7 @@ impl Planner<'_> {
         }
         self.check_flush_interval(before, after).map_err(invalid)?;
         if before.get(RETENTION) != after.get(RETENTION) {
-            topic::judge_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
+            topic::validate_retention(after.get(RETENTION).map(String::as_str)).map_err(invalid)?;
         }
         // The broker-wide defaults must also be consistent with each other.
         let current = self.image.layers(self.config);

@@ -121,7 +121,7 @@ impl Planner<'_> {
             budget.take(replicas.len())?;
         }
         let id = fresh_id(self.image, self.rng);
-        taken.insert(name::unified(&requested.name), requested.name.clone());
+        taken.insert(name::collision_key(&requested.name), requested.name.clone());
         records.push(Record::Topic(TopicRecord { name: requested.name.clone(), topic_id: id }));
         // A snapshot written by Kafka can hold the configs of a deleted topic.
         records.extend(self.unset_configs(&requested.name));
@@ -158,7 +158,7 @@ impl Planner<'_> {
                 format!("Topic '{name}' already exists."),
             ));
         }
-        match taken.get(&name::unified(name)) {
+        match taken.get(&name::collision_key(name)) {
             Some(other) if name.contains(['.', '_']) => {
                 let message = format!("Topic '{name}' collides with existing topic: {other}");
                 Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
@@ -388,7 +388,7 @@ fn collisions(image: &Image) -> BTreeMap<String, String> {
     image
         .topics()
         .filter(|t| t.name.contains(['.', '_']))
-        .map(|t| (name::unified(&t.name), t.name.to_string()))
+        .map(|t| (name::collision_key(&t.name), t.name.to_string()))
         .collect()
 }
 

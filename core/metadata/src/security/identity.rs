@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use klamm_protocol::wire::api::envelope::EnvelopeRequest;
-use klamm_protocol::wire::primitive::Shape;
+use klamm_protocol::wire::primitive::Encoding;
 use klamm_protocol::wire::records::security::DefaultPrincipalData;
 use klamm_protocol::wire::{decode_body, encode_body};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 const PRINCIPAL_VERSION: [u8; 2] = [0, 0];
-const PRINCIPAL_SHAPE: Shape = Shape { version: 0, flexible: true };
+const PRINCIPAL_ENCODING: Encoding = Encoding { version: 0, flexible: true };
 
 /// A principal, and the address from which it connects. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Identity {
             name: name.to_owned(),
             token_authenticated: false,
         };
-        let principal = [&PRINCIPAL_VERSION[..], &encode_body(&data, PRINCIPAL_SHAPE)].concat();
+        let principal = [&PRINCIPAL_VERSION[..], &encode_body(&data, PRINCIPAL_ENCODING)].concat();
         let address = match self.ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
@@ -85,7 +85,7 @@ impl Identity {
         let data = principal
             .starts_with(&PRINCIPAL_VERSION)
             .then(|| principal.slice(PRINCIPAL_VERSION.len()..))?;
-        let data: DefaultPrincipalData = decode_body(data, PRINCIPAL_SHAPE).ok()?;
+        let data: DefaultPrincipalData = decode_body(data, PRINCIPAL_ENCODING).ok()?;
         Some(Self {
             principal: format!("{}:{}", data.principal_type, data.name).into(),
             ip: ip.to_canonical(),

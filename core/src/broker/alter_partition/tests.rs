@@ -132,5 +132,5 @@ fn a_withdrawal_ends_if_the_controller_keeps_the_partition_epoch_as_kafka_does()
         assert_eq!(members, expected);
         manager.on_response(&mut f.cx, &f.image, &mut f.replicas, call, outcome);
     }
-    assert_eq!(isr(&f).counting().collect::<Vec<_>>(), [&ME]);
+    assert_eq!(isr(&f).maximal_members().collect::<Vec<_>>(), [&ME]);
 }

@@ -251,7 +251,7 @@ pub(crate) fn recognize_node(
         || !is_served_on_listener(api, false)
         || (api == ApiKey::CreateTopics && metadata.is_active());
     let acls = metadata.is_caught_up(cx).then(|| metadata.image().security().acls());
-    if is_sent_by_nodes && cx.authorizer().is_node_by_own_file(acls, identity) {
+    if is_sent_by_nodes && cx.authorizer().is_node_by_local_config(acls, identity) {
         Sender::ThisNode
     } else {
         sender

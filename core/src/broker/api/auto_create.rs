@@ -68,7 +68,7 @@ impl AutoTopicCreation {
         if metadata.is_active() {
             let brokers = metadata.cluster_size(cx);
             let Plan { records, response } =
-                cx.planner(metadata.planned()).create_topics_with(&request, brokers);
+                cx.planner(metadata.planned()).create_topics(&request, brokers);
             self.log_failures(cx, &response.topics);
             metadata.propose(cx, replicas, records);
         } else if self.calls.is_empty() {

@@ -187,8 +187,8 @@ fn advance_start(
     if partition.config.cleanup.compact && !partition.config.cleanup.delete {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
-    let to = if to == Offset::UNKNOWN { leader.high() } else { to };
-    if to < Offset::ZERO || to > leader.high() {
+    let to = if to == Offset::UNKNOWN { leader.high_watermark() } else { to };
+    if to < Offset::ZERO || to > leader.high_watermark() {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
     replicas.delete_records(cx, id, to);
@@ -211,6 +211,8 @@ fn low_watermark(
 /// The smallest of `own` and the log start offsets of the live followers.
 fn lowest_start(image: &Image, leader: &Leader, own: Offset) -> Offset {
     leader.isr().map_or(own, |isr| {
-        isr.low(own, |id| image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced))
+        isr.low_watermark(own, |id| {
+            image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced)
+        })
     })
 }

@@ -11,7 +11,7 @@ use klamm_config::{
     security,
 };
 use klamm_metadata::controller::image::{Resource, ResourceKind};
-use klamm_metadata::controller::{Image, Refusal};
+use klamm_metadata::controller::{ApiError, Image};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::name;
@@ -137,11 +137,11 @@ impl Configs<'_> {
         result
     }
 
-    fn describe_topic_settings(&self, topic: &str) -> Result<Described, Refusal> {
+    fn describe_topic_settings(&self, topic: &str) -> Result<Described, ApiError> {
         name::validate(topic)
-            .map_err(|why| Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
+            .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why))?;
         if self.image.topic(topic).is_none() {
-            return Err(Refusal::plain(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+            return Err(ApiError::without_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         }
         let own = self.image.properties(&Resource::topic(topic));
         let describe = |topic_key: &TopicKey| {
@@ -237,7 +237,7 @@ impl Configs<'_> {
         set.iter().map(entry).collect()
     }
 
-    fn describe_broker(&self, requested: &str) -> Result<Described, Refusal> {
+    fn describe_broker(&self, requested: &str) -> Result<Described, ApiError> {
         let me = self.config.id;
         match requested.parse::<i32>() {
             Err(_) => {
@@ -257,10 +257,7 @@ impl Configs<'_> {
         // them.
         let mut unused = SortedMap::new();
         for (source, properties) in self.layers().each() {
-            for (name, value) in properties
-                .iter()
-                .filter(|(name, _)| broker::key(name).is_none())
-            {
+            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none()) {
                 unused.entry(name).or_insert((value, source));
             }
         }
@@ -392,6 +389,6 @@ fn trim(
     config
 }
 
-fn invalid(message: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::INVALID_REQUEST, message)
+fn invalid(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::INVALID_REQUEST, message)
 }

@@ -84,7 +84,7 @@ impl Search {
 
 /// The offset below which the sender may read, by its isolation level.
 fn readable_end(leader: &Leader, body: &ListOffsetsRequest) -> Offset {
-    if body.isolation_level == 1 { leader.stable() } else { leader.high() }
+    if body.isolation_level == 1 { leader.last_stable_offset() } else { leader.high_watermark() }
 }
 
 /// How far the log is compacted. Only a replica may ask, and it may ask any other replica.
@@ -198,7 +198,7 @@ impl ListOffsetsHandler {
                             id,
                             epoch: leader.epoch,
                             until: readable_end(leader, body),
-                            high: leader.high(),
+                            high: leader.high_watermark(),
                             max: may_bisect.then(|| MaxTimestamp::new(time)),
                             deadline: search_deadline(cx, image, body.timeout_ms),
                         };
@@ -319,12 +319,12 @@ fn list_for_client(
     } else {
         ErrorCode::LEADER_NOT_AVAILABLE
     };
-    let if_not_found = if leader.knows_its_end() { ErrorCode::NONE } else { not_yet };
+    let if_not_found = if leader.has_reached_epoch_start() { ErrorCode::NONE } else { not_yet };
     let (log, is_tiered) = (&leader.log, replicas.tiered_topic(id).is_some());
     let start = replicas.log_start(id, log).ok_or(not_yet);
     let manifest = replicas.manifest(id).ok_or(not_yet);
     match time.0 {
-        LATEST if !leader.knows_its_end() => {
+        LATEST if !leader.has_reached_epoch_start() => {
             probe!("a new leader does not know its high watermark yet");
             Err(if_not_found)
         }
@@ -348,17 +348,19 @@ fn list_for_client(
         MAX_TIMESTAMP if version >= 7 && start? < log.start() => {
             let remote = manifest?.segments_from(start?).map(|segment| segment.max_timestamp);
             let newest =
-                remote.chain(log.segments().youngest(log.start()).map(|(time, _)| time)).max();
+                remote.chain(log.segments().max_timestamp(log.start()).map(|(time, _)| time)).max();
             Ok(newest.map_or(NO_OFFSET, |time| Listed::Search(time, if_not_found)))
         }
-        MAX_TIMESTAMP if version >= 7 => match leader.log.segments().youngest(leader.log.start()) {
-            Some((time, offset)) if leader.log.start().max(offset) < end => {
-                Ok(Listed::Search(time, if_not_found))
+        MAX_TIMESTAMP if version >= 7 => {
+            match leader.log.segments().max_timestamp(leader.log.start()) {
+                Some((time, offset)) if leader.log.start().max(offset) < end => {
+                    Ok(Listed::Search(time, if_not_found))
+                }
+                // The log is empty, or the record with the largest timestamp is not committed.
+                Some(_) | None if leader.has_reached_epoch_start() => Ok(NO_OFFSET),
+                Some(_) | None => Err(if_not_found),
             }
-            // The log is empty, or the record with the largest timestamp is not committed.
-            Some(_) | None if leader.knows_its_end() => Ok(NO_OFFSET),
-            Some(_) | None => Err(if_not_found),
-        },
+        }
         ..0 => Err(ErrorCode::UNSUPPORTED_VERSION),
         0.. => Ok(Listed::Search(time, if_not_found)),
     }
@@ -393,7 +395,7 @@ pub(crate) fn offset_for_leader_epoch(
             ) {
                 // For readers the current epoch ends at the high watermark.
                 Ok((_, leader)) if epoch == leader.epoch => {
-                    (end.leader_epoch, end.end_offset) = (epoch, leader.high())
+                    (end.leader_epoch, end.end_offset) = (epoch, leader.high_watermark())
                 }
                 Ok((_, leader)) if epoch.0 != -1 && guard!(EpochEndWrong, epoch < leader.epoch) => {
                     (end.leader_epoch, end.end_offset) =

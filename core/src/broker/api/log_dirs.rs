@@ -99,7 +99,12 @@ fn describe_dir(
     let long = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     // A current log lags behind the high watermark, a future log behind the current one.
     let current = replicas.table().values().filter(|p| p.dir == dir).map(|p| {
-        (p, p.open_log(), p.open_log().map_or(0, |log| (p.high().0 - log.end().0).max(0)), false)
+        (
+            p,
+            p.open_log(),
+            p.open_log().map_or(0, |log| (p.high_watermark().0 - log.end().0).max(0)),
+            false,
+        )
     });
     let future = replicas.future_logs(dir).map(|(p, log)| {
         (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true)

@@ -45,9 +45,9 @@ impl Wait {
             }
             Self::AnyReplica(id) => replicas.is_being_created(image, id),
             Self::HighWatermark(id, offset) => replicas.leader(id).is_some_and(|it| {
-                it.high() < offset
+                it.high_watermark() < offset
                     && it.isr().is_some_and(|isr| {
-                        !isr.is_under_min() && isr.counting().all(|id| *id == cx.me())
+                        !isr.is_under_min() && isr.maximal_members().all(|id| *id == cx.me())
                     })
             }),
         }

@@ -3,7 +3,7 @@
 
 use crate::broker::Effect;
 use crate::broker::context::Context;
-use klamm_metadata::controller::Refusal;
+use klamm_metadata::controller::ApiError;
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -44,7 +44,7 @@ impl LogLevel {
         &self,
         me: BrokerId,
         node: &str,
-    ) -> Result<Vec<DescribeConfigsResourceResult>, Refusal> {
+    ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
         check_node(me, node)?;
         let value = Some(self.current.as_deref().unwrap_or("INFO").to_owned());
         Ok(vec![DescribeConfigsResourceResult {
@@ -86,24 +86,24 @@ impl LogLevel {
 fn requested_level(
     me: BrokerId,
     resource: &AlterConfigsResource,
-) -> Result<Option<&'static str>, Refusal> {
+) -> Result<Option<&'static str>, ApiError> {
     check_node(me, &resource.resource_name)?;
     let mut level = None;
     for config in &resource.configs {
         if config.name != LOGGER {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_CONFIG,
                 format!("The only logger is {LOGGER}."),
             ));
         }
         if config.config_operation != SET {
-            return Err(Refusal::new(
+            return Err(ApiError::new(
                 ErrorCode::INVALID_REQUEST,
                 format!("The level of the {LOGGER} logger can only be set."),
             ));
         }
         let unknown = || {
-            Refusal::new(
+            ApiError::new(
                 ErrorCode::INVALID_CONFIG,
                 format!("The log level must be one of {}.", LEVELS.join(", ")),
             )
@@ -118,11 +118,11 @@ fn requested_level(
     Ok(level)
 }
 
-fn check_node(me: BrokerId, node: &str) -> Result<(), Refusal> {
+fn check_node(me: BrokerId, node: &str) -> Result<(), ApiError> {
     if node == me.to_string() {
         return Ok(());
     }
-    Err(Refusal::new(
+    Err(ApiError::new(
         ErrorCode::INVALID_REQUEST,
         format!("Unexpected broker id, expected {me} but received {node}"),
     ))

@@ -8,7 +8,7 @@ use crate::broker::controller::QuorumController;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use klamm_metadata::controller::security::{Planned, acls, check_support};
-use klamm_metadata::controller::{Image, Planner, Refusal};
+use klamm_metadata::controller::{ApiError, Image, Planner};
 use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
@@ -42,7 +42,7 @@ pub(crate) fn alter(
 ) {
     let needs_authorizer = matches!(request, Request::CreateAcls(_) | Request::DeleteAcls(_));
     let planned = if needs_authorizer && !cx.authorizer().is_configured() {
-        Err(Refusal::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured."))
+        Err(ApiError::new(ErrorCode::SECURITY_DISABLED, "No Authorizer is configured."))
     } else {
         check_support(metadata.planned()).and_then(|()| plan(&mut cx.planner(metadata.planned())))
     };
@@ -50,7 +50,7 @@ pub(crate) fn alter(
         Ok((records, response)) => {
             controller.propose_records(cx, metadata, replicas, origin.token, records, response)
         }
-        Err(Refusal { code, message }) => {
+        Err(ApiError { code, message }) => {
             let response = error_response(request, origin.version, code, message.as_deref());
             cx.reply(origin.token, response.expect("these APIs have error responses"));
         }

@@ -10,7 +10,7 @@ use crate::broker::SecurityEvent;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use klamm_config::{Properties, dynamic, security};
-use klamm_metadata::controller::Refusal;
+use klamm_metadata::controller::ApiError;
 use klamm_metadata::controller::alter_configs::{altered, replaced};
 use klamm_metadata::controller::image::{Resource, ResourceKind};
 use klamm_metadata::security::acl::Operation;
@@ -43,13 +43,13 @@ impl SecurityConfigs {
         let api = request.header.api.name();
         let mut is_seen = false;
         let mut unvalidated = None;
-        let invalid = |why: String| Refusal::new(ErrorCode::INVALID_REQUEST, why);
+        let invalid = |why: String| ApiError::new(ErrorCode::INVALID_REQUEST, why);
         let before = |resource: &Resource| metadata.image().properties(resource);
-        let mut check = |resource: &Resource, after: &dyn Fn() -> Result<Properties, Refusal>| {
+        let mut check = |resource: &Resource, after: &dyn Fn() -> Result<Properties, ApiError>| {
             // The controller's check would come too late: validation reads files.
             if !Access::new(cx, metadata, identity, api).cluster(Operation::ALTER_CONFIGS) {
                 let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-                return Err(Refusal::new(code, standard_message(code)));
+                return Err(ApiError::new(code, standard_message(code)));
             }
             if *resource != Resource::broker(cx.me()) {
                 return Err(invalid(format!(
@@ -71,7 +71,7 @@ impl SecurityConfigs {
             unvalidated = Some(after);
             request.validation.clone().unwrap_or(Ok(())).map_err(invalid)
         };
-        let refusals: Vec<Option<Refusal>> =
+        let refusals: Vec<Option<ApiError>> =
             if let Request::IncrementalAlterConfigs(body) = &request.body {
                 let refusals = body.resources.iter().map(|it| {
                     let resource = one_broker(it.resource_type, &it.resource_name)?;
@@ -148,7 +148,7 @@ fn one_broker(kind: i8, name: &str) -> Option<Resource> {
 /// Moves each resource that has a refusal from the request to `rejected`.
 fn reject_resources(
     request: &mut Request,
-    refusals: Vec<Option<Refusal>>,
+    refusals: Vec<Option<ApiError>>,
     rejected: &mut Rejected,
 ) {
     macro_rules! reject {

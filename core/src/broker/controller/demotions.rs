@@ -84,7 +84,7 @@ impl QuorumController {
         body: &AlterPartitionRequest,
     ) {
         self.demotions.expire(cx.now());
-        let plan = cx.planner(metadata.planned()).alter_partition_with(body, &self.demotions);
+        let plan = cx.planner(metadata.planned()).alter_partition(body, &self.demotions);
         self.propose(cx, metadata, replicas, token, plan);
     }
 }

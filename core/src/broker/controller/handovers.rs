@@ -107,8 +107,7 @@ impl QuorumController {
     ) {
         match &change {
             PlannedChange::Election(token, body) => {
-                let mut plan =
-                    cx.planner(metadata.planned()).elect_leaders_with(body, &self.log_ends);
+                let mut plan = cx.planner(metadata.planned()).elect_leaders(body, &self.log_ends);
                 if let Some(refused) =
                     self.await_handovers(cx, metadata, replicas, deadline, &mut plan.records)
                 {
@@ -128,7 +127,7 @@ impl QuorumController {
             PlannedChange::Balance => {
                 self.demotions.expire(cx.now());
                 let Plan { mut records, response: has_more } =
-                    cx.planner(metadata.planned()).balance_leaders_with(&self.demotions);
+                    cx.planner(metadata.planned()).balance_leaders(&self.demotions);
                 if self.await_handovers(cx, metadata, replicas, deadline, &mut records).is_some() {
                     return self.finish_balancing(cx, metadata, replicas, records, has_more);
                 }

@@ -15,7 +15,7 @@ use super::context::{Calls, Context, Deadline, Phase, TimerKind, Timers};
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use klamm_metadata::controller::image::ResourceKind;
-use klamm_metadata::controller::{Change, CommitId, Demotions, Record, LogEnds, Plan, Planner};
+use klamm_metadata::controller::{Change, CommitId, Demotions, LogEnds, Plan, Planner, Record};
 use klamm_metadata::quorum::{Quorum, State};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::ConnId;

@@ -34,7 +34,8 @@ pub(crate) type GroupRuntime = CoordinatorRuntime<Coordinator>;
 impl GroupRuntime {
     pub(crate) fn for_groups(cx: &Context, seed: u64) -> Self {
         Self::new(
-            Coordinator::new(GroupConfig::of(cx.config()), seed).with_limits(cx.config().static_layers()),
+            Coordinator::new(GroupConfig::of(cx.config()), seed)
+                .with_limits(cx.config().static_layers()),
         )
     }
 
@@ -151,7 +152,8 @@ impl GroupRuntime {
         self.coordinator.set_partitions(topic.partition_count());
         let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
         replicas.current_leader(id, image.partition(id)?).leader.filter(|leader| {
-            *leader != cx.me() || (replicas.leader(id).is_some() && self.coordinator.has(id.index))
+            *leader != cx.me()
+                || (replicas.leader(id).is_some() && self.coordinator.has_shard(id.index))
         })
     }
 }
@@ -185,31 +187,31 @@ impl StateMachine for Coordinator {
         high: Offset,
     ) {
         self.set_partitions(partitions);
-        self.elected(now, shard, log.start, log.end, high);
+        self.start_loading(now, shard, log.start, log.end, high);
     }
 
     fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]) {
-        self.loaded(now, shard, run, batches);
+        self.on_read(now, shard, run, batches);
     }
 
     fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
-        self.not_loaded(shard, run)
+        self.on_read_failed(shard, run)
     }
 
     fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset) {
-        self.placed(shard, mark, end);
+        self.on_appended(shard, mark, end);
     }
 
     fn on_committed(&mut self, shard: PartitionIndex, high: Offset) {
-        self.high(shard, high);
+        self.on_committed(shard, high);
     }
 
     fn unload(&mut self, shard: PartitionIndex) {
-        self.lost(shard);
+        self.unload(shard);
     }
 
     fn has_shard(&self, shard: PartitionIndex) -> bool {
-        self.has(shard)
+        self.has_shard(shard)
     }
 
     fn is_loading(&self, shard: PartitionIndex) -> bool {
@@ -238,8 +240,8 @@ impl Topics for DescribableTopics<'_> {
         self.image.by_name(name)
     }
 
-    fn set_for(&self, group: &str) -> &Properties {
-        self.image.set_for(group)
+    fn group_config(&self, group: &str) -> &Properties {
+        self.image.group_config(group)
     }
 
     fn by_id(&self, id: Uuid) -> Option<(&str, i32)> {

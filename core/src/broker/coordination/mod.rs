@@ -195,7 +195,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
             id.index,
             topic.partition_count(),
             leader.log.start()..leader.log.end(),
-            leader.high(),
+            leader.high_watermark(),
         );
     }
 

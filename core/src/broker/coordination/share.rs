@@ -57,9 +57,9 @@ impl ShareRuntime {
     ) -> bool {
         let Some((index, below)) = self.coordinator.poll_prunable() else { return false };
         let id = replicas.resolve(image, SHARE_STATE_TOPIC, index);
-        if let Some(id) =
-            id.filter(|id| replicas.leader(*id).is_some_and(|leader| below <= leader.high()))
-        {
+        if let Some(id) = id.filter(|id| {
+            replicas.leader(*id).is_some_and(|leader| below <= leader.high_watermark())
+        }) {
             replicas.advance_log_start(cx, id, below);
         }
         true

@@ -47,7 +47,7 @@ pub(super) fn would_lose_committed(
     from: Offset,
 ) -> bool {
     let Some(state) = image.partition(id) else { return false };
-    if from.max(follower.log.start()) >= follower.high() {
+    if from.max(follower.log.start()) >= follower.high_watermark() {
         return false;
     }
     // Kafka and older releases do not record which elections may lose records.
@@ -55,7 +55,7 @@ pub(super) fn would_lose_committed(
     let leader = follower.leader.and_then(|leader| image.brokers().get(&leader));
     controller.is_none_or(|it| it.features.contains_key(LOG_CONFLICTS.0))
         && leader.is_some_and(|it| it.features.contains_key(LOG_CONFLICTS.0))
-        && follower.log.epochs().at(follower.high().plus(-1)) >= Some(state.forced_epoch)
+        && follower.log.epochs().at(follower.high_watermark().plus(-1)) >= Some(state.forced_epoch)
 }
 
 impl ReplicaFetchers {
@@ -137,7 +137,7 @@ fn describe(
     from: Offset,
     conflict: Conflict,
 ) -> String {
-    let (name, high) = (follower.log.name(), follower.high());
+    let (name, high) = (follower.log.name(), follower.high_watermark());
     let consequence = match conflict {
         Conflict::LeaderIsBehind => "It asks to become the leader".to_owned(),
         Conflict::Forked => format!(

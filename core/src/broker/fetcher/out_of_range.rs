@@ -11,7 +11,7 @@ use super::{Call, Fetcher, ReplicaFetchers, timeout};
 use crate::broker::context::{Context, broker_peer};
 use crate::broker::io::Lane;
 use crate::broker::replica::{LogBound, ReplicaManager};
-use klamm_log::partition::follower::Astray;
+use klamm_log::partition::follower::OutOfRangeAction;
 use klamm_metadata::controller::{Conflict, Image};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
@@ -136,19 +136,19 @@ impl ReplicaFetchers {
                 self.keep_committed(cx, replicas, id, *end, Conflict::Forked);
                 continue;
             }
-            match follower.astray(&(start..*end)) {
-                Astray::Begin(at) => {
+            match follower.on_out_of_range(&(start..*end)) {
+                OutOfRangeAction::Restart(at) => {
                     probe!("a follower restarts at its leader's log start offset");
                     replicas.restart_at(cx, id, at);
                 }
-                Astray::Cut(_) if !replicas.prepare_truncation(cx, image, id) => {
+                OutOfRangeAction::Truncate(_) if !replicas.prepare_truncation(cx, image, id) => {
                     self.delay_partition(cx, leader, id)
                 }
-                Astray::Cut(to) => {
+                OutOfRangeAction::Truncate(to) => {
                     probe!("a follower's log ends above its leader's");
                     replicas.truncate(cx, id, to);
                 }
-                Astray::Fetch => {
+                OutOfRangeAction::Fetch => {
                     probe!("a leader's log has reached its follower's end");
                     self.delay_partition(cx, leader, id);
                 }

@@ -205,7 +205,7 @@ impl Fetcher {
                 last_fetched_epoch,
                 log_start,
                 is_full,
-                is_corrupt: partition.damage.is_some(),
+                is_corrupt: partition.corruption.is_some(),
             };
             if self.delayed.contains(id)
                 || self.detached.contains(id)

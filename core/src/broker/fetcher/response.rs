@@ -199,7 +199,7 @@ impl ReplicaFetchers {
         // KAFKA-14704: the divergent tail must not count as committed before it is truncated,
         // because clients read from followers.
         let diverges = data.diverging_epoch.epoch.0 >= 0;
-        mutant!(HwBeforeTrunc, let diverges = diverges && follower.high() >= high.min(end));
+        mutant!(HwBeforeTrunc, let diverges = diverges && follower.high_watermark() >= high.min(end));
         if diverges {
             return self.on_divergence(cx, image, replicas, leader, id, data);
         }
@@ -330,7 +330,7 @@ fn size_of_all(batches: &[Batch]) -> u64 {
 /// the log. If two batches contradict each other, either may be the corrupt one, so none is
 /// appended.
 fn is_in_order(follower: &Follower, batches: &[Batch]) -> bool {
-    let valid = follower.log.epochs().followed_by(batches, follower.epoch);
+    let valid = follower.log.epochs().valid_prefix_len(batches, follower.epoch);
     if guard!(FetchedEpochTaken, valid < batches.len()) {
         probe!("a fetched batch has an impossible leader epoch");
         return false;

@@ -49,9 +49,9 @@ impl ReplicaFetchers {
         // catches the second case if the high watermarks do not show it. Otherwise the log is kept,
         // since a leader that has lost its tail would hold the only copy.
         let is_compacted_here =
-            follower.log.has_gaps() && to < follower.high().max(follower.log.cleaned());
-        let is_compacted_there =
-            partition.config.cleanup.compact && to < follower.high().min(data.high_watermark);
+            follower.log.has_gaps() && to < follower.high_watermark().max(follower.log.cleaned());
+        let is_compacted_there = partition.config.cleanup.compact
+            && to < follower.high_watermark().min(data.high_watermark);
         if (is_compacted_here || is_compacted_there) && !is_electable {
             return replicas.restart_at(cx, id, data.log_start_offset);
         }
@@ -79,7 +79,7 @@ impl ReplicaFetchers {
 fn conflict_at(follower: &Follower, data: &PartitionData, to: Offset) -> Option<Conflict> {
     // The start of the leader's own epoch is exact. That of an epoch since an unverified election
     // is taken as exact, because records may be lost there.
-    let begins_below = |start: Offset| (Offset::ZERO..follower.high()).contains(&start);
+    let begins_below = |start: Offset| (Offset::ZERO..follower.high_watermark()).contains(&start);
     let has_gaps = data.klamm_has_gaps || follower.log.has_gaps();
     let is_certain = !has_gaps
         || begins_below(data.klamm_epoch_start)

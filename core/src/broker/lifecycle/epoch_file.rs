@@ -57,7 +57,7 @@ impl EpochFile {
     /// Whether an earlier process has served under a later epoch than that of the file, so that the
     /// disk is an old copy.
     pub(super) fn is_older_than(&self, own: &Registration) -> bool {
-        own.last_served
+        own.last_unfenced_epoch
             .zip(self.previous)
             .is_some_and(|(served, previous)| previous < served && served < own.epoch)
     }

@@ -49,7 +49,7 @@ impl Lifecycle {
         let report = |partition: &&Partition| {
             let (last_epoch, offset) = match &partition.role {
                 Role::Follower(follower) => (follower.log.epochs().latest(), follower.log.end()),
-                Role::Offline { loss: Loss::Log | Loss::Given | Loss::Directory, .. } => {
+                Role::Offline { loss: Loss::Log | Loss::Replaceable | Loss::Directory, .. } => {
                     (None, Offset::UNKNOWN)
                 }
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
@@ -60,7 +60,7 @@ impl Lifecycle {
                 .filter(|_| replicas.is_repaired(partition.id));
             // The high watermark comes from a checkpoint, which may be old or lost.
             let repaired = dropped.map(|first| LogDefect::Repaired {
-                min_end: partition.high().max(Offset(first.0.saturating_add(1))),
+                min_end: partition.high_watermark().max(Offset(first.0.saturating_add(1))),
             });
             Some(LogEnd {
                 partition: partition.id,
@@ -69,7 +69,7 @@ impl Lifecycle {
                 leader_epoch: image.partition(partition.id)?.leader_epoch,
                 last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
                 offset,
-                defect: repaired.or(partition.holds_damage().then_some(LogDefect::Corrupt)),
+                defect: repaired.or(partition.has_corruption().then_some(LogDefect::Corrupt)),
                 conflict: None,
             })
         };

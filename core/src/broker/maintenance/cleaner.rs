@@ -10,7 +10,7 @@ use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::LogManager;
 use klamm_log::log::Log;
-use klamm_log::log::clean::Dirt;
+use klamm_log::log::clean::DirtySection;
 use klamm_log::partition::Partition;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
@@ -76,7 +76,7 @@ impl Cleaner {
             .table()
             .values()
             .filter(|p| is_candidate(replicas, p, &is_replaying) && !self.failed.contains(&p.id));
-        let due: Vec<(&Partition, &Log, Dirt)> =
+        let due: Vec<(&Partition, &Log, DirtySection)> =
             candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
         let logged = std::mem::take(&mut self.short_of_space);
         let feasible = due.into_iter().filter(|(p, log, dirt)| {
@@ -93,7 +93,7 @@ impl Cleaner {
             has_space
         });
         let Some((id, dirt)) = feasible
-            .max_by_key(|(.., dirt)| dirt.ppm())
+            .max_by_key(|(.., dirt)| dirt.dirty_ppm())
             .map(|(partition, _, dirt)| (partition.id, dirt))
         else {
             return;
@@ -139,13 +139,13 @@ impl Cleaner {
         image: &Image,
         replicas: &mut ReplicaManager,
         id: PartitionId,
-        dirt: Dirt,
+        dirt: DirtySection,
     ) {
         let Some((partition, log)) = replicas.get(id).zip(replicas.log(id)) else { return };
-        let (life, peers_cleaned) = (partition.life, self.peers.cleaned(cx, image, id));
+        let (life, peers_cleaned) = (partition.incarnation, self.peers.cleaned(cx, image, id));
         let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
         let key_bytes = cx.property(image, "log.cleaner.dedupe.buffer.size");
-        let mut terms = Box::new(log.terms(
+        let mut terms = Box::new(log.clean_options(
             &partition.config,
             cx.time().earliest(),
             key_bytes,
@@ -214,17 +214,17 @@ fn is_candidate(
     is_replaying: impl Fn(&Partition) -> bool,
 ) -> bool {
     partition.config.cleanup.compact
-        && !partition.holds_damage()
+        && !partition.has_corruption()
         && !is_replaying(partition)
         && replicas.may_compact(partition.id)
 }
 
-fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<Dirt> {
+fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<DirtySection> {
     let log = partition.open_log()?;
-    let limit = log.compactable(partition.high());
-    mutant!(CleanPastLso, let limit = partition.high());
+    let limit = log.compactable(partition.high_watermark());
+    mutant!(CleanPastLso, let limit = partition.high_watermark());
     mutant!(CleanPastHigh, let limit = log.end());
-    log.dirt(limit, &partition.config, cx.time().earliest())
+    log.dirty_section(limit, &partition.config, cx.time().earliest())
         .filter(|dirt| dirt.is_due(&partition.config))
 }
 

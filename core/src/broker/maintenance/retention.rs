@@ -24,17 +24,17 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
     else {
         return;
     };
-    let (config, high) = (partition.config.clone(), partition.leader().map(Leader::high));
+    let (config, high) = (partition.config.clone(), partition.leader().map(Leader::high_watermark));
     let (wall, latest) = (cx.time().for_retention(config.retention_ms), cx.wall());
     // The `tiering` component applies the retention of a tiered partition.
     let high = high.filter(|_| replicas.tiered_topic(id).is_none());
     let new_start = replicas.update_log(cx, id, |log, ops| {
-        log.date_segments(latest);
+        log.fill_write_times(latest);
         let high = high?;
         // Any larger `retention.bytes` keeps the newest segment.
         let retains_nothing =
             config.retention_bytes == Some(0) && log.segments().active().bytes > 0;
-        if retains_nothing || log.segments().active_aged(&config, wall) {
+        if retains_nothing || log.segments().is_active_expired(&config, wall) {
             log.roll_segment(ops);
         }
         mutant!(RetentionPastHw, let high = log.end());

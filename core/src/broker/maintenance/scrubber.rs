@@ -191,7 +191,7 @@ impl Scrubber {
                             until: log.durable(),
                             max_bytes,
                         });
-                        self.read = Some((ticket, replicas.table()[&id].life));
+                        self.read = Some((ticket, replicas.table()[&id].incarnation));
                     }
                     return;
                 }

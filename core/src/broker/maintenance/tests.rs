@@ -8,11 +8,11 @@ use crate::broker::io::Unreachable;
 use crate::broker::replica::{Leadership, METADATA};
 use klamm_config::{Durability, TopicConfig};
 use klamm_log::log::segments::Segment;
-use klamm_log::store::Ops;
 use klamm_log::log::{Log, Recovered};
 use klamm_log::partition::Partition;
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::store::Ops;
 use klamm_log::store::{Cleaned, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset, Ticket};
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Timestamp;
@@ -354,7 +354,7 @@ fn segments_without_timestamps_roll_and_expire_by_their_write_time() {
         let (segments, wall) = (log.segments(), Timestamp(wall));
         (
             segments.retained_from(Offset::ZERO, log.end(), &config, wall).0,
-            segments.active_aged(&config, wall),
+            segments.is_active_expired(&config, wall),
         )
     };
     assert_eq!(
@@ -367,7 +367,7 @@ fn segments_without_timestamps_roll_and_expire_by_their_write_time() {
         segments: log.segments().all().to_vec(),
         ..Recovered::empty()
     });
-    reopened.date_segments(Timestamp(5_000));
+    reopened.fill_write_times(Timestamp(5_000));
     assert_eq!([6_000, 6_001].map(|wall| expired(&reopened, wall)), [(0, false), (2, true)]);
 }
 

@@ -90,7 +90,7 @@ impl MetadataManager {
             // Zero would tell the leader that this disk is full.
             partition_max_bytes: config.fetch_max_bytes.max(1),
             replica_directory_id: config.directory,
-            high_watermark: follower.high(),
+            high_watermark: follower.high_watermark(),
             ..Default::default()
         };
         FetchRequest {
@@ -198,7 +198,7 @@ impl MetadataManager {
         self.quorum().filter(|quorum| {
             quorum.epoch() == epoch && quorum.leader().is_some_and(|(id, _)| id == sender)
         })?;
-        self.with_quorum(cx, replicas, |quorum, now, _| quorum.fetch_answered(now.at, epoch));
+        self.with_quorum(cx, replicas, |quorum, now, _| quorum.on_fetch_success(now.at, epoch));
         self.leader_watch.on_response(cx, sender, epoch);
         Some(epoch)
     }
@@ -215,13 +215,13 @@ impl MetadataManager {
         let (leader, address) = if leader.0 >= 0 { (Some(leader), address) } else { (None, None) };
         if epoch.0 >= 0 {
             self.with_quorum(cx, replicas, |quorum, now, _| {
-                quorum.heard(now.at, epoch, leader, address)
+                quorum.on_leader_and_epoch(now.at, epoch, leader, address)
             });
         }
     }
 
     pub(super) fn on_fetch_failed(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        self.with_quorum(cx, replicas, |quorum, now, _| quorum.fetch_failed(now.at));
+        self.with_quorum(cx, replicas, |quorum, now, _| quorum.on_fetch_failure(now.at));
     }
 
     pub(super) fn on_leader_unreachable(
@@ -235,7 +235,7 @@ impl MetadataManager {
         if let Some((_, target)) = self.fetch.last_request
             && why == Unreachable::Refused
         {
-            self.with_quorum(cx, replicas, |quorum, now, _| quorum.gone(now.at, target));
+            self.with_quorum(cx, replicas, |quorum, now, _| quorum.on_peer_exit(now.at, target));
         }
     }
 
@@ -250,7 +250,7 @@ impl MetadataManager {
         let has_valid_epochs = |batches: &Vec<Batch>| {
             replicas
                 .follower(METADATA)
-                .is_none_or(|f| f.log.epochs().followed_by(batches, epoch) == batches.len())
+                .is_none_or(|f| f.log.epochs().valid_prefix_len(batches, epoch) == batches.len())
         };
         let Some(batches) = batches
             .into_iter()
@@ -270,12 +270,15 @@ impl MetadataManager {
                 return cx.halt_on_metadata(why);
             }
         }
-        self.with_quorum(cx, replicas, |quorum, now, tail| quorum.appended(now.at, tail));
+        self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_log_changed(now.at, tail));
         replicas.follow_high_watermark(METADATA, leader_high);
-        let Some(high) = replicas.follower(METADATA).map(|follower| follower.high()) else {
+        let Some(high) = replicas.follower(METADATA).map(|follower| follower.high_watermark())
+        else {
             return;
         };
-        self.with_quorum(cx, replicas, |quorum, now, _| quorum.committed(now.at, high));
+        self.with_quorum(cx, replicas, |quorum, now, _| {
+            quorum.on_leader_high_watermark(now.at, high)
+        });
         mutant!(ActBeforeCommit, let high = replicas.log(METADATA).map_or(high, Log::end));
         self.apply_committed(cx, replicas, high);
         // A new leader's high watermark may be behind until it has committed a record of its own

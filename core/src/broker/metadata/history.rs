@@ -11,7 +11,7 @@ use crate::broker::context::Context;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Log;
-use klamm_log::log::checkpoint::{self, HIGHS_FILE};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::probe;
@@ -33,7 +33,7 @@ pub(super) struct History {
 impl History {
     pub(super) fn new(files: &SmallFiles) -> Self {
         let highs = files
-            .get(HIGHS_FILE)
+            .get(HIGH_WATERMARKS_FILE)
             .and_then(|bytes| checkpoint::decode(&String::from_utf8_lossy(bytes)));
         let checkpointed =
             highs.and_then(|highs| highs.get(METADATA_FOLDER).copied()).unwrap_or(Offset::ZERO);
@@ -83,7 +83,8 @@ impl MetadataManager {
         replicas: &ReplicaManager,
         offset: Offset,
     ) -> bool {
-        let high = replicas.get(METADATA).map_or(Offset::ZERO, |partition| partition.high());
+        let high =
+            replicas.get(METADATA).map_or(Offset::ZERO, |partition| partition.high_watermark());
         let committed = self.history.checkpointed.max(high).max(self.applied());
         if offset >= committed {
             return false;

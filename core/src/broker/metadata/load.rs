@@ -12,7 +12,7 @@ use klamm_config::topic::{Cleanup, TimestampType};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
-use klamm_metadata::quorum::{Election, Quorum, Voters};
+use klamm_metadata::quorum::{ElectionState, Quorum, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
 use klamm_protocol::probe;
@@ -173,7 +173,7 @@ impl MetadataManager {
             .startup
             .election_file
             .as_ref()
-            .map(|bytes| Election::decode(&String::from_utf8_lossy(bytes)))
+            .map(|bytes| ElectionState::decode(&String::from_utf8_lossy(bytes)))
             .transpose()
         {
             Ok(election) => election.unwrap_or_default(),
@@ -202,10 +202,10 @@ impl MetadataManager {
         let mut changes = std::mem::take(&mut self.startup.log_voters);
         let newest = changes.pop();
         for (at, voters) in changes {
-            quorum.voters_found(at, voters);
+            quorum.load_voters(at, voters);
         }
         if let Some((at, voters)) = newest {
-            quorum.voters_changed(cx.now(), at, voters);
+            quorum.on_voters_record(cx.now(), at, voters);
         }
         cx.set_controller(quorum.leader());
         self.quorum = Some(quorum);

@@ -227,9 +227,7 @@ impl MetadataManager {
         replicas: &mut ReplicaManager,
         records: Vec<Record>,
     ) -> CommitId {
-        let (id, batch) = self
-            .images
-            .propose(records, cx.time().trusted());
+        let (id, batch) = self.images.propose(records, cx.time().trusted());
         if let Some(batch) = batch {
             let Some(appended) = self.append(cx, replicas, &batch) else { return id };
             assert_eq!(
@@ -239,7 +237,7 @@ impl MetadataManager {
             );
         }
         if let Some(leader) = replicas.leader(METADATA) {
-            let high = leader.high();
+            let high = leader.high_watermark();
             mutant!(ActBeforeCommit, let high = leader.log.end());
             self.apply_committed(cx, replicas, high);
         }
@@ -259,7 +257,7 @@ impl MetadataManager {
                 cx.halt_on_metadata(format!("cannot append to the metadata log: {code}"))
             })
             .ok()?;
-        self.with_quorum(cx, replicas, |quorum, now, tail| quorum.appended(now.at, tail));
+        self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_log_changed(now.at, tail));
         Some(appended)
     }
 
@@ -302,7 +300,7 @@ impl MetadataManager {
             MetadataLogEvent::Opened if cx.phase() == Phase::Loading => self.load(cx, replicas),
             MetadataLogEvent::Opened => self.on_log_reopened(cx, replicas),
             MetadataLogEvent::Flushed => {
-                self.with_quorum(cx, replicas, |quorum, now, tail| quorum.durable(now.at, tail))
+                self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_flush(now.at, tail))
             }
             MetadataLogEvent::Unreadable { why } => self.recover(cx, replicas, why),
             MetadataLogEvent::CorruptBatch { at, why } => {

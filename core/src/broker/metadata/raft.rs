@@ -95,7 +95,7 @@ impl MetadataManager {
                 cx.quorum_config().request_timeout,
                 Call::Quorum(call),
             ),
-            Action::HangUp { call } => self.calls.cancel(cx, &Call::Quorum(call)),
+            Action::Cancel { call } => self.calls.cancel(cx, &Call::Quorum(call)),
             Action::Reply { token, body } => cx.reply(token, body),
             Action::Lead { epoch, granting } => self.become_leader(
                 cx,
@@ -104,8 +104,8 @@ impl MetadataManager {
                 granting.iter().map(Voter::replica).collect(),
             ),
             Action::Follow { epoch, leader } => self.become_follower(cx, replicas, epoch, leader),
-            Action::High(high) => self.on_high_watermark(cx, replicas, high),
-            Action::Change { epoch, voters } => {
+            Action::HighWatermark(high) => self.on_high_watermark(cx, replicas, high),
+            Action::AppendVoters { epoch, voters } => {
                 if replicas.leader(METADATA).is_some_and(|leader| leader.epoch == epoch) {
                     let was_static =
                         self.quorum().is_some_and(|quorum| quorum.voters().is_static());
@@ -147,7 +147,7 @@ impl MetadataManager {
         self.quorum
             .as_mut()
             .expect("the active controller leads the quorum")
-            .make_dynamic(cx.now(), validate_only)?;
+            .upgrade_kraft_version(cx.now(), validate_only)?;
         while self.step_quorum(cx, replicas) {}
         Ok(())
     }
@@ -164,7 +164,7 @@ impl MetadataManager {
             ));
         }
         if let Some(quorum) = &mut self.quorum {
-            quorum.saved(cx.now(), number);
+            quorum.on_election_saved(cx.now(), number);
             cx.set_controller(quorum.leader());
         }
     }
@@ -245,7 +245,7 @@ impl MetadataManager {
         let end = replicas.log(METADATA).expect("the log has just been opened").end();
         let is_restoring = self.snapshots.pending_restore().is_some();
         if !is_restoring {
-            let lost = self.images.cut(end);
+            let lost = self.images.truncate(end);
             if !lost.is_empty() {
                 probe!("a new controller does not have what a former one proposed");
             }
@@ -257,8 +257,8 @@ impl MetadataManager {
             return self.continue_from_snapshot(cx, replicas, end);
         }
         self.with_quorum(cx, replicas, |quorum, now, tail| {
-            quorum.appended(now.at, tail);
-            quorum.truncated(now.at, end);
+            quorum.on_log_changed(now.at, tail);
+            quorum.on_truncation(now.at, end);
         });
     }
 
@@ -291,7 +291,7 @@ impl MetadataManager {
         let header = batch.header();
         self.read_time(cx, batch);
         if !header.is_control() {
-            return self.images.take_in(batch);
+            return self.images.append(batch);
         }
         let records = ControlRecord::all(batch).map_err(|why| {
             format!("cannot decode the control batch at offset {}: {why}", header.base_offset)
@@ -308,7 +308,7 @@ impl MetadataManager {
         header: &BatchHeader,
         records: &[ControlRecord],
     ) {
-        self.images.pass(header);
+        self.images.append_control(header);
         for record in records {
             if matches!(record, ControlRecord::LeaderChange(_)) {
                 self.history.on_leader_change(header);
@@ -321,7 +321,7 @@ impl MetadataManager {
                 self.startup.add_log_voters(header.base_offset, voters);
             } else {
                 self.with_quorum(cx, replicas, |quorum, now, _| {
-                    quorum.voters_changed(now.at, header.base_offset, voters)
+                    quorum.on_voters_record(now.at, header.base_offset, voters)
                 });
             }
         }

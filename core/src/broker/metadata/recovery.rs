@@ -107,7 +107,7 @@ impl MetadataManager {
         if !replicas.storage().is_online(cx.quorum_config().dir) {
             return;
         }
-        self.images.cut(self.applied());
+        self.images.truncate(self.applied());
         self.startup.clear_log_voters();
         replicas.replace_log(cx, METADATA, at);
     }
@@ -187,10 +187,9 @@ impl MetadataManager {
         end: Offset,
     ) {
         let Some(corrupt_below) = self.recovery.corrupt_below else { return };
-        if replicas
-            .get(METADATA)
-            .is_some_and(|partition| partition.open_log().is_some() && end <= partition.high())
-        {
+        if replicas.get(METADATA).is_some_and(|partition| {
+            partition.open_log().is_some() && end <= partition.high_watermark()
+        }) {
             self.delete_log_below(cx, replicas, end);
             self.recovery.corrupt_below = Some(corrupt_below).filter(|below| end < *below);
         }

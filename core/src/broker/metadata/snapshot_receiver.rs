@@ -253,7 +253,7 @@ impl MetadataManager {
         probe!("a replica restarts from its leader's snapshot");
         let voters = self.restore_snapshot(cx, replicas);
         self.with_quorum(cx, replicas, |quorum, now, tail| {
-            quorum.restored(now.at, end, voters, tail)
+            quorum.on_snapshot_restored(now.at, end, voters, tail)
         });
         self.apply_committed(cx, replicas, end);
     }

@@ -4,7 +4,7 @@ use super::{MetadataManager, Operation};
 use crate::broker::context::{Context, StoreOutcome};
 use crate::broker::replica::{METADATA, ReplicaManager, check_leader_epoch};
 use klamm_log::log::Log;
-use klamm_log::log::snapshot::{SnapshotId, Standing, standing};
+use klamm_log::log::snapshot::{PositionCheck, SnapshotId, check_position};
 use klamm_log::partition::METADATA_TOPIC;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
@@ -23,8 +23,18 @@ const CHUNK_BYTES_MAX: i32 = 8 << 20;
 impl MetadataManager {
     /// Whether a replica whose log ends at `offset` in `epoch` can fetch on, has diverged, or needs
     /// a snapshot.
-    pub(crate) fn compare_log(&self, log: &Log, offset: Offset, epoch: LeaderEpoch) -> Standing {
-        standing((log.start(), log.end()), log.epochs(), &mut self.snapshots.ids(), (offset, epoch))
+    pub(crate) fn compare_log(
+        &self,
+        log: &Log,
+        offset: Offset,
+        epoch: LeaderEpoch,
+    ) -> PositionCheck {
+        check_position(
+            (log.start(), log.end()),
+            log.epochs(),
+            &mut self.snapshots.ids(),
+            (offset, epoch),
+        )
     }
 
     pub(crate) fn handle_fetch_snapshot(
@@ -55,7 +65,7 @@ impl MetadataManager {
         };
         if body.replica_id.0 >= 0 {
             self.with_quorum(cx, replicas, |quorum, now, _| {
-                quorum.listens(now.at, (body.replica_id, request.replica_directory_id))
+                quorum.on_replica_contact(now.at, (body.replica_id, request.replica_directory_id))
             });
         }
         let Ok(from) = u64::try_from(request.position) else {

@@ -327,8 +327,11 @@ impl MetadataManager {
         // few records, perhaps while commits depend on it.
         let is_recent =
             cx.now().since(next_file.since) < config.fetch_timeout && !self.is_only_node(cx);
-        ((is_too_old || is_too_large) && !is_leased && !is_recent && next.end <= partition.high())
-            .then_some(next.end)
+        ((is_too_old || is_too_large)
+            && !is_leased
+            && !is_recent
+            && next.end <= partition.high_watermark())
+        .then_some(next.end)
     }
 
     fn is_only_node(&self, cx: &Context) -> bool {

@@ -201,7 +201,7 @@ impl QuorumGauges {
         Self {
             leader: quorum.leader().map(|(leader, _)| leader),
             epoch: quorum.epoch(),
-            high: quorum.high(),
+            high: quorum.high_watermark(),
             end: log.map_or(Offset::ZERO, Log::end),
             lags: quorum.voter_lags(),
         }
@@ -212,7 +212,7 @@ impl ReplicaGauges {
     fn of(cx: &Context, image: &Image, partition: &Partition) -> Self {
         let log = partition.open_log();
         let dirty_bytes = |log: &Log| {
-            log.dirt(partition.high(), &partition.config, cx.time().earliest())
+            log.dirty_section(partition.high_watermark(), &partition.config, cx.time().earliest())
                 .map_or(0, |dirt| dirt.dirty_bytes)
         };
         Self {
@@ -220,7 +220,7 @@ impl ReplicaGauges {
             partition: partition.id.index,
             start: log.map_or(Offset::ZERO, Log::start),
             end: log.map_or(Offset::ZERO, Log::end),
-            high: partition.high(),
+            high: partition.high_watermark(),
             bytes: log.map_or(0, |log| log.segments().bytes()),
             segments: log.map_or(0, |log| log.segments().all().len()),
             uncleaned_bytes: log.filter(|_| partition.config.cleanup.compact).map(dirty_bytes),

@@ -56,7 +56,7 @@ fn replica(image: &Image, partition: &Partition) -> String {
         format!(
             "; start {}, high watermark {}, durable {}, end {}",
             log.start(),
-            partition.high(),
+            partition.high_watermark(),
             log.durable(),
             log.end()
         )

@@ -34,8 +34,13 @@ impl View<'_> {
             Duration::from_millis(u64::try_from(wall.0.saturating_sub(started.0)).unwrap_or(0))
         };
         let lags = self.partitions().filter_map(|p| {
-            p.leader()
-                .map(|leader| (p.topic.clone(), p.id.index, leader.high().since(leader.stable())))
+            p.leader().map(|leader| {
+                (
+                    p.topic.clone(),
+                    p.id.index,
+                    leader.high_watermark().since(leader.last_stable_offset()),
+                )
+            })
         });
         TransactionGauges {
             ids: coordinator.id_count(),

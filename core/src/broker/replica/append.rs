@@ -7,11 +7,11 @@ use crate::broker::context::{Context, StoreOutcome};
 use klamm_config::topic::TimestampType;
 use klamm_log::log::aborted::index_path;
 use klamm_log::log::producers::Verdict;
-use klamm_log::store::Ops;
-use klamm_log::log::{Holds, Log, SmallFile};
+use klamm_log::log::{FileKind, Log, SmallFile};
 use klamm_log::partition::leader::ProduceWait;
 use klamm_log::partition::{Owner, Partition, Role};
 use klamm_log::store::Cleaned;
+use klamm_log::store::Ops;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
@@ -40,7 +40,7 @@ impl ReplicaManager {
         batch: &Batch,
     ) -> Result<Appended, ErrorCode> {
         let leader = self.leader(id).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        let verdict = leader.log.producers().judge(batch.header());
+        let verdict = leader.log.producers().check_batch(batch.header());
         if verdict == Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER) {
             return Err(self.sequence_error(id, batch.header()));
         }
@@ -105,7 +105,7 @@ impl ReplicaManager {
         }
         let is_sole_replica = || leader.commits_alone(next) && !leader.has_candidates();
         let (reached, waits) = if guard!(AckBeforeHw, is_acks_all) {
-            (leader.acknowledged(), &mut leader.until_high)
+            (leader.high_watermark(), &mut leader.until_committed)
         } else if guard!(AckBeforeReadable, guard!(AckBeforeHw, is_sole_replica())) {
             // As in Kafka, the records are then readable as soon as they are acknowledged.
             (leader.log.durable(), &mut leader.until_durable)
@@ -167,9 +167,9 @@ impl ReplicaManager {
     /// its acks.
     fn submit(&mut self, cx: &mut Context, id: PartitionId, mut ops: Ops) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        let (dir, log, life) = (partition.dir, partition.log, partition.life);
+        let (dir, log, life) = (partition.dir, partition.log, partition.incarnation);
         self.storage.count_appends(cx, dir, &ops.writes);
-        let high = partition.high();
+        let high = partition.high_watermark();
         let has_appends = matches!(ops.writes.last(), Some(StoreOp::Append { .. }));
         if let Some(log) = partition.open_log_mut()
             && has_appends
@@ -195,10 +195,10 @@ impl ReplicaManager {
         if let Some(log) = partition.open_log_mut() {
             self.epoch_saves.admit(cx, (id, dir), log, &mut ops.saves);
         }
-        for SmallFile { name, bytes, holds } in ops.saves {
+        for SmallFile { name, bytes, kind: holds } in ops.saves {
             let operation = match holds {
-                Holds::Epochs => Operation::SaveEpochs { id, dir, life },
-                Holds::Producers(at) => Operation::SaveProducers { id, life, at },
+                FileKind::Epochs => Operation::SaveEpochs { id, dir, life },
+                FileKind::Producers(at) => Operation::SaveProducers { id, life, at },
             };
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, operation);
         }
@@ -219,12 +219,13 @@ impl ReplicaManager {
         let Some(partition) = self.get(id).filter(|_| id != METADATA) else { return false };
         match &partition.role {
             Role::Leader(leader) => {
-                let is_only_replica =
-                    leader.isr().is_some_and(|isr| isr.is_whole() && isr.confirmed().len() == 1);
+                let is_only_replica = leader
+                    .isr()
+                    .is_some_and(|isr| isr.is_fully_replicated() && isr.confirmed().len() == 1);
                 leader.log.syncs_appends()
                     && is_only_replica
                     && leader.until_written.is_empty()
-                    && partition.owner != Owner::Groups
+                    && partition.owner != Owner::Coordinator
             }
             Role::Follower(follower) => follower.log.syncs_appends() && follower.fetches.is_empty(),
             Role::Opening | Role::Offline { .. } => false,
@@ -241,10 +242,10 @@ impl ReplicaManager {
     ) {
         let Some(partition) = self.table.get_mut(id) else { return };
         let Some(log) = partition.open_log_mut() else { return };
-        log.wrote(end);
-        mutant!(FlushAckNone, log.synced_to(end));
+        log.on_written(end);
+        mutant!(FlushAckNone, log.on_synced(end));
         let is_coordinator_log_written = log.written() == log.end()
-            && partition.owner == Owner::Groups
+            && partition.owner == Owner::Coordinator
             && partition.leader().is_some();
         match &mut partition.role {
             Role::Leader(leader) => {
@@ -279,7 +280,7 @@ impl ReplicaManager {
         end: Offset,
     ) {
         let Some(log) = self.table.log_mut(id) else { return };
-        log.synced_to(end);
+        log.on_synced(end);
         self.on_durable_end_moved(cx, image, id);
         self.submit(cx, id, Ops::default());
         self.sync_if_under_min_isr(cx, id);
@@ -321,15 +322,16 @@ impl ReplicaManager {
                     .map(acknowledged),
             );
         }
-        self.events
-            .extend(leader.until_high.release(leader.acknowledged()).into_iter().map(acknowledged));
+        self.events.extend(
+            leader.until_committed.release(leader.high_watermark()).into_iter().map(acknowledged),
+        );
         let Some(advanced) = advanced else { return };
         // KAFKA-9731: followers that serve clients learn the new high watermark at once.
         let followers = leader.replica_fetches.iter().filter(|_| cx.config().is_rack_aware);
         self.events
             .extend(leader.fetches.iter().chain(followers).copied().map(ReplicaEvent::FetchWoken));
         self.committed_last = Some(id);
-        self.notify_coordinator(id, Leadership::HighWatermarkAdvanced(advanced.high));
+        self.notify_coordinator(id, Leadership::HighWatermarkAdvanced(advanced.high_watermark));
     }
 
     /// The partition whose high watermark this broker has advanced last.
@@ -359,7 +361,7 @@ impl ReplicaManager {
     pub(crate) fn follow_high_watermark(&mut self, id: PartitionId, high: Offset) -> bool {
         let Some(follower) = self.table.follower_mut(id) else { return false };
         self.replacements.on_leader_high_watermark(id, high);
-        let has_advanced = follower.told_high(high);
+        let has_advanced = follower.update_high_watermark(high);
         if has_advanced {
             self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken));
         }
@@ -369,7 +371,7 @@ impl ReplicaManager {
     /// Gives a follower its leader's log start offset.
     pub(crate) fn follow_log_start(&mut self, cx: &mut Context, id: PartitionId, start: Offset) {
         if let Some(follower) = self.table.follower_mut(id) {
-            follower.told_start(start);
+            follower.update_leader_start(start);
         }
         self.follow_leader_start(cx, id);
     }
@@ -385,7 +387,7 @@ impl ReplicaManager {
     /// Raises a log's start offset to `to`, and has it checkpointed.
     pub(crate) fn advance_log_start(&mut self, cx: &mut Context, id: PartitionId, to: Offset) {
         let Some((dir, high)) =
-            self.get(id).filter(|p| p.open_log().is_some()).map(|p| (p.dir, p.high()))
+            self.get(id).filter(|p| p.open_log().is_some()).map(|p| (p.dir, p.high_watermark()))
         else {
             return;
         };
@@ -397,7 +399,7 @@ impl ReplicaManager {
 
     /// Deletes the segments below a log's start, as far as a producer snapshot covers them.
     pub(crate) fn delete_old_segments(&mut self, cx: &mut Context, id: PartitionId) {
-        let Some(high) = self.get(id).map(Partition::high) else { return };
+        let Some(high) = self.get(id).map(Partition::high_watermark) else { return };
         self.update_log(cx, id, |log, ops| {
             // The metadata log has no producers.
             if id == METADATA {
@@ -423,7 +425,7 @@ impl ReplicaManager {
         if matches!(outcome, Ok(Stored::Superseded)) {
             return log.forget_snapshot(at);
         }
-        log.producers_saved(at, outcome.is_ok());
+        log.on_snapshot_saved(at, outcome.is_ok());
         if outcome.is_ok() {
             self.delete_old_segments(cx, id);
         }
@@ -434,7 +436,7 @@ impl ReplicaManager {
         let Some(partition) = self.table.get_mut(id) else { return };
         let dir = partition.dir;
         let Some(log) = partition.open_log_mut() else { return };
-        for name in log.take_over_cleaned(cleaned) {
+        for name in log.on_cleaned(cleaned) {
             cx.store(StoreOp::Remove { dir, name });
         }
         // If the log starts beyond the last compacted segment, so does its dirty section.

@@ -104,7 +104,7 @@ impl ReplicaManager {
             // Even if it is assigned to `LOST` already: what counts is a response after the
             // corruption was found.
             Role::Leader(_) | Role::Follower(_)
-                if partition.holds_damage()
+                if partition.has_corruption()
                     // Without a leader, a log that is written off goes back in use at once.
                     && state.leader.is_some()
                     && (assigned == directory::LOST || self.assignments.has_seen_peer(cx, id))
@@ -114,7 +114,7 @@ impl ReplicaManager {
                 Some(directory::LOST)
             }
             Role::Follower(_) if self.is_repair_superseded(cx, image, id) => Some(directory::LOST),
-            Role::Opening | Role::Offline { loss: Loss::Room | Loss::Given, .. } => None,
+            Role::Opening | Role::Offline { loss: Loss::DiskFull | Loss::Replaceable, .. } => None,
             Role::Offline { loss: Loss::Log, .. } => {
                 let has_nothing_to_keep =
                     self.has_no_log(cx, partition) && state.has_only_former_members(me);
@@ -188,14 +188,14 @@ impl ReplicaManager {
         id: PartitionId,
     ) -> bool {
         let Some((state, partition)) = image.partition(id).zip(self.get(id)) else { return false };
-        guard!(GivenUpInNeed, state.needs(cx.me(), min_isr(&partition.config)))
+        guard!(GivenUpInNeed, state.is_needed_for_min_isr(cx.me(), min_isr(&partition.config)))
     }
 
     /// The replicas in whose logs a corrupt batch was found.
     pub(crate) fn corrupt_replicas(&mut self) -> Vec<PartitionId> {
-        self.assignments
-            .corrupt
-            .retain(|id, _| self.table.get(id).is_some_and(|partition| partition.damage.is_some()));
+        self.assignments.corrupt.retain(|id, _| {
+            self.table.get(id).is_some_and(|partition| partition.corruption.is_some())
+        });
         self.assignments.corrupt.keys().copied().collect()
     }
 
@@ -206,7 +206,7 @@ impl ReplicaManager {
 
     pub(super) fn is_corrupt(&self, id: PartitionId) -> bool {
         self.assignments.corrupt.contains_key(&id)
-            && self.get(id).is_some_and(|partition| partition.damage.is_some())
+            && self.get(id).is_some_and(|partition| partition.corruption.is_some())
     }
 
     /// Records that `peer` has fetched or served a partition whose local log is corrupt.
@@ -234,7 +234,7 @@ impl ReplicaManager {
         image: &Image,
         id: PartitionId,
     ) {
-        let is_still_needed = self.get(id).is_some_and(Partition::holds_damage)
+        let is_still_needed = self.get(id).is_some_and(Partition::has_corruption)
             && self.is_needed_for_min_isr(cx, image, id);
         match self.assignments.offers.get_mut(&id) {
             Some(offer) if is_still_needed => offer.is_backing_off = false,
@@ -274,7 +274,7 @@ impl ReplicaManager {
         }
         self.assignments
             .offers
-            .retain(|id, _| self.table.get(id).is_some_and(Partition::holds_damage));
+            .retain(|id, _| self.table.get(id).is_some_and(Partition::has_corruption));
         for (&id, dir) in &reports {
             if *dir == directory::LOST
                 && self.is_needed_for_min_isr(cx, image, id)

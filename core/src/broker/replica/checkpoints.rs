@@ -122,9 +122,10 @@ impl ReplicaManager {
             CheckpointFile::HighWatermarks => {
                 // Until a leader has said what is committed, the metadata log keeps its old entry.
                 let is_known = |p: &&Partition| {
-                    p.id != METADATA || p.open_log().is_some_and(|log| p.high() > log.start())
+                    p.id != METADATA
+                        || p.open_log().is_some_and(|log| p.high_watermark() > log.start())
                 };
-                here.filter(is_known).map(|p| (p.folder(), p.high())).collect()
+                here.filter(is_known).map(|p| (p.folder(), p.high_watermark())).collect()
             }
             CheckpointFile::LogStarts => {
                 let future = self.moves.complete_logs(dir).filter_map(|(_, log)| {

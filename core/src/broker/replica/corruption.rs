@@ -18,7 +18,7 @@ use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::config::ms;
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, StoreOutcome, broker_peer};
 use crate::broker::io::Lane;
-use klamm_log::partition::{Damage, Loss, Partition, Role};
+use klamm_log::partition::{Corruption, Loss, Partition, Role};
 use klamm_log::store::StoreFault;
 use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
@@ -51,7 +51,7 @@ impl ReplicaManager {
                     why: format!("the batch there has base offset {}", header.base_offset),
                 });
             }
-            if !log.epochs().explain(header) {
+            if !log.epochs().matches_batch(header) {
                 return Some(StoreFault::Damaged {
                     at: next,
                     why: format!(
@@ -97,11 +97,11 @@ impl ReplicaManager {
         else {
             return;
         };
-        if !partition.holds_damage() {
+        if !partition.has_corruption() {
             self.assignments.add_corrupt(id);
         }
-        let damage = Damage { at: *at, is_last };
-        if partition.damage.replace(damage) != Some(damage) {
+        let damage = Corruption { at: *at, is_last };
+        if partition.corruption.replace(damage) != Some(damage) {
             let consequence = if is_last {
                 probe!("the last copy of a log is found corrupt");
                 "No other live replica has all of it, so it stays in use. If there is no other \
@@ -125,9 +125,9 @@ impl ReplicaManager {
     /// The controller no longer counts on this replica.
     pub(super) fn on_written_off(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
         let Some(partition) = self.get(id) else { return };
-        let why = match (&partition.role, partition.damage) {
+        let why = match (&partition.role, partition.corruption) {
             (Role::Offline { why, loss: Loss::Log }, _) => why.clone(),
-            (Role::Leader(_) | Role::Follower(_), Some(Damage { at, .. })) => {
+            (Role::Leader(_) | Role::Follower(_), Some(Corruption { at, .. })) => {
                 format!("it is corrupt at offset {at}")
             }
             (Role::Leader(_) | Role::Follower(_), None) if self.repaired.contains(&id) => {
@@ -206,7 +206,7 @@ impl ReplicaManager {
         image: &Image,
         id: PartitionId,
     ) -> Option<(BrokerId, LeaderEpoch)> {
-        let is_written_off = self.states.get(id) == LogState::Offline(Loss::Given);
+        let is_written_off = self.states.get(id) == LogState::Offline(Loss::Replaceable);
         // A leader that was elected uncleanly may have no log at all.
         let state = image.partition(id).filter(|state| {
             is_written_off && !state.isr.contains(&cx.me()) && !state.is_recovering

@@ -6,7 +6,7 @@
 
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::{Context, Phase};
-use klamm_log::log::{Holds, Log, SmallFile};
+use klamm_log::log::{FileKind, Log, SmallFile};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::DirId;
 use klamm_protocol::id::PartitionId;
@@ -33,7 +33,7 @@ impl EpochSaves {
         log: &mut Log,
         saves: &mut Vec<SmallFile>,
     ) {
-        let is_epochs = |file: &SmallFile| file.holds == Holds::Epochs;
+        let is_epochs = |file: &SmallFile| file.kind == FileKind::Epochs;
         if !saves.iter().any(is_epochs) {
             return;
         }

@@ -9,7 +9,7 @@ use crate::broker::config::period;
 use crate::broker::context::Context;
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
-use klamm_log::partition::isr::{Isr, Refusal};
+use klamm_log::partition::isr::{Isr, Rejection};
 use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::{Image, directory, image};
 use klamm_protocol::error::ErrorCode;
@@ -46,10 +46,11 @@ impl ReplicaManager {
         let Some(leader) = self.table.get_mut_unreported(id).and_then(Partition::leader_mut) else {
             return;
         };
-        let (end, readable, high) = (leader.log.end(), readable_end(leader), leader.high());
+        let (end, readable, high) =
+            (leader.log.end(), readable_end(leader), leader.high_watermark());
         let Some(isr) = leader.isr_mut() else { return };
-        isr.fetched(cx.now(), follower, broker_epoch, held, readable);
-        if high != end || !isr.is_whole() {
+        isr.on_fetch(cx.now(), follower, broker_epoch, held, readable);
+        if high != end || !isr.is_fully_replicated() {
             self.advance_high_watermark(cx, id);
             self.expand_isr(cx, image, id);
         }
@@ -76,10 +77,10 @@ impl ReplicaManager {
         until: Instant,
     ) -> bool {
         let partition =
-            self.table.get_mut_unreported(id).filter(|partition| partition.damage.is_none());
+            self.table.get_mut_unreported(id).filter(|partition| partition.corruption.is_none());
         let Some(leader) = partition
             .and_then(Partition::leader_mut)
-            .filter(|leader| leader.high() == leader.log.end())
+            .filter(|leader| leader.high_watermark() == leader.log.end())
         else {
             return false;
         };
@@ -95,8 +96,8 @@ impl ReplicaManager {
         if self.defers_expansion(cx, id) {
             return;
         }
-        let required = leader.high().max(leader.epoch_start);
-        mutant!(IsrJoinBelowEpochStart, let required = leader.high());
+        let required = leader.high_watermark().max(leader.epoch_start);
+        mutant!(IsrJoinBelowEpochStart, let required = leader.high_watermark());
         let is_lost = |replica| {
             let dir = image.partition(id).and_then(|state| state.directory(replica));
             guard!(GivenUpFollows, dir == Some(directory::LOST))
@@ -105,13 +106,14 @@ impl ReplicaManager {
         // that is still silent or lagging has reached it, but would be removed again.
         let lags = |replica| {
             guard!(LaggardRejoins, isr.is_under_min())
-                && isr.lags(replica, cx.now(), max_lag(cx), readable_end(leader))
+                && isr.is_lagging(replica, cx.now(), max_lag(cx), readable_end(leader))
         };
-        let is_behind = |replica| isr.is_silent(replica, cx.now(), max_lag(cx)) || lags(replica);
+        let is_behind =
+            |replica| isr.has_stopped_fetching(replica, cx.now(), max_lag(cx)) || lags(replica);
         let may_join = |replica, epoch| {
             is_eligible(image, replica, epoch) && !is_lost(replica) && !is_behind(replica)
         };
-        let Some(expanded) = isr.joined(required, may_join) else { return };
+        let Some(expanded) = isr.expanded(required, may_join) else { return };
         if self.prepare_expansion(cx, image, id, &expanded) {
             probe!("a follower is ready to join the ISR");
             self.propose_isr(id, expanded);
@@ -187,7 +189,7 @@ impl ReplicaManager {
         match result.error_code {
             ErrorCode::NONE if result.leader_epoch == epoch => {
                 let replicas = image.partition(id).map_or(&[][..], |state| &state.replicas);
-                isr.granted(replicas, &result.isr, result.partition_epoch, cx.now());
+                isr.on_accepted(replicas, &result.isr, result.partition_epoch, cx.now());
             }
             // A member is fenced, has registered again, or is demoted.
             ErrorCode::INELIGIBLE_REPLICA
@@ -200,7 +202,7 @@ impl ReplicaManager {
                 if is_obsolete {
                     probe!("a proposal has an outdated broker epoch of a member");
                 }
-                if isr.refused(was_repeated && !is_obsolete) == Refusal::TakesBack {
+                if isr.on_rejected(was_repeated && !is_obsolete) == Rejection::Withdrawn {
                     probe!("a proposal that may have been accepted before is withdrawn");
                     return IsrResult::SendAgain;
                 }
@@ -245,8 +247,8 @@ impl ReplicaManager {
     ) {
         let Some(isr) = self.table.isr_mut(id) else { return };
         let before = isr.confirmed().clone();
-        isr.decided(&state.replicas, &state.isr, state.partition_epoch, cx.now());
-        isr.set_placed(is_assigned_to_dir(state, cx.me()));
+        isr.on_partition_state(&state.replicas, &state.isr, state.partition_epoch, cx.now());
+        isr.set_dir_assigned(is_assigned_to_dir(state, cx.me()));
         isr.set_has_elr(!state.elr.is_empty() || !state.last_known_elr.is_empty());
         self.confirm_isr(image, id);
         self.on_isr_changed(cx, id, &before);

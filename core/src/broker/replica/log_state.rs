@@ -24,7 +24,7 @@ use crate::broker::io::{Halt, Level};
 use crate::broker::storage::CheckpointFile;
 use klamm_log::log::{Log, Recovered};
 use klamm_log::partition::follower::Follower;
-use klamm_log::partition::{Loss, Owner, Partition, Role, Shape};
+use klamm_log::partition::{LogOperation, Loss, Owner, Partition, Role};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
@@ -63,9 +63,12 @@ impl LogState {
     fn can_become(self, next: Self) -> bool {
         match next {
             Self::Opening => {
-                matches!(self, Self::Online | Self::Offline(Loss::Room | Loss::Log | Loss::Given))
+                matches!(
+                    self,
+                    Self::Online | Self::Offline(Loss::DiskFull | Loss::Log | Loss::Replaceable)
+                )
             }
-            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::Room)),
+            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::DiskFull)),
             Self::Online => self != Self::Online,
             // From `Opening`: a metadata log that is corrupt at startup.
             Self::Replacing { .. } => {
@@ -74,7 +77,7 @@ impl LogState {
                     Self::Online
                         | Self::Opening
                         | Self::Replacing { .. }
-                        | Self::Offline(Loss::Room | Loss::Given)
+                        | Self::Offline(Loss::DiskFull | Loss::Replaceable)
                 )
             }
             Self::Moving => self == Self::Online,
@@ -144,12 +147,12 @@ impl ReplicaManager {
             dir,
             log,
             owner,
-            life: 0,
-            high,
-            damage: None,
-            led: None,
+            incarnation: 0,
+            high_watermark: high,
+            corruption: None,
+            previous_leadership: None,
             first: None,
-            refused: None,
+            failed_operation: None,
             role,
         });
         self.states.0.insert(id, LogState::Opening);
@@ -170,8 +173,12 @@ impl ReplicaManager {
     pub(super) fn go_online(&mut self, id: PartitionId, log: Log) {
         let Some(partition) = self.table.get_mut(id) else { return };
         self.states.transition(partition, LogState::Online);
-        partition.role =
-            Role::Follower(Box::new(Follower::new(LeaderEpoch(-1), None, log, partition.high)));
+        partition.role = Role::Follower(Box::new(Follower::new(
+            LeaderEpoch(-1),
+            None,
+            log,
+            partition.high_watermark,
+        )));
     }
 
     /// Enters a state in which the store works on the log. Requests that wait for the replica fail
@@ -201,8 +208,8 @@ impl ReplicaManager {
     pub(super) fn write_off(&mut self, id: PartitionId, why: String) -> Option<Log> {
         self.close_log(
             id,
-            LogState::Offline(Loss::Given),
-            Role::Offline { why, loss: Loss::Given },
+            LogState::Offline(Loss::Replaceable),
+            Role::Offline { why, loss: Loss::Replaceable },
             ErrorCode::KAFKA_STORAGE_ERROR,
         )
     }
@@ -216,7 +223,7 @@ impl ReplicaManager {
     ) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
         self.states.transition(partition, next);
-        partition.life += 1;
+        partition.incarnation += 1;
         self.written_off.remove(id);
         self.tails.forget(partition.log);
         self.end_role(id, role, code)
@@ -240,12 +247,14 @@ impl ReplicaManager {
                 self.storage.add_write_time(log.id(), base, time);
             }
         }
-        if let Some(partition) = self.table.get_mut(id).filter(|partition| to < partition.high) {
+        if let Some(partition) =
+            self.table.get_mut(id).filter(|partition| to < partition.high_watermark)
+        {
             probe!("a follower truncates below its high watermark");
-            partition.high = to;
+            partition.high_watermark = to;
             self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         }
-        self.submit_shape(cx, id, Shape::Truncate { to });
+        self.submit_shape(cx, id, LogOperation::Truncate { to });
     }
 
     /// Drops a follower's whole log, which restarts at `at`. Everything below that was committed,
@@ -271,12 +280,12 @@ impl ReplicaManager {
         };
         self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
         self.track_replaced_segments(cx, id);
-        self.table.get_mut(id).expect("found above").high = at;
+        self.table.get_mut(id).expect("found above").high_watermark = at;
         if must_wait {
             probe!("a log restarts below its checkpointed start offset");
             self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
         } else {
-            self.submit_shape(cx, id, Shape::Restart { at });
+            self.submit_shape(cx, id, LogOperation::Restart { at });
         }
     }
 
@@ -297,7 +306,7 @@ impl ReplicaManager {
             if !self.may_start_above(partition, at) {
                 self.states
                     .transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
-                self.submit_shape(cx, id, Shape::Restart { at });
+                self.submit_shape(cx, id, LogOperation::Restart { at });
             }
         }
     }
@@ -312,23 +321,23 @@ impl ReplicaManager {
     }
 
     /// Asks the store to create, recover, truncate or replace a log. `on_shaped` follows.
-    pub(super) fn submit_shape(&mut self, cx: &mut Context, id: PartitionId, shape: Shape) {
+    pub(super) fn submit_shape(&mut self, cx: &mut Context, id: PartitionId, shape: LogOperation) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        partition.damage = partition.damage.filter(|damage| match shape {
-            Shape::Truncate { to } => damage.at < to,
-            Shape::Create | Shape::Restart { .. } => false,
-            Shape::Reopen => true,
+        partition.corruption = partition.corruption.filter(|damage| match shape {
+            LogOperation::Truncate { to } => damage.at < to,
+            LogOperation::Create | LogOperation::Restart { .. } => false,
+            LogOperation::Reopen => true,
         });
         let (log, dir) = (partition.log, partition.dir);
         let op = match shape {
-            Shape::Create => {
+            LogOperation::Create => {
                 StoreOp::Create { log, dir, name: partition.folder(), topic: id.topic }
             }
-            Shape::Reopen => StoreOp::Reopen { log },
-            Shape::Truncate { to } => StoreOp::Truncate { log, to },
-            Shape::Restart { at } => StoreOp::Restart { log, at },
+            LogOperation::Reopen => StoreOp::Reopen { log },
+            LogOperation::Truncate { to } => StoreOp::Truncate { log, to },
+            LogOperation::Restart { at } => StoreOp::Restart { log, at },
         };
-        self.operations.submit(cx, op, Operation::Shape { id, shape });
+        self.operations.submit(cx, op, Operation::LogOperation { id, shape });
     }
 
     pub(super) fn on_shaped(
@@ -336,26 +345,26 @@ impl ReplicaManager {
         cx: &mut Context,
         image: &Image,
         id: PartitionId,
-        shape: Shape,
+        shape: LogOperation,
         outcome: StoreOutcome,
     ) {
-        if matches!(shape, Shape::Restart { .. }) && outcome.is_ok() {
+        if matches!(shape, LogOperation::Restart { .. }) && outcome.is_ok() {
             self.remove_repair_marker(cx, id);
         }
         match (shape, outcome) {
-            (Shape::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
+            (LogOperation::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
-            (Shape::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {
+            (LogOperation::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {
                 self.submit_shape(cx, id, shape)
             }
-            (Shape::Restart { at }, Ok(Stored::Reopened(found)))
+            (LogOperation::Restart { at }, Ok(Stored::Reopened(found)))
                 if found.producers.is_empty() && self.restarts.has_producers(id, at) =>
             {
                 self.save_restart_producers(cx, id);
             }
             (_, Ok(Stored::Reopened(found))) => {
                 self.on_opened(cx, image, id, *found);
-                if let (Shape::Restart { .. }, Some(dir)) =
+                if let (LogOperation::Restart { .. }, Some(dir)) =
                     (shape, self.get(id).map(|partition| partition.dir))
                 {
                     // The new log may lie below the checkpointed offsets of the old one, and a
@@ -370,7 +379,7 @@ impl ReplicaManager {
             }
             (_, Err(fault)) => self.on_open_failed(cx, image, id, shape, &fault),
         }
-        if shape == Shape::Create {
+        if shape == LogOperation::Create {
             self.events.push_back(ReplicaEvent::CreationFinished(id));
         }
     }
@@ -395,7 +404,7 @@ impl ReplicaManager {
             &self.storage.take_write_times(partition.log).unwrap_or_default(),
             clock_lag_ms,
         );
-        let was_refused = partition.refused.take().is_some();
+        let was_refused = partition.failed_operation.take().is_some();
         self.go_online(id, log);
         if id == METADATA {
             return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Opened));
@@ -423,7 +432,7 @@ impl ReplicaManager {
         cx: &mut Context,
         image: &Image,
         id: PartitionId,
-        shape: Shape,
+        shape: LogOperation,
         fault: &StoreFault,
     ) {
         let Some(partition) = self.get(id) else { return };
@@ -457,14 +466,14 @@ impl ReplicaManager {
 
     /// A full disk refused `shape`. To other brokers this looks like a slow disk, and no record is
     /// lost.
-    fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, shape: Shape) {
+    fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, shape: LogOperation) {
         if id == METADATA {
             return cx.halt_on_metadata("cannot open the metadata log: the disk is full");
         }
         probe!("a full disk refuses to create, open or truncate a log");
-        self.take_offline(id, "the disk is full".to_owned(), Loss::Room);
+        self.take_offline(id, "the disk is full".to_owned(), Loss::DiskFull);
         let Some(partition) = self.table.get_mut(id) else { return };
-        if partition.refused.replace(shape).is_none() {
+        if partition.failed_operation.replace(shape).is_none() {
             let (name, path) = (partition.folder(), &cx.dir(partition.dir).path);
             cx.error(format!(
                 "{name} is offline: no space left in log directory {path}. It comes back online \
@@ -482,21 +491,23 @@ impl ReplicaManager {
             .states
             .0
             .iter()
-            .filter(|(_, state)| **state == LogState::Offline(Loss::Room))
+            .filter(|(_, state)| **state == LogState::Offline(Loss::DiskFull))
             .map(|(id, _)| &self.table[id]);
-        let refused: Vec<(PartitionId, Shape)> =
-            waiting.filter(|p| p.dir == dir).filter_map(|p| Some((p.id, p.refused?))).collect();
+        let refused: Vec<(PartitionId, LogOperation)> = waiting
+            .filter(|p| p.dir == dir)
+            .filter_map(|p| Some((p.id, p.failed_operation?)))
+            .collect();
         for (id, shape) in refused {
             match shape {
-                Shape::Create | Shape::Reopen => {
+                LogOperation::Create | LogOperation::Reopen => {
                     self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                    if shape == Shape::Create {
+                    if shape == LogOperation::Create {
                         // The store has discarded the handle of a log that it could not create.
                         self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
                     }
                     self.submit_shape(cx, id, shape);
                 }
-                Shape::Truncate { .. } => {
+                LogOperation::Truncate { .. } => {
                     // The store has closed a log that it could not truncate.
                     self.suspend(
                         cx,
@@ -507,10 +518,10 @@ impl ReplicaManager {
                     self.operations.submit(
                         cx,
                         StoreOp::Reopen { log: self.table[&id].log },
-                        Operation::Shape { id, shape },
+                        Operation::LogOperation { id, shape },
                     );
                 }
-                Shape::Restart { at } => self.replace_log(cx, id, at),
+                LogOperation::Restart { at } => self.replace_log(cx, id, at),
             }
         }
     }
@@ -529,7 +540,7 @@ impl ReplicaManager {
                 probe!("an append finds the disk full");
                 self.storage.mark_full(cx, partition.dir);
                 self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                self.submit_shape(cx, id, Shape::Reopen);
+                self.submit_shape(cx, id, LogOperation::Reopen);
             }
             StoreFault::Damaged { at, why } => {
                 let why = format!("{} is corrupt at offset {at}: {why}", partition.folder());
@@ -595,8 +606,11 @@ fn log_truncation(cx: &mut Context, partition: &Partition, to: Offset) {
         partition.folder(),
         follower.log.end()
     );
-    if to < follower.high() {
-        cx.warn(format!("{text}. This is below the local high watermark, {}", follower.high()));
+    if to < follower.high_watermark() {
+        cx.warn(format!(
+            "{text}. This is below the local high watermark, {}",
+            follower.high_watermark()
+        ));
     } else {
         cx.info(text);
     }

@@ -8,7 +8,7 @@ use super::ReplicaManager;
 use super::log_state::LogState;
 use crate::broker::context::Context;
 use klamm_log::log::producers::SNAPSHOTS_LOST;
-use klamm_log::partition::{Loss, Partition, Role, Shape};
+use klamm_log::partition::{LogOperation, Loss, Partition, Role};
 use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
@@ -55,10 +55,10 @@ impl ReplicaManager {
             partition.folder()
         ));
         self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-        self.submit_shape(cx, id, Shape::Reopen);
+        self.submit_shape(cx, id, LogOperation::Reopen);
     }
 }
 
 pub(super) fn lacks_snapshots(partition: &Partition) -> bool {
-    matches!(&partition.role, Role::Offline { why, loss: Loss::Log | Loss::Given } if why == SNAPSHOTS_LOST)
+    matches!(&partition.role, Role::Offline { why, loss: Loss::Log | Loss::Replaceable } if why == SNAPSHOTS_LOST)
 }

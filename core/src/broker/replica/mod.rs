@@ -59,10 +59,10 @@ use super::context::{
 use super::health_reports::CurrentLeader;
 use super::storage::{CheckpointFile, LogManager, StorageEvent};
 use klamm_log::log::Log;
-use klamm_log::log::tail::Tails;
+use klamm_log::log::tail::TailCache;
 use klamm_log::partition::follower::Follower;
 use klamm_log::partition::leader::Leader;
-use klamm_log::partition::{Partition, Role, Shape};
+use klamm_log::partition::{LogOperation, Partition, Role};
 use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -83,9 +83,9 @@ pub(crate) const METADATA: PartitionId = PartitionId {
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     /// The log is created, recovered, truncated or replaced.
-    Shape {
+    LogOperation {
         id: PartitionId,
-        shape: Shape,
+        shape: LogOperation,
     },
     Write {
         id: PartitionId,
@@ -203,7 +203,7 @@ pub(crate) struct ReplicaManager {
     /// replica out.
     deferred_expansions: SortedMap<PartitionId, Instant>,
     /// The newest batches of each log.
-    tails: Tails,
+    tails: TailCache,
     committed_last: Option<PartitionId>,
     /// `log.recovery.interval.bytes`
     recovery_interval_bytes: u64,
@@ -238,7 +238,7 @@ impl ReplicaManager {
             sequence_gaps: sequence_gaps::SequenceGaps::default(),
             deferred_expansions: SortedMap::new(),
             committed_last: None,
-            tails: Tails::new(tail_bytes_max),
+            tails: TailCache::new(tail_bytes_max),
             recovery_interval_bytes: klamm_config::broker::number(
                 &cx.config().fixed,
                 "log.recovery.interval.bytes",
@@ -356,7 +356,7 @@ impl ReplicaManager {
         }
     }
 
-    pub(crate) fn tails(&self) -> &Tails {
+    pub(crate) fn tails(&self) -> &TailCache {
         &self.tails
     }
 
@@ -441,7 +441,7 @@ impl ReplicaManager {
             return;
         };
         match operation {
-            Operation::Shape { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
+            Operation::LogOperation { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
             Operation::Move { id, number, step } => {
                 self.on_move_step(cx, image, id, number, step, outcome)
             }
@@ -469,14 +469,14 @@ impl ReplicaManager {
             Operation::SaveIndex { .. } if outcome.is_ok() => {}
             Operation::SaveIndex { id, base, .. } => {
                 if let Some(log) = self.table.log_mut(id) {
-                    log.index_refused(base);
+                    log.on_index_save_failed(base);
                 }
             }
             Operation::SaveEpochs { id, dir, life } => {
                 if self.is_current(id, life)
                     && let Some(log) = self.table.log_mut(id)
                 {
-                    log.epochs_saved(outcome.is_ok());
+                    log.on_epochs_saved(outcome.is_ok());
                 }
                 self.on_epoch_save_ended(cx, dir);
             }
@@ -486,7 +486,7 @@ impl ReplicaManager {
     /// Whether an operation submitted in that `life` still applies, because the log has not been
     /// closed since.
     pub(crate) fn is_current(&self, id: PartitionId, life: u32) -> bool {
-        self.get(id).is_some_and(|partition| partition.life == life)
+        self.get(id).is_some_and(|partition| partition.incarnation == life)
     }
 
     fn on_storage_event(&mut self, cx: &mut Context, image: &Image, event: StorageEvent) {
@@ -531,7 +531,7 @@ impl ReplicaManager {
         for partition in self.table.touched() {
             self.states.check(partition);
             let Some(log) = partition.open_log() else { continue };
-            log.check(partition.high());
+            log.check(partition.high_watermark());
             let is_stale = self.tails.oldest_end(log.id()).is_some_and(|end| end <= log.cleaned());
             assert!(
                 !is_stale,
@@ -546,7 +546,7 @@ impl ReplicaManager {
             else {
                 continue;
             };
-            let (name, high) = (log.name(), leader.high());
+            let (name, high) = (log.name(), leader.high_watermark());
             assert!(
                 roles::is_registered(cx, image),
                 "{name} is led on behalf of an earlier incarnation"

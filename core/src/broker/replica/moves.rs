@@ -18,9 +18,9 @@ use super::{Operation, ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::storage::{AfterSave, CheckpointFile, StaleLog};
 use klamm_log::log::aborted::index_path;
-use klamm_log::store::Ops;
 use klamm_log::log::{Log, Recovered, SmallFile};
 use klamm_log::partition::{Loss, Owner, Partition, Role};
+use klamm_log::store::Ops;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
@@ -362,10 +362,10 @@ impl ReplicaManager {
                 return self.on_move_read_failed(cx, image, id, number, &fault);
             }
             (Step::Write, Ok(Stored::Appended { end })) => {
-                attempt.future.iter_mut().for_each(|log| log.wrote(end))
+                attempt.future.iter_mut().for_each(|log| log.on_written(end))
             }
             (Step::Sync, Ok(Stored::Synced { end })) => {
-                attempt.future.iter_mut().for_each(|log| log.synced_to(end))
+                attempt.future.iter_mut().for_each(|log| log.on_synced(end))
             }
             (Step::SaveProducers, Ok(_)) => {
                 attempt.stage = Stage::SavingStart;
@@ -476,7 +476,7 @@ impl ReplicaManager {
         }
         // A full or stalled disk or an absent controller could make the pause arbitrarily long, and
         // a coordinator cannot wait.
-        let is_coordinator = partition.owner == Owner::Groups && partition.leader().is_some();
+        let is_coordinator = partition.owner == Owner::Coordinator && partition.leader().is_some();
         let is_blocked = self.storage.is_full(attempt.to)
             || cx.disks().verdict(attempt.to).is_stalled
             || self.replacements.contains(id);
@@ -534,7 +534,7 @@ impl ReplicaManager {
         for batch in batches.iter().take_while(|batch| batch.header().base_offset >= before) {
             future.copy_batch(current, batch, &partition.config, cx.wall(), &mut ops);
         }
-        future.on_committed(partition.high());
+        future.on_committed(partition.high_watermark());
         if future.end() == before {
             if current.segments().all()[0].base > before {
                 probe!("records were deleted before a move had copied them");
@@ -641,7 +641,7 @@ impl ReplicaManager {
             .and_then(|m| m.future)
             .expect("the future log has caught up");
         log.forget_snapshots();
-        log.producers_saved(log.end(), true);
+        log.on_snapshot_saved(log.end(), true);
         self.go_online(id, log);
         cx.info(format!("{}: moved to log directory {}", old.folder, cx.dir(to).path));
         self.storage.delete_stale_log(cx, old, old_handle);
@@ -711,7 +711,7 @@ impl ReplicaManager {
         // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its
         // turn.
         log.forget_snapshots();
-        log.epochs_saved(false);
+        log.on_epochs_saved(false);
         self.go_online(id, log);
         true
     }

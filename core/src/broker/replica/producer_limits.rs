@@ -4,9 +4,9 @@
 //! so beyond the limits they evict the producers that have only a marker. A producer with batches
 //! is never evicted, because its retries would be appended twice. The reasons are in ADR 0017.
 
-use klamm_config::Layers;
 use super::ReplicaManager;
 use crate::broker::context::Context;
+use klamm_config::Layers;
 use klamm_config::Properties;
 use klamm_config::limits::{Limit, Limits};
 use klamm_log::log::Log;

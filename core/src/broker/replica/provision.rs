@@ -14,7 +14,7 @@ use crate::broker::storage::{AfterSave, StaleLog};
 use klamm_config::TopicConfig;
 use klamm_log::log::FoundLog;
 use klamm_log::partition::leader::Leader;
-use klamm_log::partition::{Loss, METADATA_TOPIC, Role, Shape};
+use klamm_log::partition::{LogOperation, Loss, METADATA_TOPIC, Role};
 use klamm_metadata::controller::image::{Resource, ResourceKind, Topic};
 use klamm_metadata::controller::{Change, Image};
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -273,7 +273,7 @@ impl ReplicaManager {
         }
         match found.state {
             Ok(recovered) => self.on_opened(cx, image, spec.id, recovered),
-            Err(fault) => self.on_open_failed(cx, image, spec.id, Shape::Reopen, &fault),
+            Err(fault) => self.on_open_failed(cx, image, spec.id, LogOperation::Reopen, &fault),
         }
     }
 
@@ -473,7 +473,7 @@ impl ReplicaManager {
         };
         let log = self.storage.new_log();
         self.add_replica(spec, dir, log);
-        self.submit_shape(cx, spec.id, Shape::Create);
+        self.submit_shape(cx, spec.id, LogOperation::Create);
     }
 
     fn least_used_dir(&self, cx: &Context) -> Option<DirId> {

@@ -48,11 +48,10 @@ impl ReplicaManager {
     /// Call this before the log's high watermark is reset.
     pub(super) fn track_replaced_segments(&mut self, cx: &Context, id: PartitionId) {
         let Some(partition) = self.table.get(&id).filter(|_| id != METADATA) else { return };
-        let goal = self
-            .replacements
-            .0
-            .get(&id)
-            .map_or(partition.high, |earlier| earlier.goal.max(partition.high));
+        let goal =
+            self.replacements.0.get(&id).map_or(partition.high_watermark, |earlier| {
+                earlier.goal.max(partition.high_watermark)
+            });
         self.replacements.0.insert(id, Progress { goal, deleted_below: Offset::ZERO });
         if !self.timers.is_set(Timer::DeleteReplaced) {
             self.timers.set(cx, INTERVAL, Timer::DeleteReplaced);

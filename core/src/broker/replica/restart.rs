@@ -11,7 +11,7 @@ use crate::broker::context::{Context, StoreOutcome};
 use bytes::Bytes;
 use klamm_log::log::producers::Producers;
 use klamm_log::log::snapshot_path;
-use klamm_log::partition::Shape;
+use klamm_log::partition::LogOperation;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
@@ -110,7 +110,12 @@ impl ReplicaManager {
         self.operations.submit(
             cx,
             save,
-            Operation::SaveRestartProducers { id, log: partition.log, life: partition.life, at },
+            Operation::SaveRestartProducers {
+                id,
+                log: partition.log,
+                life: partition.incarnation,
+                at,
+            },
         );
     }
 
@@ -130,12 +135,12 @@ impl ReplicaManager {
         else {
             return;
         };
-        let shape = Shape::Restart { at };
+        let shape = LogOperation::Restart { at };
         let Err(fault) = outcome else {
             return self.operations.submit(
                 cx,
                 StoreOp::Reopen { log },
-                Operation::Shape { id, shape },
+                Operation::LogOperation { id, shape },
             );
         };
         if *fault == StoreFault::Full {

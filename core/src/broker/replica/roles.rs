@@ -8,7 +8,7 @@ use klamm_log::log::Log;
 use klamm_log::partition::follower::Follower;
 use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::{Commit, Leader, ProduceWait};
-use klamm_log::partition::{Led, Loss, Owner, Partition, Role};
+use klamm_log::partition::{Loss, Owner, Partition, PreviousLeadership, Role};
 use klamm_metadata::controller::{Image, directory, image};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
@@ -27,7 +27,7 @@ impl ReplicaManager {
             return;
         };
         let is_written_off = guard!(GivenUpFollows, state.directory(me) == Some(directory::LOST));
-        let is_unusable = partition.holds_damage()
+        let is_unusable = partition.has_corruption()
             || (partition.open_log().is_some() && self.is_repair_superseded(cx, image, id));
         if is_written_off && is_unusable && state.leader.is_some() {
             // The metadata can arrive before the controller's response. If the replica followed
@@ -52,12 +52,14 @@ impl ReplicaManager {
             is_assigned_to_dir(state, me) && !is_written_off && !self.repaired.contains(&id);
         let (leads, followed) = (leader == Some(me), leader.filter(|_| may_fetch));
         match &partition.role {
-            Role::Offline { loss: Loss::Given, .. } if state.leader.is_none() => {
+            Role::Offline { loss: Loss::Replaceable, .. } if state.leader.is_none() => {
                 self.resume_written_off_log(cx, image, id)
             }
-            Role::Offline { loss: Loss::Given, .. } => self.replace_lost_replica(cx, image, id),
+            Role::Offline { loss: Loss::Replaceable, .. } => {
+                self.replace_lost_replica(cx, image, id)
+            }
             Role::Opening
-            | Role::Offline { loss: Loss::Log | Loss::Room | Loss::Directory, .. } => {}
+            | Role::Offline { loss: Loss::Log | Loss::DiskFull | Loss::Directory, .. } => {}
             Role::Leader(leader) if leads && leader.epoch == state.leader_epoch => {
                 self.update_isr_from_metadata(cx, image, id, state)
             }
@@ -82,11 +84,16 @@ impl ReplicaManager {
         state: &image::Partition,
     ) {
         let Some((partition, log)) = self.step_down(cx, id) else { return };
-        let mut isr = match partition.led.take() {
-            Some(Led { epoch, mut isr, until }) if epoch == state.leader_epoch => {
+        let mut isr = match partition.previous_leadership.take() {
+            Some(PreviousLeadership { epoch, mut isr, until }) if epoch == state.leader_epoch => {
                 probe!("a leader resumes with its ISR after its log was reopened");
-                isr.paused(cx.now().since(until));
-                isr.decided(&state.replicas, &state.isr, state.partition_epoch, cx.now());
+                isr.exclude_pause(cx.now().since(until));
+                isr.on_partition_state(
+                    &state.replicas,
+                    &state.isr,
+                    state.partition_epoch,
+                    cx.now(),
+                );
                 isr
             }
             Some(_) | None => {
@@ -94,13 +101,13 @@ impl ReplicaManager {
             }
         };
         isr.set_min(min_isr(&partition.config));
-        isr.set_placed(is_assigned_to_dir(state, cx.me()));
+        isr.set_dir_assigned(is_assigned_to_dir(state, cx.me()));
         isr.set_has_elr(!state.elr.is_empty() || !state.last_known_elr.is_empty());
         let (has_proposal, end) = (isr.proposed().is_some(), log.end());
         partition.role = Role::Leader(Box::new(Leader::new(
             state.leader_epoch,
             log,
-            partition.high,
+            partition.high_watermark,
             Commit::Isr(isr),
         )));
         self.table.record_election(id);
@@ -133,8 +140,12 @@ impl ReplicaManager {
     /// is not online.
     pub(crate) fn lead_metadata_log(&mut self, cx: &Context, epoch: LeaderEpoch) -> bool {
         let Some((partition, log)) = self.step_down(cx, METADATA) else { return false };
-        partition.role =
-            Role::Leader(Box::new(Leader::new(epoch, log, partition.high, Commit::Quorum)));
+        partition.role = Role::Leader(Box::new(Leader::new(
+            epoch,
+            log,
+            partition.high_watermark,
+            Commit::Quorum,
+        )));
         true
     }
 
@@ -147,8 +158,8 @@ impl ReplicaManager {
         leader: Option<BrokerId>,
     ) {
         let Some((partition, log)) = self.step_down(cx, id) else { return };
-        let (high, end) = (partition.high, log.end());
-        partition.led = None;
+        let (high, end) = (partition.high_watermark, log.end());
+        partition.previous_leadership = None;
         partition.role = Role::Follower(Box::new(Follower::new(epoch, leader, log, high)));
         if let Some(leader) = leader
             && id != METADATA
@@ -170,7 +181,8 @@ impl ReplicaManager {
     /// its last proposal.
     pub(super) fn remember_leadership(&mut self, cx: &Context, id: PartitionId) {
         if let Some(partition) = self.table.get_mut(id) {
-            partition.led = partition.role.led(cx.now()).or(partition.led.take());
+            partition.previous_leadership =
+                partition.role.leadership(cx.now()).or(partition.previous_leadership.take());
         }
     }
 
@@ -178,13 +190,13 @@ impl ReplicaManager {
     /// and delayed fetches are woken. Returns the log if the replica was leader or follower.
     pub(super) fn end_role(&mut self, id: PartitionId, next: Role, code: ErrorCode) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
-        partition.high = partition.high();
+        partition.high_watermark = partition.high_watermark();
         match std::mem::replace(&mut partition.role, next) {
             Role::Leader(leader) => {
                 let Leader {
                     mut until_written,
                     mut until_durable,
-                    mut until_high,
+                    until_committed: mut until_high,
                     fetches,
                     replica_fetches,
                     log,
@@ -219,7 +231,7 @@ impl ReplicaManager {
 
     pub(super) fn notify_coordinator(&mut self, id: PartitionId, change: Leadership) {
         if let Some(partition) =
-            self.table.get(&id).filter(|partition| partition.owner == Owner::Groups)
+            self.table.get(&id).filter(|partition| partition.owner == Owner::Coordinator)
         {
             self.events.push_back(ReplicaEvent::Coordinator {
                 topic: partition.topic.clone(),

@@ -35,10 +35,9 @@ impl ReplicaManager {
     /// error.
     pub(crate) fn expect_retries(&mut self, id: PartitionId) {
         // A log that was never open has no sequence numbers yet.
-        if self
-            .get(id)
-            .is_some_and(|partition| partition.life > 0 || !matches!(partition.role, Role::Opening))
-        {
+        if self.get(id).is_some_and(|partition| {
+            partition.incarnation > 0 || !matches!(partition.role, Role::Opening)
+        }) {
             self.sequence_gaps.0.insert(id, SortedSet::new());
         }
     }

@@ -23,7 +23,7 @@ impl ReplicaManager {
             return;
         }
         let Some(partition) = self.table.get_mut(id) else { return };
-        let (dir, log, life) = (partition.dir, partition.log, partition.life);
+        let (dir, log, life) = (partition.dir, partition.log, partition.incarnation);
         if partition.open_log_mut().is_some_and(|log| log.begin_sync()) {
             probe!("a page-cache leader below min.insync.replicas syncs its log");
             self.operations.submit_write(
@@ -54,7 +54,7 @@ impl ReplicaManager {
 
 /// The ISR of a leader that may have committed records only in the page cache.
 fn unsynced_isr(leader: &Leader) -> Option<&Isr> {
-    let is_unsynced =
-        !leader.log.syncs_appends() && leader.log.synced() < leader.high().max(leader.epoch_start);
+    let is_unsynced = !leader.log.syncs_appends()
+        && leader.log.synced() < leader.high_watermark().max(leader.epoch_start);
     if guard!(SoleCopyUnsynced, is_unsynced) { leader.isr() } else { None }
 }

@@ -156,7 +156,7 @@ impl ReplicaManager {
     /// Whether a replica has no log at all: it moved out of `partition.dir`, and the new log was
     /// lost.
     pub(super) fn has_no_log(&self, cx: &Context, partition: &Partition) -> bool {
-        matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Given, .. })
+        matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Replaceable, .. })
             && self.storage.stale().contains(&stale_entry(cx, partition, partition.dir))
     }
 

@@ -35,7 +35,7 @@ impl ReplicaManager {
     /// Takes the log of a replica that has just gone offline. A running compaction would change its
     /// segments unnoticed.
     pub(super) fn keep_written_off_log(&mut self, cx: &mut Context, id: PartitionId, log: Log) {
-        let (dir, life) = (self.table[&id].dir, self.table[&id].life);
+        let (dir, life) = (self.table[&id].dir, self.table[&id].incarnation);
         self.operations.submit_write(
             cx,
             dir,
@@ -62,8 +62,8 @@ impl ReplicaManager {
         if *outcome != Ok(Stored::Synced { end }) {
             return self.written_off.remove(id);
         }
-        kept.log.wrote(end);
-        kept.log.synced_to(end);
+        kept.log.on_written(end);
+        kept.log.on_synced(end);
         kept.is_synced = true;
         self.update_role(cx, image, id);
     }
@@ -87,7 +87,7 @@ impl ReplicaManager {
         ));
         // The outcomes of its saves were ignored too.
         log.forget_snapshots();
-        log.epochs_saved(false);
+        log.on_epochs_saved(false);
         self.go_online(id, log);
         self.restart_move(cx, image, id);
         self.update_role(cx, image, id);

@@ -7,7 +7,7 @@
 use super::{LogManager, Operation, StorageEvent};
 use crate::broker::context::Context;
 use bytes::Bytes;
-use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
 use klamm_log::log::{FoundDir, Log};
 use klamm_log::store::StoreOp;
 use klamm_protocol::id::{DirId, Offset};
@@ -25,8 +25,8 @@ pub(crate) enum CheckpointFile {
 impl CheckpointFile {
     fn name(self) -> &'static str {
         match self {
-            Self::HighWatermarks => HIGHS_FILE,
-            Self::LogStarts => STARTS_FILE,
+            Self::HighWatermarks => HIGH_WATERMARKS_FILE,
+            Self::LogStarts => START_OFFSETS_FILE,
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::broker::fixture::{TOPIC, batch, config_with_dirs, dir_id, found_log, 
 use crate::broker::{Effect, RecoveredNode};
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::log::Recovered;
-use klamm_log::log::checkpoint::HIGHS_FILE;
+use klamm_log::log::checkpoint::HIGH_WATERMARKS_FILE;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{DirId, LogId, Offset, Ticket};
 use klamm_protocol::testing::panics;
@@ -100,7 +100,8 @@ fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
 
 #[test]
 fn a_checkpoint_preserves_the_high_watermarks_of_unclaimed_logs() {
-    let mut t = Test::new(1, recovered(Vec::new(), &[(HIGHS_FILE, b"0\n2\nt 0 5\nu 0 6\n")]));
+    let mut t =
+        Test::new(1, recovered(Vec::new(), &[(HIGH_WATERMARKS_FILE, b"0\n2\nt 0 5\nu 0 6\n")]));
     assert_eq!(t.storage.claim_high_watermark(DIR, "t-0"), Offset(5));
     t.storage.write_checkpoint(
         &mut t.cx,
@@ -113,7 +114,7 @@ fn a_checkpoint_preserves_the_high_watermarks_of_unclaimed_logs() {
         op,
         StoreOp::Save {
             dir: DIR,
-            name: HIGHS_FILE.to_owned(),
+            name: HIGH_WATERMARKS_FILE.to_owned(),
             bytes: "0\n2\nt 0 9\nu 0 6\n".into()
         }
     );

@@ -220,7 +220,7 @@ impl Publisher {
         let changed = topic.partitions.range(from..).find_map(|(&index, _)| {
             let version = replicas
                 .leader(PartitionId { topic: topic.id, index })
-                .map(|leader| (leader.epoch, leader.high()));
+                .map(|leader| (leader.epoch, leader.high_watermark()));
             Some((
                 index,
                 version.filter(|version| self.written_groups.get(&index) != Some(version))?,

@@ -18,9 +18,9 @@ pub(super) fn roll(cx: &mut Context, replicas: &mut ReplicaManager, id: Partitio
     let Some(local) = local_config(replicas, id) else { return };
     let (wall, latest) = (cx.time().for_retention(local.retention_ms), cx.wall());
     replicas.update_log(cx, id, |log, ops| {
-        log.date_segments(latest);
+        log.fill_write_times(latest);
         let retains_nothing = local.retention_bytes == Some(0) && log.segments().active().bytes > 0;
-        if retains_nothing || log.segments().active_aged(&local, wall) {
+        if retains_nothing || log.segments().is_active_expired(&local, wall) {
             log.roll_segment(ops);
         }
     });
@@ -73,7 +73,7 @@ fn retained_without_manifest(
         retention_ms: config.retention_ms.filter(|_| is_remote_aged),
         ..config.clone()
     };
-    Some(log.segments().retained_from(log.start(), leader.high(), &by_local, wall))
+    Some(log.segments().retained_from(log.start(), leader.high_watermark(), &by_local, wall))
         .filter(|local| *local > log.start())
         .unwrap_or(start)
 }
@@ -106,11 +106,11 @@ pub(super) fn delete_local(
     let manifest = replicas.manifest(id);
     let end = match manifest {
         Some(manifest) if writer.is_claimed() && replicas.is_start_recorded(id) => {
-            Some(manifest.end().min(leader.high()))
+            Some(manifest.end().min(leader.high_watermark()))
         }
         Some(_) | None => None,
     };
-    mutant!(LocalDeletedUntracked, let end = manifest.map_or(Some(leader.high()), |_| end));
+    mutant!(LocalDeletedUntracked, let end = manifest.map_or(Some(leader.high_watermark()), |_| end));
     let Some(uploaded) = end else { return };
     let (log, wall) = (&leader.log, cx.time().for_retention(local.retention_ms));
     let retained_from = |limit| log.segments().retained_from(log.start(), limit, &local, wall);
@@ -160,8 +160,10 @@ fn retained_from(
         retention_ms: config.retention_ms.filter(|_| start >= manifest.end()),
         ..config.clone()
     };
-    let local_start = log.segments().retained_from(log.start(), leader.high(), &by_local, wall);
-    if local_start > log.start() { start.max(local_start) } else { start }.min(leader.high())
+    let local_start =
+        log.segments().retained_from(log.start(), leader.high_watermark(), &by_local, wall);
+    if local_start > log.start() { start.max(local_start) } else { start }
+        .min(leader.high_watermark())
 }
 
 /// The end of the remote segments that have expired. `local_bytes` are not uploaded.

@@ -87,8 +87,10 @@ impl Tiering {
         builder: SegmentBuilder,
         until: Offset,
     ) {
-        let (log, life) =
-            (replicas.log(attempt.id).expect("it leads"), replicas.table()[&attempt.id].life);
+        let (log, life) = (
+            replicas.log(attempt.id).expect("it leads"),
+            replicas.table()[&attempt.id].incarnation,
+        );
         let (aborted, listed_until) =
             log.producers().transactions().aborted().within(builder.end(), until);
         let max_bytes = u32::try_from(self.config.block_bytes()).expect("at most 1 MiB");

@@ -231,8 +231,8 @@ impl Writer {
             .max(manifest.end())
             .max(leader.log.start());
         // Every transaction below this has a committed marker.
-        let until = leader.log.compactable(leader.high());
-        mutant!(UploadPastLso, let until = leader.high());
+        let until = leader.log.compactable(leader.high_watermark());
+        mutant!(UploadPastLso, let until = leader.high_watermark());
         (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled)
             .then_some((leader, from..until))
     }

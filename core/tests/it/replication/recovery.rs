@@ -178,7 +178,7 @@ fn corruption_in_the_metadata_log_of_a_running_node_is_replaced_by_a_snapshot() 
             .partitions()
             .find(|p| p.id == View::METADATA)
             .expect("it has one")
-            .high()
+            .high_watermark()
     };
     let before = end(&trio);
     trio.corrupt_batch(node, METADATA, 0, false);

@@ -340,12 +340,12 @@ fn common(clients: &Clients) -> Common {
         request_timeout: Duration::from_secs(2),
         connect_timeout: Duration::from_secs(1),
         reconnect_backoff: Backoff {
-            first: Duration::from_millis(20),
-            most: Duration::from_millis(500),
+            initial: Duration::from_millis(20),
+            max: Duration::from_millis(500),
         },
         retry_backoff: Backoff {
-            first: Duration::from_millis(20),
-            most: Duration::from_millis(500),
+            initial: Duration::from_millis(20),
+            max: Duration::from_millis(500),
         },
         metadata_max_age: Duration::from_secs(10),
         ..Common::new(clients.bootstrap.clone())

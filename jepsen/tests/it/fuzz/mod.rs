@@ -20,7 +20,7 @@ use klamm_log::log::epochs::Epochs;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::StoreOp;
 use klamm_metadata::controller::{Record, record, snapshot};
-use klamm_metadata::quorum::Election;
+use klamm_metadata::quorum::ElectionState;
 use klamm_net::config::properties;
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerEpoch, ProducerId,
@@ -340,7 +340,7 @@ fn owner() -> store::Identity {
 
 #[test]
 fn checkpoints() {
-    let election = Election {
+    let election = ElectionState {
         epoch: LeaderEpoch(3),
         leader: Some(BrokerId(1)),
         voted: Some((BrokerId(1), TOPIC)),
@@ -366,8 +366,10 @@ fn checkpoints() {
                 Epochs::decode(&text)
                     .inspect(|read| assert_eq!(Epochs::decode(&read.encode()).as_ref(), Some(read)))
                     .is_some(),
-                Election::decode(&text)
-                    .inspect(|read| assert_eq!(Election::decode(&read.encode()).as_ref(), Ok(read)))
+                ElectionState::decode(&text)
+                    .inspect(|read| {
+                        assert_eq!(ElectionState::decode(&read.encode()).as_ref(), Ok(read))
+                    })
                     .is_ok(),
                 MetaProperties::decode(&text).is_ok(),
             ]
@@ -386,7 +388,7 @@ fn run_store(root: &Path, ops: Vec<StoreOp>) -> bool {
         .build()
         .expect("a runtime");
     runtime.block_on(async {
-        let disk = Disk::new(root).expect("the folder is writable");
+        let disk = klamm_sys::fs::AnyFs::new(Disk::new(root).expect("the folder is writable"));
         if !ops.is_empty() {
             store::format(&disk, &MetaProperties { owner: owner(), directory: TOPIC })
                 .await

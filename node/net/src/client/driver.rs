@@ -184,7 +184,7 @@ impl<M: Machine> Client<M> {
             self.input(match link_events {
                 LinkEvent::Connected { conn } => Input::Connected { conn },
                 LinkEvent::Closed { conn, error: _ } => Input::Closed { conn },
-                LinkEvent::Answer { call, response } => Input::Answer { call, response },
+                LinkEvent::Answer { call, response } => Input::Response { call, response },
                 LinkEvent::Written { call } => Input::Written { call },
             });
         }
@@ -228,7 +228,7 @@ impl<M: Machine> Client<M> {
                         self.events_sender.clone(),
                     ));
                 }
-                Effect::Send { conn, call, version, request, answered } => {
+                Effect::Send { conn, call, version, request, expects_response: answered } => {
                     // A link that broke meanwhile has said so, or will.
                     if let Some(link) = self.links.get(&conn) {
                         drop(link.send(Outgoing { call, version, request, answered }));

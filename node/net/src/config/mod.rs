@@ -157,10 +157,9 @@ impl Config {
         };
         let hidden = known()
             .filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
-        let fixed = known()
-            .map(|(key, value)| {
-                (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned())
-            });
+        let fixed = known().map(|(key, value)| {
+            (key.to_owned(), if is_password(key) { secrets::HIDDEN } else { value }.to_owned())
+        });
         (fixed.collect(), hidden.map(|(key, _)| key.to_owned()).collect())
     }
 

@@ -28,7 +28,7 @@ use klamm_protocol::wire::api::api_versions::{ApiVersion, ApiVersionsResponse};
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::work::Work;
 use klamm_protocol::{
-    ApiKey, Refused, Request, RequestHeader, Response, decode_request, encode_response,
+    ApiKey, Request, RequestError, RequestHeader, Response, decode_request, encode_response,
 };
 use klamm_store::Files;
 use klamm_sys::clock::Clock;
@@ -241,7 +241,7 @@ impl Reading<'_> {
                 let input = Input::Request { conn, header, body, batches };
                 Event::Request { conn, input, admission }
             }
-            Err(Refused::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
+            Err(RequestError::UnsupportedVersion(header)) if header.api == ApiKey::ApiVersions => {
                 drop((place, charge));
                 flow.quiet().await;
                 // A peer that does not read these responses is not read from either.
@@ -292,7 +292,7 @@ fn decode(
     announced: &Announced,
     frame: Bytes,
     is_expensive: bool,
-) -> Result<(RequestHeader, Decoded), Refused> {
+) -> Result<(RequestHeader, Decoded), RequestError> {
     // Only Produce keeps slices of what was received. Whatever else keeps some must not keep a
     // shared or pooled buffer with it.
     let frame = if announced.is_produce() || announced.len > ORDINARY_BYTES_MAX {

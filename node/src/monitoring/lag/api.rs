@@ -178,7 +178,7 @@ impl Monitor {
         let consumers = self.seen(cluster).map(|seen| {
             let overdue = seen
                 .cluster
-                .silent_groups()
+                .uncommitted_groups()
                 .filter(|group| seen.cluster.established_report(group, self.now()).is_some());
             seen.cluster
                 .groups()
@@ -381,7 +381,7 @@ fn any_report(
 ) -> Option<(GroupReport, bool)> {
     let committed = cluster.report(group, now).map(|report| (report, true));
     let (report, has_committed) =
-        committed.or_else(|| Some((cluster.silent_report(group, now)?, false)))?;
+        committed.or_else(|| Some((cluster.uncommitted_report(group, now)?, false)))?;
     Some((visible(report, access), has_committed))
 }
 

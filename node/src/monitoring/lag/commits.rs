@@ -114,7 +114,7 @@ impl Commits {
         let machine = self.client.machine();
         self.paused_until.is_some()
             || machine.positions().all(|(part, position)| {
-                position.zip(machine.high(part)).is_some_and(|(at, high)| at >= high)
+                position.zip(machine.high_watermark(part)).is_some_and(|(at, high)| at >= high)
             })
     }
 }

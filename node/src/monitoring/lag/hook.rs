@@ -10,7 +10,7 @@ use super::watch::Monitor;
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{Client, Question, origin, requested_pause};
 use klamm_client::lag::Status;
-use klamm_client::lag::notify::{Notice, Notifier};
+use klamm_client::lag::notify::{Notification, Notifier};
 use klamm_net::tls::Trust;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use serde_json::{Value, json};
@@ -64,7 +64,7 @@ struct Webhook {
 /// A notification that is due.
 struct Due {
     group: Group,
-    notice: Notice,
+    notice: Notification,
     /// What templates see.
     values: Value,
 }
@@ -146,18 +146,18 @@ impl Alerter {
     }
 
     fn postpone(&mut self, Due { group: (cluster, group), notice, .. }: &Due) {
-        self.notifiers.get_mut(cluster).expect("it was due").untold(group, notice);
+        self.notifiers.get_mut(cluster).expect("it was due").on_undelivered(group, notice);
     }
 
     fn due(&mut self) -> Vec<Due> {
         let (now, mut all, mut existing) = (self.monitor.now(), Vec::new(), SortedSet::new());
         for (cluster, notifier) in &mut self.notifiers {
             let seen = self.monitor.seen(cluster).expect("it is one of its names");
-            notifier.keep(|group| seen.cluster.established_report(group, now).is_some());
+            notifier.retain(|group| seen.cluster.established_report(group, now).is_some());
             for group in seen.cluster.all_groups().filter(|group| self.hook.groups.has(group)) {
                 let Some(report) = seen.cluster.established_report(group, now) else { continue };
                 existing.insert((cluster.clone(), group.to_owned()));
-                let Some(notice) = notifier.judged(now, group, report.status) else { continue };
+                let Some(notice) = notifier.on_status(now, group, report.status) else { continue };
                 let result = GroupStatus::new(cluster, group, &report, &seen.cluster, false);
                 let has_incident = notice.is_close || report.status > Status::Ok;
                 let values = json!({

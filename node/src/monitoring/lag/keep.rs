@@ -1,7 +1,7 @@
 //! Saves the monitor's history across restarts, in one file that is replaced atomically.
 
 use super::watch::Monitor;
-use klamm_client::lag::Past;
+use klamm_client::lag::SavedHistory;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
@@ -15,7 +15,7 @@ const FILE: &str = "history.json";
 
 /// The file: what was seen, by cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct SavedHistory(BTreeMap<String, SavedCluster>);
+struct HistoryFile(BTreeMap<String, SavedCluster>);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SavedCluster {
@@ -25,8 +25,8 @@ struct SavedCluster {
     ends: BTreeMap<String, BTreeMap<i32, Vec<(i64, i64)>>>,
 }
 
-impl From<Past> for SavedCluster {
-    fn from(past: Past) -> Self {
+impl From<SavedHistory> for SavedCluster {
+    fn from(past: SavedHistory) -> Self {
         let lags = past.lags.into_iter().map(|(group, points)| {
             (group, points.into_iter().map(|(at, lag)| (at.0, lag)).collect())
         });
@@ -39,7 +39,7 @@ impl From<Past> for SavedCluster {
     }
 }
 
-impl From<SavedCluster> for Past {
+impl From<SavedCluster> for SavedHistory {
     fn from(saved: SavedCluster) -> Self {
         let lags = saved.lags.into_iter().map(|(group, points)| {
             (group, points.into_iter().map(|(at, lag)| (Timestamp(at), lag)).collect())
@@ -77,10 +77,10 @@ impl Monitor {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(cannot(&e)),
         };
-        let SavedHistory(clusters) = serde_json::from_slice(&text).map_err(|e| cannot(&e))?;
+        let HistoryFile(clusters) = serde_json::from_slice(&text).map_err(|e| cannot(&e))?;
         for (name, saved) in clusters {
             if let Some(mut seen) = self.seen(&name) {
-                seen.cluster.recall(saved.into());
+                seen.cluster.restore(saved.into());
             }
         }
         Ok(())
@@ -91,9 +91,10 @@ impl Monitor {
     /// # Errors
     /// As the file system reports.
     pub fn keep(&self, folder: &Path) -> io::Result<()> {
-        let past = |name: &str| self.seen(name).expect("it is one of its names").cluster.past();
+        let past =
+            |name: &str| self.seen(name).expect("it is one of its names").cluster.saved_history();
         let saved =
-            SavedHistory(self.names().map(|name| (name.to_owned(), past(name).into())).collect());
+            HistoryFile(self.names().map(|name| (name.to_owned(), past(name).into())).collect());
         let new = folder.join(format!("{FILE}.new"));
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec(&saved)?)?;

@@ -7,7 +7,7 @@
 use super::config::{Groups, Watched};
 use super::descriptions;
 use super::tails::Tails;
-use klamm_client::lag::Look;
+use klamm_client::lag::Observation;
 use klamm_net::client::Connector;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -43,7 +43,7 @@ const EARLIEST: Timestamp = Timestamp(-2);
 #[derive(Debug, Default)]
 pub(super) struct PollResult {
     /// Its ends exclude trailing transaction markers and aborted records.
-    pub(super) look: Look,
+    pub(super) look: Observation,
     /// Log end offsets.
     pub(super) log_ends: Vec<(TopicPartition, Offset)>,
     /// Log start offsets.
@@ -171,7 +171,7 @@ impl Poller {
     }
 
     /// Looks at the groups that a broker coordinates.
-    async fn groups(&mut self, at: &Address, look: &mut Look) -> Result<(), String> {
+    async fn groups(&mut self, at: &Address, look: &mut Observation) -> Result<(), String> {
         let listed = self.list(at).await?;
         for group in &listed {
             look.groups.entry(group.group_id.clone()).or_default();

@@ -80,9 +80,9 @@ fn add_cluster(page: &mut Page, name: &str, seen: &Seen, now: Timestamp) {
             add_group(page, name, group, &report, &seen.cluster);
         }
     }
-    for group in seen.cluster.silent_groups() {
+    for group in seen.cluster.uncommitted_groups() {
         page.add(&NEVER_COMMITTED, &[cluster, ("consumer_group", group)], 1);
-        if let Some(report) = seen.cluster.silent_report(group, now) {
+        if let Some(report) = seen.cluster.uncommitted_report(group, now) {
             add_group(page, name, group, &report, &seen.cluster);
         }
     }

@@ -1,7 +1,7 @@
 //! The order in which a notifier sends what is due, so that a receiver that takes only some
 //! messages hears of every group.
 
-use klamm_client::lag::notify::Notice;
+use klamm_client::lag::notify::Notification;
 use klamm_protocol::collections::SortedMap;
 
 /// A cluster and one of its groups.
@@ -24,13 +24,13 @@ struct Turn {
 
 impl Turns {
     /// Sorts news before reminders, and then the group that has waited longest first.
-    pub(super) fn rank(&self, group: &Group, notice: &Notice) -> (bool, u64) {
+    pub(super) fn rank(&self, group: &Group, notice: &Notification) -> (bool, u64) {
         self.groups.get(group).map_or((false, 0), |turn| (turn.is_reminder(notice), turn.last))
     }
 
     /// News that failed goes behind other news, because the receiver may always reject it. A
     /// reminder that failed keeps its place.
-    pub(super) fn on_sent(&mut self, group: &Group, notice: &Notice, is_delivered: bool) {
+    pub(super) fn on_sent(&mut self, group: &Group, notice: &Notification, is_delivered: bool) {
         let turn = self.groups.entry(group.clone()).or_default();
         if is_delivered || !turn.is_reminder(notice) {
             self.count += 1;
@@ -48,7 +48,7 @@ impl Turns {
 }
 
 impl Turn {
-    fn is_reminder(&self, notice: &Notice) -> bool {
+    fn is_reminder(&self, notice: &Notification) -> bool {
         self.delivered == Some((notice.id, notice.is_close))
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_receiver_limited_to_two_messages_a_round_gets_every_group_in_turn() {
         let (mut turns, notice) =
-            (Turns::default(), Notice { id: 1, start: Timestamp(0), is_close: false });
+            (Turns::default(), Notification { id: 1, start: Timestamp(0), is_close: false });
         let mut heard = String::new();
         for _ in 0..5 {
             let mut due = ["a", "b", "c", "d", "e"].map(|name| (String::new(), name.to_owned()));

@@ -4,7 +4,7 @@ use super::commits::{Commits, Committed};
 use super::config::{Config, Watched};
 use super::file::Details;
 use super::look::{PollResult, Poller};
-use klamm_client::lag::{Cluster, Look};
+use klamm_client::lag::{Cluster, Observation};
 use klamm_net::client::Connector;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::time::{Instant, Timestamp};
@@ -223,7 +223,7 @@ impl Watcher {
 
     /// Starts to read the offsets topic, if there is one. Existing commits are read first, since
     /// one commit is not enough to evaluate a group.
-    async fn find_commits(&mut self, look: &Look) {
+    async fn find_commits(&mut self, look: &Observation) {
         let Some(partitions) =
             look.topics.as_ref().and_then(|topics| *topics.get(OFFSETS_TOPIC)?)
         else {
@@ -244,9 +244,9 @@ impl Watcher {
 
     fn record_poll(&self, result: &PollResult) {
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
-        seen.cluster.saw(self.monitor.now(), &result.look);
-        result.log_ends.iter().for_each(|(part, end)| seen.cluster.saw_log_end(part, *end));
-        result.starts.iter().for_each(|(part, start)| seen.cluster.saw_start(part, *start));
+        seen.cluster.observe(self.monitor.now(), &result.look);
+        result.log_ends.iter().for_each(|(part, end)| seen.cluster.record_log_end(part, *end));
+        result.starts.iter().for_each(|(part, start)| seen.cluster.record_start(part, *start));
     }
 
     /// A look is over; `failed` is empty if nothing did.
@@ -254,7 +254,7 @@ impl Watcher {
         let now = self.monitor.now();
         let failed = Some(failed).filter(|failed| !failed.is_empty());
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
-        seen.cluster.remember(now);
+        seen.cluster.record_lag(now);
         if failed.is_none() {
             seen.result = Some(now);
         }

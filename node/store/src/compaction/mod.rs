@@ -23,10 +23,10 @@ use super::segment::layout::Layout;
 use super::segment::segments::Segments;
 use super::segment::window::Unreadable;
 use group::{Group, groups};
-use klamm_log::log::clean::{Left, Newest, Outcomes, Terms};
+use klamm_log::log::clean::{CleanOptions, CleanerState, Outcomes, Retained};
 use klamm_log::log::segments::Segment;
-use klamm_log::store::{Outcome, Stored};
 use klamm_log::store::{Cleaned, StoreFault};
+use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{guard, mutant, probe};
@@ -42,7 +42,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) struct Order {
     pub(crate) dirty: Offset,
     pub(crate) until: Offset,
-    pub(crate) terms: Arc<Terms>,
+    pub(crate) terms: Arc<CleanOptions>,
     pub(crate) peers_cleaned: Offset,
 }
 
@@ -104,7 +104,7 @@ impl Cleaner<'_> {
 
     /// Compacts as far as there is memory for keys, and returns that offset.
     async fn clean(&mut self, segments: Vec<(Segment, Offset)>) -> Result<Offset, StoreFault> {
-        let mut newest = Newest::with_salt(self.order.terms.key_bytes, self.log.cx.salt());
+        let mut newest = CleanerState::with_salt(self.order.terms.key_bytes, self.log.cx.salt());
         newest.set_peers_cleaned(self.order.peers_cleaned);
         let dirty = self.read_keys(&segments, &mut newest).await?;
         let newest = Arc::new(newest);
@@ -139,7 +139,7 @@ impl Cleaner<'_> {
     async fn read_keys(
         &mut self,
         segments: &[(Segment, Offset)],
-        newest: &mut Newest,
+        newest: &mut CleanerState,
     ) -> Result<Offset, StoreFault> {
         let (mut reached, mut has_outcomes) = (self.order.dirty, false);
         for (segment, end) in segments {
@@ -147,7 +147,7 @@ impl Cleaner<'_> {
             while let Some(batch) = self.next(&mut source).await? {
                 let next = batch.header().next_offset();
                 if next <= self.order.dirty {
-                    newest.pass_batch(&batch);
+                    newest.skip_batch(&batch);
                     continue;
                 }
                 if !newest.has_room() {
@@ -200,7 +200,7 @@ impl Cleaner<'_> {
     async fn replace(
         &mut self,
         group: Group,
-        newest: &Arc<Newest>,
+        newest: &Arc<CleanerState>,
         end: Offset,
     ) -> Result<(), StoreFault> {
         let Some(unchanged_below) = self.first_change(&group, newest).await? else { return Ok(()) };
@@ -225,7 +225,7 @@ impl Cleaner<'_> {
     async fn first_change(
         &mut self,
         group: &Group,
-        newest: &Arc<Newest>,
+        newest: &Arc<CleanerState>,
     ) -> Result<Option<Offset>, StoreFault> {
         let [segment] = &group.segments[..] else { return Ok(Some(group.base())) };
         let (mut source, mut end, mut has_gaps) =
@@ -233,7 +233,7 @@ impl Cleaner<'_> {
         while let Some(batch) = self.next(&mut source).await? {
             if !matches!(
                 self.decoder.left_of(&batch, newest, &self.order.terms).await?,
-                Left::Whole
+                Retained::Whole
             ) {
                 return Ok(Some(end));
             }
@@ -249,7 +249,7 @@ impl Cleaner<'_> {
         &mut self,
         group: &Group,
         unchanged_below: Offset,
-        newest: &Arc<Newest>,
+        newest: &Arc<CleanerState>,
     ) -> Result<Segment, StoreFault> {
         let mut output = Output::begin(self.log, group.base()).await?;
         let ends = group.segments.iter().skip(1).map(|segment| segment.base).chain([group.end]);
@@ -258,13 +258,13 @@ impl Cleaner<'_> {
             while let Some(batch) = self.next(&mut source).await? {
                 let is_unchanged = batch.header().base_offset < unchanged_below;
                 match if is_unchanged {
-                    Left::Whole
+                    Retained::Whole
                 } else {
                     self.decoder.left_of(&batch, newest, &self.order.terms).await?
                 } {
-                    Left::Whole => self.push(&mut output, batch).await?,
-                    Left::Nothing => {}
-                    Left::Some(reduced) => self.push(&mut output, reduced).await?,
+                    Retained::Whole => self.push(&mut output, batch).await?,
+                    Retained::Nothing => {}
+                    Retained::Some(reduced) => self.push(&mut output, reduced).await?,
                 }
             }
         }

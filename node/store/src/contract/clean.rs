@@ -2,9 +2,9 @@
 
 use super::{ALL, DIR, LOG, OPTIONS, Options, Subject};
 use bytes::Bytes;
-use klamm_log::log::clean::Terms;
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::store::{Cleaned, Located, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -26,7 +26,7 @@ fn keyed(base: i64) -> Batch {
 }
 
 fn clean(dirty: i64, until: i64, segment_bytes: u32) -> StoreOp {
-    let terms = Terms {
+    let terms = CleanOptions {
         wall: Timestamp(0),
         delete_retention_ms: 0,
         keeps_tombstones: false,

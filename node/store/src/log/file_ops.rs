@@ -13,7 +13,7 @@ use crate::format::replaced;
 use crate::queue::SerialQueue;
 use crate::recovery::first_snapshot;
 use bytes::Bytes;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{Outcome, Stored};
 use klamm_protocol::collections::SortedSet;
@@ -184,7 +184,7 @@ async fn apply(dir: &Dir, change: Change) -> Outcome {
     dir.check_online()?;
     match change {
         Change::Save { path, bytes } => {
-            if path == STARTS_FILE {
+            if path == START_OFFSETS_FILE {
                 raise_starts(
                     dir,
                     checkpoint::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default(),

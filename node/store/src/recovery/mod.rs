@@ -482,7 +482,7 @@ impl<'a> Loader<'a> {
         guard!(EpochCacheNotCut, self.cut_epochs(&mut epochs, start, end));
         // The file covers all segments that are there: until its checkpoint is saved, the log start
         // may still go back.
-        epochs.cut_start(walks[0].segment.base);
+        epochs.truncate_from_start(walks[0].segment.base);
         let epochs_saved = self.save_epochs(&epochs).await?;
         self.sync_files().await?;
         if self.changed {

@@ -86,7 +86,7 @@ impl Loader<'_> {
         if begin < until
             && let Some(epochs) = &mut epochs
         {
-            guard!(EpochCacheNotCut, epochs.cut_end(begin));
+            guard!(EpochCacheNotCut, epochs.truncate_from_end(begin));
         }
         let synced =
             self.bound().filter(|bound| bound.epoch.0 >= 0).map(|bound| (bound.end, bound.epoch));
@@ -106,7 +106,11 @@ impl Loader<'_> {
     /// An empty metadata log takes its epoch from its snapshots. Other entries of its file refer to
     /// deleted records.
     pub(super) fn cut_epochs(&self, epochs: &mut Epochs, start: Offset, end: Offset) {
-        if self.folder == METADATA_FOLDER { epochs.cut_end(end) } else { epochs.cut_to(start, end) }
+        if self.folder == METADATA_FOLDER {
+            epochs.truncate_from_end(end)
+        } else {
+            epochs.truncate_to(start, end)
+        }
     }
 
     pub(super) async fn read_snapshot(

@@ -75,8 +75,9 @@ impl Replay {
     /// An epoch has one past, so a checkpoint that has the epoch of the last synced batch is true
     /// of all synced batches.
     fn contradicts_checkpoint(&self, header: &BatchHeader) -> bool {
-        let Some((end, epoch)) =
-            self.synced.filter(|(end, _)| header.base_offset < *end && !self.noted.explain(header))
+        let Some((end, epoch)) = self
+            .synced
+            .filter(|(end, _)| header.base_offset < *end && !self.noted.matches_batch(header))
         else {
             return false;
         };

@@ -100,7 +100,7 @@ fn replay(parts: &Parts, usable: &Usable) -> Result<Contents, String> {
     if usable.offsets.start > Offset::ZERO {
         log.restore(contents.image, usable.offsets.start, contents.time);
     }
-    usable.batches.iter().try_for_each(|batch| log.take_in(batch))?;
+    usable.batches.iter().try_for_each(|batch| log.append(batch))?;
     log.commit(usable.offsets.end)?;
     let control = parts
         .batches

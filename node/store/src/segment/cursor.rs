@@ -163,7 +163,7 @@ impl Cursor {
         if !is_in_place {
             return Err(Unreadable::Misplaced { base: header.base_offset, after: self.offset });
         }
-        if !self.span.epochs.explain(&header) {
+        if !self.span.epochs.matches_batch(&header) {
             return Err(Unreadable::Epoch(header.leader_epoch));
         }
         Ok(Some(header))

@@ -1,7 +1,7 @@
 //! Reads records for the store, in the cleaner and in searches by time, without holding up its
 //! thread: that thread does a bounded amount of the work itself and offloads the rest.
 
-use klamm_log::log::clean::{Left, Newest, Terms, left_of_within};
+use klamm_log::log::clean::{CleanOptions, CleanerState, Retained, filter_batch_within};
 use klamm_log::store::StoreFault;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -72,13 +72,14 @@ impl<'a> Decoder<'a> {
     /// [`Newest::take_in`].
     pub(crate) async fn take_in(
         &mut self,
-        newest: &mut Newest,
+        newest: &mut CleanerState,
         batch: Batch,
     ) -> Result<(), StoreFault> {
-        if !self.admit_inline(&batch) || newest.take_in_within(&batch, &mut self.inline).is_err() {
-            let state = (std::mem::replace(newest, Newest::new(0)), batch);
+        if !self.admit_inline(&batch) || newest.add_batch_within(&batch, &mut self.inline).is_err()
+        {
+            let state = (std::mem::replace(newest, CleanerState::new(0)), batch);
             ((*newest, _), ()) = self
-                .hand_over(state, |(newest, batch), work| newest.take_in_within(batch, work))
+                .hand_over(state, |(newest, batch), work| newest.add_batch_within(batch, work))
                 .await?;
         }
         Ok(())
@@ -88,18 +89,18 @@ impl<'a> Decoder<'a> {
     pub(crate) async fn left_of(
         &mut self,
         batch: &Batch,
-        newest: &Arc<Newest>,
-        terms: &Arc<Terms>,
-    ) -> Result<Left, StoreFault> {
+        newest: &Arc<CleanerState>,
+        terms: &Arc<CleanOptions>,
+    ) -> Result<Retained, StoreFault> {
         if self.admit_inline(batch)
-            && let Ok(left) = left_of_within(batch, newest, terms, &mut self.inline)
+            && let Ok(left) = filter_batch_within(batch, newest, terms, &mut self.inline)
         {
             return Ok(left);
         }
         let state = (batch.clone(), Arc::clone(newest), Arc::clone(terms));
         Ok(self
             .hand_over(state, |(batch, newest, terms), work| {
-                left_of_within(batch, newest, terms, work)
+                filter_batch_within(batch, newest, terms, work)
             })
             .await?
             .1)
@@ -180,7 +181,7 @@ mod tests {
         runtime.block_on(async {
             let decoding = Decoding { offload: Offload::new(None), searched: Limiter::new(0) };
             let (mut decoder, mut newest) =
-                (Decoder::for_cleaning(&decoding), Newest::new(1 << 20));
+                (Decoder::for_cleaning(&decoding), CleanerState::new(1 << 20));
             for offset in 0..8 {
                 assert_eq!(
                     observe(decoder.take_in(&mut newest, batch(offset))).await,
@@ -190,7 +191,7 @@ mod tests {
             }
             let (wall, producers, newest) =
                 (Timestamp(0), std::collections::BTreeSet::new(), Arc::new(newest));
-            let terms = Terms {
+            let terms = CleanOptions {
                 wall,
                 delete_retention_ms: 0,
                 keeps_tombstones: false,
@@ -200,7 +201,7 @@ mod tests {
             };
             let terms = Arc::new(terms);
             for offset in 0..8 {
-                let left = if offset == 7 { Left::Whole } else { Left::Nothing };
+                let left = if offset == 7 { Retained::Whole } else { Retained::Nothing };
                 assert_eq!(
                     observe(decoder.left_of(&batch(offset), &newest, &terms)).await,
                     (left, offset % 4 == 3),

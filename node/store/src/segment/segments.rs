@@ -216,7 +216,7 @@ impl Segments {
         if self.epochs.latest() != Some(epoch) {
             let first = self.first_base();
             let epochs = Arc::make_mut(&mut self.epochs);
-            epochs.cut_start(first);
+            epochs.truncate_from_start(first);
             epochs.assign(epoch, offset);
         }
     }

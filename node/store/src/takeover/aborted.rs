@@ -39,7 +39,7 @@ pub(super) async fn is_confirmed(
         if !is_confirmed {
             return Ok(false);
         }
-        stable = stable.max(entry.stable);
+        stable = stable.max(entry.last_stable_offset);
     }
     Ok(true)
 }

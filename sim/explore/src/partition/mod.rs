@@ -366,7 +366,7 @@ impl Model for PartitionModel {
                 }
             });
             let synced = log.map_or(0, |log| log.synced);
-            let high = partition.map_or(0, |partition| partition.high().0);
+            let high = partition.map_or(0, |partition| partition.high_watermark().0);
             format!(
                 "            node {}: batch epochs [{}], durable offset {synced}, high watermark \
                  {high}, {role}",

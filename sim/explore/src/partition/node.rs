@@ -8,8 +8,8 @@ use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Located, Region, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{
     BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid,

@@ -6,7 +6,7 @@ use super::script::TOPIC;
 use super::{BROKERS, State};
 use crate::show;
 use klamm_log::partition::Partition;
-use klamm_metadata::invariant::{self, Given, Verdict};
+use klamm_metadata::invariant::{self, Assignments, Verdict};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::Batch;
@@ -26,7 +26,7 @@ pub(super) struct Truth {
     /// The batches that leaders have committed. Each has one record.
     committed: Vec<BatchId>,
     /// The batch that is durable on some node for each epoch and offset.
-    batches: Given<(LeaderEpoch, Offset), u32>,
+    batches: Assignments<(LeaderEpoch, Offset), u32>,
     /// The records that clients sent, by number.
     sent: SortedMap<u8, u32>,
     /// The acknowledged records, by offset.
@@ -49,7 +49,7 @@ impl Truth {
     pub(super) fn new() -> Self {
         Self {
             committed: Vec::new(),
-            batches: Given::new("the batch of"),
+            batches: Assignments::new("the batch of"),
             sent: SortedMap::new(),
             acknowledged: SortedMap::new(),
         }
@@ -107,7 +107,7 @@ impl State {
         log.batches[..log.synced].iter().try_for_each(|batch| {
             let (epoch, crc) = batch_id(batch);
             let offset = batch.header().base_offset;
-            truth.batches.give((epoch, offset), crc).map_err(|_| {
+            truth.batches.assign((epoch, offset), crc).map_err(|_| {
                 format!("two different batches are durable at offset {offset} in epoch {epoch}")
             })
         })
@@ -117,7 +117,7 @@ impl State {
     fn check_high_watermark(&mut self, i: usize) -> Verdict {
         let node = std::rc::Rc::clone(&self.nodes[i]);
         let (Some(partition), Some(log)) = (partition(&node), node.log()) else { return Ok(()) };
-        let high = partition.high();
+        let high = partition.high_watermark();
         if partition.open_log().is_none() {
             return Ok(());
         }
@@ -135,9 +135,13 @@ impl State {
                 std::rc::Rc::make_mut(&mut self.truth).committed.extend(new);
             }
             if leader.epoch == self.script.leader_epoch {
-                let counting: BTreeSet<BrokerId> =
-                    leader.isr().into_iter().flat_map(|isr| isr.counting()).copied().collect();
-                invariant::counts_for_leader(
+                let counting: BTreeSet<BrokerId> = leader
+                    .isr()
+                    .into_iter()
+                    .flat_map(|isr| isr.maximal_members())
+                    .copied()
+                    .collect();
+                invariant::leader_waits_for_isr(
                     &self.script.isr.iter().copied().collect::<Vec<_>>(),
                     &counting,
                 )?;

@@ -317,7 +317,7 @@ impl Model for QuorumModel {
                 node.quorum.epoch(),
                 records.join(" "),
                 offset(node.disk.durable),
-                node.quorum.high().unwrap_or(node.high),
+                node.quorum.high_watermark().unwrap_or(node.high),
             )
         };
         state.nodes.iter().map(line).collect::<Vec<_>>().join("\n")

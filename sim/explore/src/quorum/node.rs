@@ -3,7 +3,7 @@
 use crate::canon::{Digest, Form, Treatment, Word};
 use crate::memo::{Machine, Memo, fixed_rng};
 use klamm_metadata::quorum::io::Action;
-use klamm_metadata::quorum::{Config, Election, Quorum, Replica, Tail, Voter, Voters};
+use klamm_metadata::quorum::{Config, ElectionState, Quorum, Replica, Tail, Voter, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{BrokerId, CallId, LeaderEpoch, Offset, Uuid};
@@ -44,9 +44,9 @@ pub(super) enum Value {
 pub(super) struct Disk {
     pub(super) log: Vec<Entry>,
     pub(super) durable: usize,
-    pub(super) election: Election,
+    pub(super) election: ElectionState,
     /// Saves in progress.
-    pub(super) saving: VecDeque<Election>,
+    pub(super) saving: VecDeque<ElectionState>,
 }
 
 pub(super) fn offset(at: usize) -> Offset {

@@ -48,7 +48,7 @@ impl State {
                 node.disk.saving.push_back(election);
             }
             Action::Call { call, to, body } => self.call(i, call, index(to.id), body),
-            Action::HangUp { call } => {
+            Action::Cancel { call } => {
                 self.node(i).open.remove(&call);
                 self.net.retain(|message| {
                     !(matches!(message.body, Body::Response(_))
@@ -66,12 +66,12 @@ impl State {
                 self.append(i, &[Entry { epoch, value: Value::LeaderChange(who.0) }]);
             }
             Action::Follow { .. } => self.abandon_fetch(i),
-            Action::High(high) => {
+            Action::HighWatermark(high) => {
                 self.on_commit(i, high)?;
                 self.node(i).high = high;
                 self.unpark(i);
             }
-            Action::Change { .. } => {
+            Action::AppendVoters { .. } => {
                 return Err("the voter set changed without a request".to_owned());
             }
         }
@@ -112,7 +112,7 @@ impl State {
     pub(super) fn append(&mut self, i: usize, entries: &[Entry]) {
         let node = self.node(i);
         node.disk.log.extend_from_slice(entries);
-        node.step((), |quorum, now, ((), tail)| quorum.appended(now, *tail));
+        node.step((), |quorum, now, ((), tail)| quorum.on_log_changed(now, *tail));
         self.unpark(i);
     }
 
@@ -166,7 +166,7 @@ impl State {
 
     fn fetch_failed(&mut self, i: usize) -> Verdict {
         self.node(i).waiting = None;
-        self.step_quorum(i, (), |quorum, now, _| quorum.fetch_failed(now))
+        self.step_quorum(i, (), |quorum, now, _| quorum.on_fetch_failure(now))
     }
 
     /// A power loss. Unsynced records are lost except for `kept` records, and pending saves of the
@@ -197,14 +197,16 @@ impl State {
         self.saved(i)?;
         let node = self.node(i);
         let number = node.last_save - node.disk.saving.len() as u64;
-        self.step_quorum(i, number, |quorum, now, &(number, _)| quorum.saved(now, number))
+        self.step_quorum(i, number, |quorum, now, &(number, _)| {
+            quorum.on_election_saved(now, number)
+        })
     }
 
     /// The store has synced all that is written.
     pub(super) fn complete_sync(&mut self, i: usize) -> Verdict {
         let node = self.node(i);
         node.disk.durable = node.disk.log.len();
-        self.step_quorum(i, (), |quorum, now, &((), tail)| quorum.durable(now, tail))
+        self.step_quorum(i, (), |quorum, now, &((), tail)| quorum.on_flush(now, tail))
     }
 
     /// The oldest pending save of the election state is durable.
@@ -269,7 +271,7 @@ impl State {
         let epoch = params.epoch;
         self.step_quorum(i, epoch, |quorum, now, &(epoch, _)| {
             if epoch > quorum.epoch() {
-                quorum.heard(now, epoch, None, None);
+                quorum.on_leader_and_epoch(now, epoch, None, None);
             }
         })?;
         let node = &self.nodes[i];
@@ -280,7 +282,7 @@ impl State {
         let (held, end) = node.disk.end_of(params.last_epoch);
         if held != params.last_epoch || offset(end) < params.offset {
             self.step_quorum(i, from, |quorum, now, &(from, _)| {
-                quorum.listens(now, replica(from))
+                quorum.on_replica_contact(now, replica(from))
             })?;
             self.respond_to_fetch(
                 i,
@@ -291,7 +293,7 @@ impl State {
             return Ok(());
         }
         self.step_quorum(i, (from, params.offset), |quorum, at, &((from, offset), _)| {
-            quorum.fetched(Now { at, ..Now::default() }, replica(from), offset)
+            quorum.on_replica_fetch(Now { at, ..Now::default() }, replica(from), offset)
         })?;
         if !is_stale {
             self.node(i).parked.push((from, params));
@@ -308,7 +310,7 @@ impl State {
         let node = self.node(i);
         let is_leader = node.quorum.is_leader();
         let epoch = node.quorum.epoch();
-        let high = node.quorum.high();
+        let high = node.quorum.high_watermark();
         for (from, params) in std::mem::take(&mut node.parked) {
             let log = &self.nodes[i].disk.log;
             if !is_leader || epoch != params.epoch {
@@ -352,10 +354,10 @@ impl State {
                 // Do this before passing on the response: if that names a leader, a fetch is sent
                 // to it immediately.
                 if is_rejected {
-                    quorum.fetch_failed(now);
+                    quorum.on_fetch_failure(now);
                 }
                 let sent_epoch = quorum.epoch();
-                quorum.heard(
+                quorum.on_leader_and_epoch(
                     now,
                     epoch,
                     leader.as_ref().map(|(id, _)| *id),
@@ -365,7 +367,7 @@ impl State {
                     && !quorum.is_leader()
                     && quorum.leader().is_some_and(|(leader, _)| leader == id);
                 if follows && !is_rejected {
-                    quorum.fetch_answered(now, epoch);
+                    quorum.on_fetch_success(now, epoch);
                 }
                 follows
             },
@@ -396,8 +398,8 @@ impl State {
         node.disk.log.truncate(to);
         node.disk.durable = node.disk.durable.min(to);
         self.step_quorum(i, (), |quorum, now, &((), tail)| {
-            quorum.appended(now, tail);
-            quorum.truncated(now, tail.end);
+            quorum.on_log_changed(now, tail);
+            quorum.on_truncation(now, tail.end);
         })
     }
 
@@ -408,7 +410,9 @@ impl State {
         let node = self.node(i);
         let reached = high.unwrap_or_default().min(offset(node.disk.log.len()));
         node.high = node.high.max(reached);
-        self.step_quorum(i, reached, |quorum, now, &(reached, _)| quorum.committed(now, reached))
+        self.step_quorum(i, reached, |quorum, now, &(reached, _)| {
+            quorum.on_leader_high_watermark(now, reached)
+        })
     }
 }
 

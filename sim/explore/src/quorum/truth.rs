@@ -4,7 +4,7 @@
 use super::State;
 use super::node::{Disk, Entry, offset, position};
 use crate::show;
-use klamm_metadata::invariant::{self, Given, Verdict};
+use klamm_metadata::invariant::{self, Assignments, Verdict};
 use klamm_metadata::quorum::Replica;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 /// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Truth {
-    leaders: Given<LeaderEpoch, BrokerId>,
-    votes: Given<(Replica, LeaderEpoch), Replica>,
+    leaders: Assignments<LeaderEpoch, BrokerId>,
+    votes: Assignments<(Replica, LeaderEpoch), Replica>,
     committed: Vec<Entry>,
     /// How much of it the leader of each epoch has committed.
     by: SortedMap<LeaderEpoch, usize>,
@@ -23,8 +23,8 @@ pub(super) struct Truth {
 impl Truth {
     pub(super) fn new() -> Self {
         Self {
-            leaders: Given::new("the leadership of epoch"),
-            votes: Given::new("the vote"),
+            leaders: Assignments::new("the leadership of epoch"),
+            votes: Assignments::new("the vote"),
             committed: Vec::new(),
             by: SortedMap::new(),
         }
@@ -38,7 +38,7 @@ impl Truth {
         candidate: Replica,
     ) -> Verdict {
         self.votes
-            .give((voter, epoch), candidate)
+            .assign((voter, epoch), candidate)
             .map_err(|_| format!("node {} voted for two candidates in epoch {epoch}", voter.0))
     }
 
@@ -50,7 +50,7 @@ impl Truth {
         disk: &Disk,
         voters: &BTreeSet<Replica>,
     ) -> Verdict {
-        self.leaders.give_once(epoch, leader.0).map_err(|_| {
+        self.leaders.assign_once(epoch, leader.0).map_err(|_| {
             format!(
                 "epoch {epoch} was won twice: by node {}, then by node {}",
                 show::or_none(self.leaders.get(&epoch)),

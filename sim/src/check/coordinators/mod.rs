@@ -13,7 +13,7 @@ mod transactions;
 
 use super::Oracle;
 use crate::model::reference::records_of;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::workload::group_deletions::GroupDeletions;
 use abandoned::Abandoned;
 use fencing::{Fencing, Received};
@@ -84,7 +84,7 @@ fn states_of(batch: &Batch) -> impl Iterator<Item = (String, State)> {
 impl Oracle {
     /// Switches these checks on.
     pub(crate) fn enable_coordinator_checks(&mut self, plan: &Plan, deletions: GroupDeletions) {
-        let setback_ms = plan.believed_clock_error_ms();
+        let setback_ms = plan.trusted_clock_error_ms();
         let expiration_ms =
             plan.transactions().map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();
         self.coordinators = Some(Box::new(Coordinators {

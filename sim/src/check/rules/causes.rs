@@ -101,7 +101,7 @@ fn explain(
     after: &Partition,
     is_starting: impl Fn(BrokerId) -> bool,
 ) -> Verdict {
-    let is_reassigned = before.replicas != after.replicas || before.is_moving();
+    let is_reassigned = before.replicas != after.replicas || before.is_reassigning();
     let Some(leader) =
         before.leader.filter(|leader| !is_reassigned && !may_be_fenced(facts, *leader))
     else {

@@ -1,7 +1,7 @@
 //! What rules know of a run. Times are in ns.
 
+use crate::plan::Plan;
 use crate::plan::bounds::Bounds;
-use crate::plan::current::Plan;
 use crate::workload::operation::Operations;
 use crate::world::health::Health;
 use klamm_core::broker::View;

@@ -54,16 +54,17 @@ impl State {
                     .is_some_and(|state| size < state.replicas.len())
         };
         Self {
-            log: Some((partition.log, partition.life)),
+            log: Some((partition.log, partition.incarnation)),
             epoch: leader.map(|it| it.epoch).or(partition.follower().map(|it| it.epoch)),
             is_leader: leader.is_some(),
             is_unreadable: matches!(partition.role, Role::Offline { .. })
-                || partition.damage.is_some(),
+                || partition.corruption.is_some(),
             is_below_min_isr: leader
                 .and_then(|it| it.isr())
                 .is_some_and(|isr| is_below_min(isr.confirmed().len())),
-            lacks_offsets: leader
-                .is_some_and(|it| it.high() < it.epoch_start || view.lacks_manifest(partition.id)),
+            lacks_offsets: leader.is_some_and(|it| {
+                it.high_watermark() < it.epoch_start || view.lacks_manifest(partition.id)
+            }),
             are_appends_paused: view.are_appends_paused(partition),
         }
     }

@@ -9,7 +9,7 @@ use crate::world::disk::Inode;
 use crate::world::disk::watch::{Change, Image, Watcher};
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::log::FoundDir;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -94,7 +94,7 @@ impl Directory {
             }
             StoreOp::Save { bytes, .. } => {
                 self.files.allow(&path, at, Some(bytes.clone()));
-                let starts = (&*path == STARTS_FILE)
+                let starts = (&*path == START_OFFSETS_FILE)
                     .then(|| checkpoint::decode(&String::from_utf8_lossy(bytes)));
                 for (folder, start) in starts.flatten().unwrap_or_default() {
                     if let Some(log) = self.logs.get_mut(folder.as_str()) {

@@ -19,7 +19,7 @@ use crate::world::disk::Disk;
 use crate::world::disk::watch::{Image, Watched};
 use directory::{Directory, Findings, Issued};
 use klamm_core::broker::RecoveredNode;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::store::{Outcome, StoreOp};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -102,7 +102,7 @@ impl Stores {
     pub(super) fn durable_start(&self, node: u32, dir: DirId, folder: &str) -> Option<Offset> {
         let saved = |image: Image<'_>| {
             checkpoint::decode(&String::from_utf8_lossy(
-                image.durable_file(STARTS_FILE)?.synced_bytes(),
+                image.durable_file(START_OFFSETS_FILE)?.synced_bytes(),
             ))
         };
         let starts = self.nodes.get(&node)?.dirs.get(&dir)?.with(|_, image| saved(image));

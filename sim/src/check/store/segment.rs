@@ -158,7 +158,9 @@ impl Segment {
         for (index, (position, batch)) in (first..).zip(&self.batches[first..self.promised]) {
             if batch
                 .pieces()
-                .try_fold(*position, |at, piece| file.keeps(at, piece).then_some(at + piece.len()))
+                .try_fold(*position, |at, piece| {
+                    file.has_durably(at, piece).then_some(at + piece.len())
+                })
                 .is_some()
             {
                 self.flushed += usize::from(self.flushed == index);

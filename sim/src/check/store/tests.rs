@@ -1,4 +1,4 @@
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use klamm_protocol::probe::{self, Mutation};
 
 #[test]

@@ -39,7 +39,7 @@ impl Mesh {
                 let Some(awaited) = link.awaited.remove(&correlation) else { return Step::Event };
                 self.trace.record(now, client.0, "answer", &*body);
                 if let Some(question) = &awaited.question {
-                    self.oracle.answered(link.node, question, &body);
+                    self.oracle.on_client_response(link.node, question, &body);
                 }
                 ToClient::Answer { call: awaited.call, response: body }
             }

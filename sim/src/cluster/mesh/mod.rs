@@ -321,7 +321,7 @@ impl Mesh {
             // The page cache survives a process crash.
             if power {
                 host.node.crash(true);
-                self.oracle.without_power(id);
+                self.oracle.on_power_loss(id);
             }
             return;
         }
@@ -330,14 +330,14 @@ impl Mesh {
         self.log_event(id, format!("crashed{}", if power { " (power loss)" } else { "" }));
         self.inspect_before_exit(id);
         if let Some(broker) = self.hosts[&id].node.broker() {
-            self.oracle.dies(id, broker.view());
+            self.oracle.on_crash_in_state(id, broker.view());
         }
         self.oracle.on_exit(id);
         self.record_state(id, State::Down, if power { "crashed (power loss)" } else { "crashed" });
         self.host_mut(id).node.crash(power);
         self.counts.crashes += 1;
         if power {
-            self.oracle.without_power(id);
+            self.oracle.on_power_loss(id);
         }
         self.trace.record(self.timeline.now(), id, "crash", &power);
         self.host_mut(id).teardown_until = self.timeline.now() + self.net.teardown_time(id);

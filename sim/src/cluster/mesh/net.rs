@@ -432,8 +432,11 @@ impl Mesh {
         let Some(link) = self.links.get_mut(id) else { return };
         let correlation = CorrelationId((call.0 & 0x7fff_ffff) as i32);
         if answered {
-            let question =
-                if link.lane.is_none() { self.oracle.asked(&request).map(Box::new) } else { None };
+            let question = if link.lane.is_none() {
+                self.oracle.on_client_request(&request).map(Box::new)
+            } else {
+                None
+            };
             link.awaited
                 .insert(correlation, Awaited { call, api: request.api(), version, question });
         }
@@ -504,7 +507,7 @@ impl Mesh {
         if notifies_node && was_open {
             let now = self.now_at(node);
             let closed = Input::Closed { conn: ConnId(id.0) };
-            self.oracle.input(node, &closed);
+            self.oracle.on_input(node, &closed);
             self.host_mut(node).node.handle_input(now, closed);
             self.process_input(node);
         }

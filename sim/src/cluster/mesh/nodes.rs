@@ -82,7 +82,7 @@ impl Mesh {
         self.counts.inputs += 1;
         // Probes that clients hit do not belong to this node.
         probe::drain_recent(drop);
-        self.oracle.input(id, &input);
+        self.oracle.on_input(id, &input);
         self.host_mut(id).node.handle_input(now, input);
         self.process_input(id)
     }
@@ -180,7 +180,7 @@ impl Mesh {
                 None => break,
                 Some(Done::Stored { ticket, is_ok }) => self.on_stored(id, ticket, is_ok),
                 Some(Done::Opened) => {
-                    self.oracle.opened(id, self.hosts[&id].node.disk());
+                    self.oracle.on_disk_opened(id, self.hosts[&id].node.disk());
                     self.record_state(id, State::Up, "finished recovery");
                     step = Step::Opened(id);
                 }
@@ -219,17 +219,17 @@ impl Mesh {
             } else if let Activity::Input(Input::Stored { ticket, outcome }) = activity {
                 self.oracle.on_store_result(id, disks, *ticket, outcome);
                 if outcome.is_err() {
-                    self.oracle.look(id, incarnation, view);
+                    self.oracle.check_node(id, incarnation, view);
                 }
             }
         })
     }
 
     fn on_stored(&mut self, id: u32, ticket: Ticket, is_ok: bool) {
-        self.oracle.stored(id, ticket, is_ok);
-        self.oracle.see_epochs(id, ticket, is_ok, self.hosts[&id].node.disks());
+        self.oracle.on_store_completed(id, ticket, is_ok);
+        self.oracle.check_epoch_checkpoint(id, ticket, is_ok, self.hosts[&id].node.disks());
         self.counts.inputs += 1;
-        if let Some(log) = self.oracle.cleaned(id, ticket) {
+        if let Some(log) = self.oracle.take_cleaned_log(id, ticket) {
             self.compare_files(id, Some(log));
         }
     }
@@ -268,7 +268,7 @@ impl Mesh {
         let incarnation = host.node.incarnations();
         let now = self.timeline.now();
         host.node.inspect(host.inspections.is_multiple_of(FULL_INSPECTION_EVERY), |view| {
-            oracle.look(id, incarnation, view);
+            oracle.check_node(id, incarnation, view);
             recorder.record(|recording| recording.on_view(now, id, view, oracle));
         });
         let applied = host.node.broker().map_or(0, |broker| broker.view().applied().0);
@@ -356,13 +356,13 @@ impl Mesh {
         if let Some(broker) = self.hosts[&id].node.broker() {
             self.oracle.on_effect(id, self.hosts[&id].node.incarnations(), broker.view(), &effect);
             if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
-                self.oracle.see_clean_halt(id, broker.view(), self.hosts[&id].node.disks());
+                self.oracle.check_clean_shutdown(id, broker.view(), self.hosts[&id].node.disks());
             }
         }
         match effect {
             Effect::Reply { conn, correlation, version: _, body } => {
                 self.trace.record(now, id, "reply", &body);
-                if self.oracle.tells_news(&body) {
+                if self.oracle.may_reveal_high_watermark(&body) {
                     self.host_mut(id).has_sent_new_state = true;
                 }
                 self.check_acknowledgement_trigger(id, &body);
@@ -469,7 +469,7 @@ impl Mesh {
             let conn = ConnId(id.0);
             self.end_link(id, false);
             let now = self.now_at(node);
-            self.oracle.input(node, &Input::Closed { conn });
+            self.oracle.on_input(node, &Input::Closed { conn });
             self.host_mut(node).node.handle_input(now, Input::Closed { conn });
             return;
         };

@@ -73,7 +73,7 @@ impl Reference {
         self.now += 1;
         match owner {
             Owner::Controller => return Ok(()),
-            Owner::Groups => self.groups.commit(self.now, id, batch)?,
+            Owner::Coordinator => self.groups.commit(self.now, id, batch)?,
             Owner::Clients => {}
         }
         self.logs.append(self.now, id, batch)

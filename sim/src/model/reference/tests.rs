@@ -69,7 +69,7 @@ impl Reference {
 
     fn write(&mut self, at: i64, record: &CoordinatorRecord) {
         let (key, value) = record.encode();
-        self.commit(ID, Owner::Groups, &batch(at, key, value)).unwrap();
+        self.commit(ID, Owner::Coordinator, &batch(at, key, value)).unwrap();
     }
 }
 

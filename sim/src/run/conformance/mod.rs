@@ -33,7 +33,7 @@ pub(crate) fn simulate<T: 'static>(
     let result = cluster.client_within(LIMIT, async |script| {
         Box::pin(client(ScriptTransport::new(script, ClientId(1), 1))).await
     });
-    (result, cluster.mesh.oracle().found())
+    (result, cluster.mesh.oracle().take_violations())
 }
 
 #[cfg(test)]

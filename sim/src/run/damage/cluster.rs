@@ -6,7 +6,7 @@ use crate::cluster::mesh::{Mesh, NetworkConfig, Step};
 use crate::cluster::node::{Node, Spec};
 use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint, nodes};
 use crate::run::wait_for;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::script::{Api, Outcome, Script, ScriptActor};
 use crate::world::actor::ClientId;
 use crate::world::decisions::Decider;
@@ -20,7 +20,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_store::{MetaProperties, Options};
-use klamm_sys::fs::{File as _, Fs as _, Open};
+use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -91,14 +91,14 @@ impl Cluster {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
                 bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;
                 bootstrap.sync().await?;
-                klamm_store::format(&disks[0], &nodes::meta(node)).await?;
+                klamm_store::format(&AnyFs::new(disks[0].clone()), &nodes::meta(node)).await?;
                 klamm_store::format(
-                    &disks[1],
+                    &AnyFs::new(disks[1].clone()),
                     &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) },
                 )
                 .await
             });
-            cluster.mesh.oracle().formatted(node, nodes::directory(node));
+            cluster.mesh.oracle().on_formatted(node, nodes::directory(node));
             cluster
                 .mesh
                 .add_node(node, Node::new(cluster.spec(node, &disks), disks.into(), latency));
@@ -221,7 +221,7 @@ impl Cluster {
     ) -> T {
         let result = Rc::new(RefCell::new(None));
         let slot = Rc::clone(&result);
-        let actor = ScriptActor::new(&Book::default(), limit / 5, |script| async move {
+        let actor = ScriptActor::new(&SharedState::default(), limit / 5, |script| async move {
             drop(slot.replace(Some(main(script).await)))
         });
         self.clients += 1;
@@ -268,8 +268,8 @@ impl Cluster {
             self.image()
                 .partition(replica.id)
                 .is_some_and(|state| state.isr.contains(&BrokerId(node.cast_signed())))
-                && !replica.holds_damage()
-                && replica.open_log().is_some_and(|log| log.end() == replica.high())
+                && !replica.has_corruption()
+                && replica.open_log().is_some_and(|log| log.end() == replica.high_watermark())
         })
     }
 }

@@ -8,7 +8,7 @@ use crate::random::Random as _;
 use crate::world::disk::Disk;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::EPOCH_FILE;
-use klamm_log::log::checkpoint::{self, HIGHS_FILE, STARTS_FILE};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
 use klamm_log::log::snapshot::{CHECKPOINT, SnapshotId};
 use klamm_metadata::controller::snapshot;
 use klamm_protocol::id::Offset;
@@ -24,7 +24,7 @@ const TOPIC_FILE: &str = "partition.metadata";
 const STATE_FILES: [&str; 5] =
     [EPOCH_FILE, TOPIC_FILE, "directory-ids", "pending-moves", "scrub-position"];
 /// These are restored from the durable bounds.
-const BOUNDED_FILES: [&str; 3] = [STARTS_FILE, TOPIC_FILE, "compaction-checkpoint"];
+const BOUNDED_FILES: [&str; 3] = [START_OFFSETS_FILE, TOPIC_FILE, "compaction-checkpoint"];
 /// The size of a record in the bounds file.
 const BOUND_BYTES: usize = 512;
 
@@ -148,7 +148,7 @@ fn corrupt_bound(
     let content = disk.content(BOUNDS_FILE).filter(|_| !disk.is_corrupted_offline(BOUNDS_FILE))?;
     let files = |folder: &str| {
         BOUNDED_FILES.map(|name| {
-            if name == STARTS_FILE { name.to_owned() } else { format!("{folder}/{name}") }
+            if name == START_OFFSETS_FILE { name.to_owned() } else { format!("{folder}/{name}") }
         })
     };
     let is_needed = |folder: &str| {
@@ -247,7 +247,7 @@ fn suffix_of(what: CorruptFile) -> &'static str {
         CorruptFile::Producers => ".snapshot",
         CorruptFile::Epochs => "leader-epoch-checkpoint",
         CorruptFile::RecoveryPoints => "recovery-point-offset-checkpoint",
-        CorruptFile::HighWatermarks => HIGHS_FILE,
+        CorruptFile::HighWatermarks => HIGH_WATERMARKS_FILE,
         CorruptFile::Metadata => CHECKPOINT,
     }
 }
@@ -257,7 +257,7 @@ fn related(what: CorruptFile) -> &'static [&'static str] {
     match what {
         CorruptFile::Index => &[".layout.tmp"],
         CorruptFile::Epochs => &["compaction-checkpoint"],
-        CorruptFile::RecoveryPoints => &[STARTS_FILE],
+        CorruptFile::RecoveryPoints => &[START_OFFSETS_FILE],
         CorruptFile::Producers | CorruptFile::HighWatermarks | CorruptFile::Metadata => &[],
     }
 }
@@ -280,8 +280,8 @@ fn corrupt_kind(disks: &[Disk], what: CorruptFile, pick: u64, bounds: &Corruptio
     let at = (pick >> 32) as usize;
     files.retain(|(disk, path)| !bounds.must_stay_intact(disk, path));
     if what == CorruptFile::Metadata {
-        let needed =
-            needed_snapshot(&disks[0]).filter(|_| !disks[0].is_corrupted_offline(STARTS_FILE));
+        let needed = needed_snapshot(&disks[0])
+            .filter(|_| !disks[0].is_corrupted_offline(START_OFFSETS_FILE));
         let needed = if bounds.may_lose_metadata { Some(Offset::ZERO) } else { needed };
         files.retain(|(_, path)| {
             SnapshotId::of_file(path).zip(needed).is_some_and(|(id, needed)| id.end > needed)
@@ -338,7 +338,7 @@ fn needed_snapshot(disk: &Disk) -> Option<Offset> {
         .find_map(|name| name.strip_suffix(".log")?.parse().ok())
         .filter(|_| !names().any(|name| name.ends_with(".anew")))?;
     let starts = disk
-        .content(STARTS_FILE)
+        .content(START_OFFSETS_FILE)
         .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
         .unwrap_or_default();
     let start = Offset(first).max(starts.get(METADATA_FOLDER).copied().unwrap_or_default());

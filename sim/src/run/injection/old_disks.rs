@@ -31,7 +31,7 @@ impl NodeCopy {
     /// The node must be down.
     pub(crate) fn restore_copy(self, disks: &[Disk], oracle: &mut Oracle) {
         disks.iter().zip(self.disks).for_each(|(disk, copy)| disk.restore_copy(copy));
-        oracle.on_disks_put_back(self.node, self.replicas);
+        oracle.on_disks_rolled_back(self.node, self.replicas);
     }
 }
 

@@ -10,7 +10,7 @@ use crate::run::injection::{
 };
 use crate::workload::clients;
 use crate::world::disk::{Disk, Stall};
-use klamm_log::log::checkpoint::{self, HIGHS_FILE};
+use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE};
 use klamm_sys::net::weather::{self, Barrier};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
@@ -562,7 +562,9 @@ impl Runner {
 /// This may corrupt the last copy. At the end, an operator restores whatever is still corrupt.
 /// Returns whether there was a segment that could be corrupted.
 fn corrupt_segments(node: u32, disk: &Disk, pick: u64, misreads: u32) -> bool {
-    let file = disk.content(HIGHS_FILE).filter(|_| !disk.is_corrupted_offline(HIGHS_FILE));
+    let file = disk
+        .content(HIGH_WATERMARKS_FILE)
+        .filter(|_| !disk.is_corrupted_offline(HIGH_WATERMARKS_FILE));
     let highs = file
         .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
         .unwrap_or_default();

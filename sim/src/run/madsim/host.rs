@@ -15,6 +15,7 @@ use klamm_server::remote::Bucket;
 use klamm_server::security::Security;
 use klamm_server::{Node, Sizes, Stopped, Viewer, World};
 use klamm_sys::clock::{Clock, Skew};
+use klamm_sys::fs::AnyFs;
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
@@ -212,7 +213,7 @@ impl Host {
     async fn serve(&self, incarnation: u64) -> Result<(), String> {
         self.skew.set_drift(self.drift_ppm.load(Ordering::Relaxed));
         let world = World {
-            disks: self.disks(),
+            disks: self.disks().into_iter().map(AnyFs::new).collect(),
             cluster: CLUSTER.to_owned(),
             clock: Clock::skewed(self.skew.clone()),
             seed: self.seed.wrapping_add(incarnation),

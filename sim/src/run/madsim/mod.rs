@@ -41,6 +41,7 @@ use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
 use klamm_store::MetaProperties;
 use klamm_sys::clock::Clock;
+use klamm_sys::fs::AnyFs;
 use klamm_sys::net::weather;
 use latency::Latency;
 use madsim::runtime::{Handle, Runtime};
@@ -220,9 +221,10 @@ impl Runner {
         runner.recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
         oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
-        oracle.follow_time(&runner.plan, runner.clock.now().wall);
-        oracle.follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
-        oracle.follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
+        oracle.enable_time_checks(&runner.plan, runner.clock.now().wall);
+        oracle.enable_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
+        oracle
+            .enable_coordinator_checks(&runner.plan, runner.book.borrow().group_deletions.clone());
         runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
         observe::start(
             oracle,
@@ -300,13 +302,16 @@ impl Runner {
             if let Some(bytes) = nodes::first_checkpoint(&self.plan, node)
                 .filter(|_| directory == nodes::directory(node))
             {
-                klamm_store::put_checkpoint(&disk, bytes)
+                klamm_store::put_checkpoint(&AnyFs::new(disk.clone()), bytes)
                     .await
                     .expect("an empty disk without faults");
             }
-            klamm_store::format(&disk, &MetaProperties { directory, ..nodes::meta(node) })
-                .await
-                .expect("an empty disk without faults");
+            klamm_store::format(
+                &AnyFs::new(disk.clone()),
+                &MetaProperties { directory, ..nodes::meta(node) },
+            )
+            .await
+            .expect("an empty disk without faults");
             disks.push(disk);
         }
         disks
@@ -476,7 +481,7 @@ impl Runner {
         }
         observe::on_exit(node, end != End::Exit);
         if power {
-            observe::oracle(|oracle| oracle.without_power(node));
+            observe::oracle(|oracle| oracle.on_power_loss(node));
         }
         state.host.latency().disarm();
         if power {

@@ -146,7 +146,7 @@ impl Observed {
                 oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
                 oracle.stored(node, *ticket, outcome.is_ok());
                 let disks = known.host.disks();
-                oracle.see_epochs(node, *ticket, outcome.is_ok(), &disks);
+                oracle.check_epoch_checkpoint(node, *ticket, outcome.is_ok(), &disks);
                 known.compacted = oracle.cleaned(node, *ticket);
             }
             Activity::Input(input) => oracle.input(node, input),
@@ -154,7 +154,7 @@ impl Observed {
                 oracle.on_effect(node, incarnation, view, effect);
                 if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
                     known.is_closing = true;
-                    oracle.see_clean_halt(node, view, &known.host.disks());
+                    oracle.check_clean_shutdown(node, view, &known.host.disks());
                 }
                 if let Effect::Store { op, .. } = effect
                     && let Some((after, power)) =

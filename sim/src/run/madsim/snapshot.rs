@@ -1,7 +1,7 @@
 //! Inspects full nodes through the same path as their metrics, to find what the cluster can afford
 //! to lose and how far replicas have progressed. Performs no checks.
 
-use crate::check::is_at_hand;
+use crate::check::is_in_known_directory;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
@@ -74,7 +74,7 @@ impl ClusterSnapshot {
             };
             let is_available = snapshot.incarnation == known.incarnation
                 && snapshot.ends.contains_key(&id)
-                && is_at_hand(image, decided, *member);
+                && is_in_known_directory(image, decided, *member);
             *member != node && is_available && !decided.removing.contains(member)
         };
         let mut held = partitions(image).filter(|(_, _, decided)| decided.replicas.contains(&node));

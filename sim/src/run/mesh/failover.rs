@@ -50,7 +50,7 @@ impl Runner {
             }
         }
         let Some(victim) = outage.victim() else { return };
-        let mut held = self.mesh.oracle().held_with_others(BrokerId(victim as i32));
+        let mut held = self.mesh.oracle().partitions_with_other_isr(BrokerId(victim as i32));
         let is_silent = !matches!(outage, Outage::Crash(_) | Outage::CrashWhileJoining(_));
         let limit = if is_silent {
             ELECTION_LIMIT + self.plan.session_ms * 1_000_000 + LIMIT
@@ -143,8 +143,8 @@ impl Runner {
             else {
                 return false;
             };
-            !isr.counting().any(|member| *member == BrokerId(victim as i32))
-                && (isr.is_under_min() || leader.high() == leader.log.end())
+            !isr.maximal_members().any(|member| *member == BrokerId(victim as i32))
+                && (isr.is_under_min() || leader.high_watermark() == leader.log.end())
         };
         others.any(|view| view.partition(id).is_some_and(is_served))
     }

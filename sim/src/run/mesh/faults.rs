@@ -295,7 +295,7 @@ impl Runner {
     fn break_second_disk(&mut self, node: u32, until: u64) -> bool {
         let Some(disk) = self.mesh.node(node).disks().get(1) else { return false };
         disk.faults(|faults| faults.broken = true);
-        self.has_two_losses |= self.is_up(node) && self.mesh.oracle().is_loss_untold(node);
+        self.has_two_losses |= self.is_up(node) && self.mesh.oracle().has_unreported_loss(node);
         self.state(node).ledger.needs_restart = true;
         self.alarm(until, Alarm::RepairDisk(node));
         true
@@ -315,8 +315,11 @@ impl Runner {
 
     /// A random voter whose disk the quorum can afford to lose.
     fn some_spare_voter(&mut self) -> Option<u32> {
-        let voters: Vec<u32> =
-            self.plan.voters().filter(|node| self.mesh.oracle().can_spare_voter(*node)).collect();
+        let voters: Vec<u32> = self
+            .plan
+            .voters()
+            .filter(|node| self.mesh.oracle().can_lose_voter_disk(*node))
+            .collect();
         voters.get(self.rng.random_range(0..voters.len().max(1))).copied()
     }
 
@@ -332,7 +335,7 @@ impl Runner {
         state.ledger.on_disk_replaced(FaultCounts::default());
         let formats = state.formats;
         self.mesh.replace(node, formatted(&self.plan, &self.decider, node, formats));
-        self.mesh.oracle().formatted(node, nodes::metadata_directory(node, formats));
+        self.mesh.oracle().on_formatted(node, nodes::metadata_directory(node, formats));
         self.publish_directory_id(node, formats);
         self.state(node).ledger.count_effective(name);
     }
@@ -386,7 +389,7 @@ impl Runner {
             .unwrap_or_default();
         self.mesh.crash(node, true);
         let NodeState { formats, second_disks, .. } = *self.state(node);
-        self.mesh.oracle().lost(
+        self.mesh.oracle().on_disk_lost(
             node,
             nodes::directories(&self.plan, node, formats, second_disks)[1],
             lost,
@@ -564,7 +567,7 @@ impl Runner {
             .flat_map(|other| self.mesh.node(other).disks());
         let mut fails = false;
         others.for_each(|disk| disk.faults(|faults| fails |= faults.broken));
-        !fails && self.mesh.oracle().can_spare(node)
+        !fails && self.mesh.oracle().can_lose_disk(node)
     }
 
     /// Fails a disk of a node. The node stops if the disk holds its metadata. Otherwise it

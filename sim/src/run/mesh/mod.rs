@@ -20,7 +20,7 @@ use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::report::outcome::{Outcome, RunEnd};
 use crate::run::injection::{self, Ledger, OldDisks};
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::clients;
 use crate::world::actor::ClientId;
 use crate::world::decisions::{Decider, Subject};
@@ -35,6 +35,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::rng;
 use klamm_store::MetaProperties;
+use klamm_sys::fs::AnyFs;
 use reboot::Reboot;
 use std::future::Future;
 use std::sync::Arc;
@@ -60,9 +61,9 @@ enum Alarm {
 struct Runner {
     mesh: Mesh,
     plan: Plan,
-    book: Book,
+    book: SharedState,
     /// The history of the non-idempotent producers, which only the broker's own invariants check.
-    side: Book,
+    side: SharedState,
     alarms: SortedMap<u64, Alarm>,
     next_alarm: u64,
     /// By node.
@@ -150,7 +151,7 @@ impl Runner {
         );
         let (mut states, mut old_disks) = (SortedMap::new(), OldDisks::default());
         for node in plan.nodes() {
-            mesh.oracle().formatted(node, nodes::directory(node));
+            mesh.oracle().on_formatted(node, nodes::directory(node));
             let machine = formatted(&plan, &decider, node, 0);
             old_disks.on_formatted(&plan, node, machine.disks(), mesh.oracle());
             mesh.add_node(node, machine);
@@ -158,8 +159,8 @@ impl Runner {
         }
         let mut runner = Self {
             mesh,
-            book: Book::default(),
-            side: Book::default(),
+            book: SharedState::default(),
+            side: SharedState::default(),
             alarms: SortedMap::new(),
             next_alarm: 0,
             states,
@@ -180,14 +181,14 @@ impl Runner {
             plan,
             decider,
         };
-        runner.mesh.oracle().follow(&runner.plan, runner.book.borrow().operations.clone());
+        runner.mesh.oracle().enable_rules(&runner.plan, runner.book.borrow().operations.clone());
         let origin = runner.mesh.client_now().wall;
-        runner.mesh.oracle().follow_time(&runner.plan, origin);
-        runner.mesh.oracle().follow_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
+        runner.mesh.oracle().enable_time_checks(&runner.plan, origin);
+        runner.mesh.oracle().enable_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         runner
             .mesh
             .oracle()
-            .follow_coordinators(&runner.plan, runner.book.borrow().group_deletions.clone());
+            .enable_coordinator_checks(&runner.plan, runner.book.borrow().group_deletions.clone());
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
             runner.mesh.use_kafka_dialect(dialect);
         }
@@ -282,7 +283,7 @@ impl Runner {
         self.lose_second_disk();
         self.check_for_joiner();
         self.update_ledgers_and_restarts();
-        self.violations.extend(self.mesh.oracle().found());
+        self.violations.extend(self.mesh.oracle().take_violations());
         for book in [&self.book, &self.side] {
             self.violations.append(&mut book.borrow_mut().violations);
         }
@@ -410,7 +411,7 @@ impl Runner {
 
     fn finish(mut self) -> Outcome {
         self.mesh.inspect_all_fully();
-        self.violations.extend(self.mesh.oracle().found());
+        self.violations.extend(self.mesh.oracle().take_violations());
         self.plan.nodes().for_each(|node| self.count_disk_faults(node));
         let mut notes = self.mesh.notes().to_vec();
         // Record the nodes' states for `--notes` of a failed run.
@@ -451,7 +452,7 @@ fn formatted(plan: &Plan, decider: &Decider, node: u32, formats: u32) -> Node {
     let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
     wait_for(&latency, async {
         if let Some(bytes) = checkpoint {
-            klamm_store::put_checkpoint(&disks[0], bytes).await
+            klamm_store::put_checkpoint(&AnyFs::new(disks[0].clone()), bytes).await
         } else {
             Ok(())
         }
@@ -530,7 +531,7 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
 /// Formats a disk before the run starts.
 fn format(node: u32, directory: Uuid, disk: &Disk, latency: &MeshLatency) {
     let properties = MetaProperties { directory, ..nodes::meta(node) };
-    wait_for(latency, klamm_store::format(disk, &properties));
+    wait_for(latency, klamm_store::format(&AnyFs::new(disk.clone()), &properties));
 }
 
 /// Runs disk operations without advancing time.

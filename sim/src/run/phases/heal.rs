@@ -61,8 +61,8 @@ impl<T: Tier> Phases<'_, T> {
     /// offsets, so only the cluster's convergence is checked.
     pub(super) fn elect_uncleanly(&mut self) {
         self.tier.remove_clients(|client| !clients::is_operator(client));
-        let stranded = self.tier.oracle(|oracle| oracle.stranded());
-        self.tier.oracle(|oracle| stranded.keys().for_each(|id| oracle.give_up(*id)));
+        let stranded = self.tier.oracle(|oracle| oracle.unelectable_partitions());
+        self.tier.oracle(|oracle| stranded.keys().for_each(|id| oracle.accept_data_loss(*id)));
         self.elect(OPERATOR, stranded);
     }
 
@@ -158,15 +158,15 @@ impl<T: Tier> Phases<'_, T> {
             (self.plan.brokers().collect(), Elections::default());
         let (began, mut until) = (self.tier.now(), self.tier.now());
         let mut deadline = ProgressDeadline::new(began, REPLICAS_LIMIT);
-        let mut progress = self.tier.oracle(|it| Progress::towards(it.ends()));
+        let mut progress = self.tier.oracle(|it| Progress::with_goals(it.ends()));
         loop {
             self.elect_without_loss(&mut elected, until > began + OPERATOR_AFTER);
             self.is_stranded = may_be_stranded
-                && self
-                    .tier
-                    .oracle(|oracle| oracle.stranded().keys().any(|id| !oracle.is_empty(*id)));
+                && self.tier.oracle(|oracle| {
+                    oracle.unelectable_partitions().keys().any(|id| !oracle.is_empty(*id))
+                });
             let is_stalled = until
-                >= deadline.until(until, self.tier.oracle(|oracle| progress.look(oracle.ends())));
+                >= deadline.until(until, self.tier.oracle(|oracle| progress.update(oracle.ends())));
             if is_stalled && !self.is_stranded {
                 let incomplete = self.tier.oracle(|oracle| oracle.incomplete(&brokers));
                 self.report(
@@ -188,7 +188,7 @@ impl<T: Tier> Phases<'_, T> {
                 && (self.plan.fetchers.is_some() || rolls_always)
                 && until > began + FULL_SPEED;
             let rest = if is_slowed { Duration::from_secs(1) } else { Duration::ZERO };
-            self.books().for_each(|book| book.borrow_mut().rest = rest);
+            self.books().for_each(|book| book.borrow_mut().extra_pause = rest);
             if is_done {
                 return Some(());
             }
@@ -217,7 +217,7 @@ impl<T: Tier> Phases<'_, T> {
         // A misdirected read leaves nothing on the disk, and the metadata shows it only when the
         // controller has given up that replica.
         let is_intact: NodeState = |_, view, disks| {
-            !disks.iter().any(Disk::is_rotten) && !view.partitions().any(|it| it.holds_damage())
+            !disks.iter().any(Disk::is_rotten) && !view.partitions().any(|it| it.has_corruption())
         };
         self.tier.oracle(|oracle| oracle.incomplete(brokers).is_empty())
             && self.all(brokers, is_intact).await
@@ -227,7 +227,11 @@ impl<T: Tier> Phases<'_, T> {
     /// lost its disk. Nor does one that stops waiting for a destroyed replica.
     fn elect_without_loss(&mut self, elected: &mut Elections, is_late: bool) {
         let mut partitions: BTreeMap<PartitionId, String> = self.tier.oracle(|oracle| {
-            oracle.stranded().into_iter().filter(|(id, _)| oracle.is_empty(*id)).collect()
+            oracle
+                .unelectable_partitions()
+                .into_iter()
+                .filter(|(id, _)| oracle.is_empty(*id))
+                .collect()
         });
         if is_late {
             partitions.extend(self.tier.oracle(|oracle| oracle.awaiting_destroyed()));
@@ -265,11 +269,13 @@ fn restore_offline_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -
 }
 
 fn restore_all_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
-    restore_last_copies(view, disks, |partition| is_offline(partition) || partition.holds_damage())
+    restore_last_copies(view, disks, |partition| {
+        is_offline(partition) || partition.has_corruption()
+    })
 }
 
 fn is_offline(partition: &Partition) -> bool {
-    matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Given, .. })
+    matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Replaceable, .. })
 }
 
 /// A log with a corrupt topic id is set aside only at a start, and only if another replica is in

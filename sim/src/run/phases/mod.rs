@@ -8,7 +8,7 @@ pub(super) mod tier;
 
 use crate::plan::Plan;
 use crate::plan::SECOND;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use klamm_protocol::address::Address;
 use tier::Tier;
 
@@ -24,9 +24,9 @@ const REPLICAS_LIMIT: u64 = 60 * SECOND;
 pub(super) struct Phases<'a, T> {
     pub(super) tier: &'a mut T,
     pub(super) plan: Plan,
-    pub(super) book: Book,
+    pub(super) book: SharedState,
     /// The history of the producers that are not idempotent.
-    pub(super) side: Book,
+    pub(super) side: SharedState,
     pub(super) addresses: Vec<Address>,
     /// A partition has no electable replica, which the faults of this run allow.
     pub(super) is_stranded: bool,
@@ -53,10 +53,10 @@ impl<T: Tier> Phases<'_, T> {
 
     /// Every send that starts at `from` or later must succeed.
     pub(super) fn require_success(&self, from: u64) {
-        self.books().for_each(|book| book.borrow_mut().calm_from = Some(from));
+        self.books().for_each(|book| book.borrow_mut().healed_since = Some(from));
     }
 
-    fn books(&self) -> impl Iterator<Item = &Book> {
+    fn books(&self) -> impl Iterator<Item = &SharedState> {
         [&self.book, &self.side].into_iter()
     }
 

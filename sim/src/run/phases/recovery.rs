@@ -30,7 +30,7 @@ impl<T: Tier> Phases<'_, T> {
         for mut book in self.books().map(|book| book.borrow_mut()) {
             book.draining = true;
             // Every deposed coordinator knows that by now.
-            book.groups.values_mut().for_each(|ledger| ledger.may_be_behind = false);
+            book.groups.values_mut().for_each(|ledger| ledger.may_be_stale = false);
         }
         let limit = self.tier.now() + DRAIN_LIMIT;
         while self.pending_sends() > 0 && self.tier.step(limit).await {}
@@ -50,10 +50,16 @@ impl<T: Tier> Phases<'_, T> {
         while self.finished_readers() < all {
             if !self
                 .tier
-                .step(deadline.until(self.tier.now(), final_clients::shown(&self.book, &self.side)))
+                .step(
+                    deadline.until(
+                        self.tier.now(),
+                        final_clients::records_read(&self.book, &self.side),
+                    ),
+                )
                 .await
             {
-                return self.report([final_clients::unshown(&self.book, &self.side)]);
+                return self
+                    .report([final_clients::describe_stuck_readers(&self.book, &self.side)]);
             }
         }
         Some(())
@@ -75,19 +81,21 @@ impl<T: Tier> Phases<'_, T> {
     /// The deadline restarts whenever a replica makes progress.
     pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
         self.report([])?;
-        if let Some((id, actor)) = final_clients::whole(&self.plan, &self.addresses, &self.book) {
+        if let Some((id, actor)) =
+            final_clients::recovery_monitor(&self.plan, &self.addresses, &self.book)
+        {
             self.tier.add_client(id, actor);
         }
         let mut until = self.tier.now();
         let mut deadline = ProgressDeadline::new(until, REPLICAS_LIMIT);
-        let mut progress = self.tier.oracle(|it| Progress::towards(it.ends()));
-        let mut reached = self.tier.oracle(|oracle| progress.look(oracle.ends()));
+        let mut progress = self.tier.oracle(|it| Progress::with_goals(it.ends()));
+        let mut reached = self.tier.oracle(|oracle| progress.update(oracle.ends()));
         let mut is_catching_up = false;
         loop {
             if !is_catching_up {
                 let unsettled = self.unsettled().await;
                 if unsettled.is_empty() || until >= deadline.until(until, reached) {
-                    let replayed = self.tier.oracle(|oracle| oracle.replayed());
+                    let replayed = self.tier.oracle(|oracle| oracle.check_metadata_replay());
                     return self.report(
                         unsettled
                             .iter()
@@ -100,7 +108,7 @@ impl<T: Tier> Phases<'_, T> {
             self.tier.advance_to(until).await?;
             let before = std::mem::replace(
                 &mut reached,
-                self.tier.oracle(|oracle| progress.look(oracle.ends())),
+                self.tier.oracle(|oracle| progress.update(oracle.ends())),
             );
             is_catching_up = reached > before;
         }
@@ -112,9 +120,9 @@ impl<T: Tier> Phases<'_, T> {
             oracle.compare_files(view.id().0.cast_unsigned(), view, disks, None);
             disks
                 .iter()
-                .flat_map(crate::check::derived::wrong)
+                .flat_map(crate::check::derived::violations)
                 .map(|what| format!("node {}: {what}", view.id()))
-                .chain(oracle.found())
+                .chain(oracle.take_violations())
                 .collect()
         };
         let wrong = self.check_brokers(check).await;
@@ -124,8 +132,8 @@ impl<T: Tier> Phases<'_, T> {
     fn pending_sends(&self) -> u32 {
         let book = self.book.borrow();
         // These writers retry forever.
-        let writing = if self.is_stranded { 0 } else { book.writing };
-        book.open + writing + self.side.borrow().open
+        let writing = if self.is_stranded { 0 } else { book.compacted_batches_in_flight };
+        book.sends_in_flight + writing + self.side.borrow().sends_in_flight
     }
 
     fn finished_readers(&self) -> u32 {
@@ -134,19 +142,19 @@ impl<T: Tier> Phases<'_, T> {
 
     async fn watch_groups(&mut self, round: u32) -> Option<()> {
         let Some((id, actor)) =
-            final_clients::watch(&self.plan, round, &self.addresses, &self.book)
+            final_clients::stability_monitor(&self.plan, round, &self.addresses, &self.book)
         else {
             return Some(());
         };
         self.tier.add_client(id, actor);
         let limit = self.tier.now() + GROUPS_LIMIT;
         while !self.book.borrow().groups_settled && self.tier.step(limit).await {}
-        self.report(final_clients::unsettled(&self.book))
+        self.report(final_clients::group_violations(&self.book))
     }
 
     async fn unsettled(&mut self) -> Vec<String> {
         let brokers: Vec<u32> = self.plan.brokers().collect();
-        let mut all = self.tier.oracle(|oracle| oracle.unsettled(&brokers));
+        let mut all = self.tier.oracle(|oracle| oracle.unconverged(&brokers));
         all.extend(self.book.borrow().missing.iter().cloned());
         all.extend(self.wrong_voters().await);
         // A transaction can hang if its coordinator's log was lost.
@@ -154,7 +162,7 @@ impl<T: Tier> Phases<'_, T> {
             all.extend(self.check_brokers(|_, view, _| hanging_transactions(view)).await);
         }
         if all.is_empty() && !self.is_stranded {
-            all.extend(self.tier.oracle(|oracle| oracle.unsettled_bucket()));
+            all.extend(self.tier.oracle(|oracle| oracle.unconverged_bucket()));
         }
         // Listing the files is slow.
         if all.is_empty() {
@@ -198,7 +206,7 @@ impl<T: Tier> Phases<'_, T> {
             return vec!["the admin client could not restore the quorum's voter set".to_owned()];
         };
         // A node that was not formatted with the initial voters learns of them only from the log.
-        let may_be_unknown = !self.tier.oracle(|oracle| oracle.names_voters());
+        let may_be_unknown = !self.tier.oracle(|oracle| oracle.has_voters_record());
         for node in self.plan.nodes() {
             let known: Option<BTreeSet<Replica>> = self
                 .tier

@@ -261,7 +261,7 @@ impl MemberActor {
                     );
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
-                Effect::Send { conn, call, version, mut request, answered } => {
+                Effect::Send { conn, call, version, mut request, expects_response: answered } => {
                     let conn = external_conn(self.incarnation, conn);
                     let call = CallId(self.incarnation << 32 | call.0);
                     if self.options.claims_old {
@@ -593,7 +593,7 @@ impl MemberActor {
                         TopicPartition::new(topic.name.as_str(), p.partition_index.0)
                     }));
                 }
-                self.input(now, Input::Answer { call: CallId(call.0 & 0xffff_ffff), response });
+                self.input(now, Input::Response { call: CallId(call.0 & 0xffff_ffff), response });
             }
         }
     }

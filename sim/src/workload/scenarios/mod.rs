@@ -29,8 +29,8 @@ mod wide_topic;
 
 use super::script::{Outcome, Script, ScriptActor, require_ok};
 use super::{SharedState, canary};
+use crate::plan::Plan;
 use crate::plan::bounds::Bounds;
-use crate::plan::current::Plan;
 use crate::world::actor::{Actor, ClientId};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;

@@ -1,7 +1,7 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
 use super::{pick, salted_password};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
 use crate::random::Random as _;
 use crate::workload::SharedState;

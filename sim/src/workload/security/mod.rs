@@ -8,8 +8,8 @@ mod admin;
 mod user;
 
 use super::SharedState;
+use crate::plan::Plan;
 use crate::plan::controller_endpoint;
-use crate::plan::current::Plan;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT};
 use crate::random::Random as _;
 use crate::workload::task::TaskClient;

@@ -7,7 +7,7 @@ use ledger::Lock;
 
 use super::SharedState;
 use super::script::{Ack, Outcome, Script, ScriptActor, ShareMember, require_ok};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};

@@ -9,7 +9,7 @@ pub(crate) use member::{StreamsMember, Task};
 
 use super::SharedState;
 use super::script::{Outcome, Script, ScriptActor};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};

@@ -1,7 +1,7 @@
 //! Begins transactions with ids that are never used again, so that only their timeout can end them.
 
 use super::Context;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::INPUT;
 use crate::workload::script::{Outcome, Script, ScriptActor, Transactor};
 use crate::world::actor::Actor;

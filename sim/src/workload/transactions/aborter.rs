@@ -6,8 +6,8 @@
 
 use super::Context;
 use crate::plan::PARTITIONS;
-use crate::plan::current::{Fault, Plan};
 use crate::plan::transactions::{INPUT, KEYED};
+use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
 use crate::workload::script::{
     Api, Outcome, Script, ScriptActor, batch, both, produce_request, require_ok,

@@ -2,7 +2,7 @@
 //! it.
 
 use super::Context;
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::workload::script::{Script, ScriptActor};
 use crate::world::actor::Actor;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;

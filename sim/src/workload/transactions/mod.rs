@@ -20,7 +20,7 @@ mod writers;
 pub(crate) use ledger::Ledger;
 
 use super::{SharedState, topics_created};
-use crate::plan::current::Plan;
+use crate::plan::Plan;
 use crate::plan::transactions::TransactionKnobs;
 use crate::random::Random as _;
 use crate::world::actor::{Actor, ClientId};
@@ -65,7 +65,7 @@ impl Context {
     fn rng(&self, it: &Process, role: &str) -> Rng {
         rng::stream(
             self.seed,
-            &format!("transactional {role} {} in life {}", self.number, it.life()),
+            &format!("transactional {role} {} in life {}", self.number, it.incarnation()),
         )
     }
 

@@ -40,7 +40,7 @@ impl Reader {
         let parts = [INPUT, OUTPUT, KEYED].into_iter().flat_map(|topic| {
             (0..PARTITIONS as i32).map(move |index| TopicPartition::new(topic, index))
         });
-        consumer.tell(Command::Assign { parts: parts.collect() });
+        consumer.send_command(Command::Assign { parts: parts.collect() });
         Self { consumer, reading: Reading::default(), is_polling: false }
     }
 
@@ -50,7 +50,7 @@ impl Reader {
         let mut count = 0;
         loop {
             if !std::mem::replace(&mut self.is_polling, true) {
-                self.consumer.tell(Command::Poll { max_records: 500 });
+                self.consumer.send_command(Command::Poll { max_records: 500 });
             }
             let mut event = pin!(self.consumer.event());
             let mut timeout = pin!(it.sleep(until.saturating_sub(it.elapsed())));
@@ -130,10 +130,10 @@ pub(super) async fn watch_offsets(it: Process, context: Context) {
             config.isolation = Isolation::ReadCommitted;
             config.group = Some(GroupConfig { auto_commit: None, ..GroupConfig::new(GROUP) });
         });
-        consumer.tell(Command::Assign {
+        consumer.send_command(Command::Assign {
             parts: (0..PARTITIONS as i32).map(|index| TopicPartition::new(INPUT, index)).collect(),
         });
-        consumer.tell(Command::Poll { max_records: 1 });
+        consumer.send_command(Command::Poll { max_records: 1 });
         pause(&it, rng, Duration::from_secs(1)).await;
     }
 }

@@ -40,7 +40,7 @@ impl<M: Machine> AnyMachine for Slot<M> {
             ToClient::Tick => Input::Tick,
             ToClient::Connected { conn } => Input::Connected { conn },
             ToClient::Closed { conn } => Input::Closed { conn },
-            ToClient::Answer { call, response } => Input::Answer { call, response },
+            ToClient::Answer { call, response } => Input::Response { call, response },
         };
         self.now = now;
         self.machine.handle(now, input);
@@ -50,7 +50,7 @@ impl<M: Machine> AnyMachine for Slot<M> {
         loop {
             return Some(match self.machine.poll()? {
                 Effect::Connect { conn, to } => FromClient::Connect { conn, to },
-                Effect::Send { conn, call, version, request, answered } => {
+                Effect::Send { conn, call, version, request, expects_response: answered } => {
                     if !answered {
                         self.machine.handle(self.now, Input::Written { call });
                     }

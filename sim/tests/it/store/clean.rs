@@ -5,7 +5,7 @@
 use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::log::Recovered;
-use klamm_log::log::clean::Terms;
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::Cleaned;
 use klamm_log::store::{StoreOp, Stored};
@@ -19,14 +19,20 @@ use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, 
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, format, open};
+use klamm_sys::fs::AnyFs;
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const DIR: DirId = DirId(0);
 const ALL: Offset = Offset(i64::MAX);
 const RETENTION: i64 = 300;
-const OPTIONS: Options =
-    Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 1 };
+const OPTIONS: Options = Options {
+    index_interval_bytes: 150,
+    index_run: 64,
+    open_files: 4,
+    recoveries: 1,
+    ..Options::DEFAULT
+};
 
 /// Statistics of a run.
 #[derive(Debug, Default)]
@@ -54,7 +60,7 @@ impl Stats {
 struct World {
     rng: Rng,
     disk: Disk,
-    store: Option<Store<Disk>>,
+    store: Option<Store>,
     log: LogId,
     tickets: u64,
     /// Every batch as it was appended, by its first offset.
@@ -85,7 +91,7 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
     let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let owner = Identity { cluster: String::new(), node: BrokerId(1) };
     slow.block_on(format(
-        &disk,
+        &AnyFs::new(disk.clone()),
         &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
     ))
     .map_err(|error| error.to_string())?;
@@ -124,13 +130,15 @@ impl World {
         // Recovery can be interrupted too.
         while incarnation > 0 && self.rng.random_bool(0.3) {
             let most = self.rng.random_range(0..60);
-            let _ = slow.run(open(vec![(DIR, self.disk.clone())], owner, OPTIONS), most);
+            let _ =
+                slow.run(open(vec![(DIR, AnyFs::new(self.disk.clone()))], owner, OPTIONS), most);
             self.disk = self.disk.crash(true);
             self.kept = self.synced;
         }
-        let Opened { mut store, mut dirs } =
-            slow.block_on(open(vec![(DIR, self.disk.clone())], owner, OPTIONS));
-        store.use_journal(self.journal_bytes, self.tickets << 32);
+        let options =
+            Options { journal_bytes: self.journal_bytes, salt: self.tickets << 32, ..OPTIONS };
+        let Opened { store, mut dirs } =
+            slow.block_on(open(vec![(DIR, AnyFs::new(self.disk.clone()))], owner, options));
         self.store = Some(store);
         let found = dirs.remove(0).1.map_err(|why| why.to_string())?;
         match found.logs.first() {
@@ -272,7 +280,7 @@ impl World {
     fn clean(&mut self, slow: &Slow, completions: u64) -> Result<(), String> {
         self.time += self.rng.random_range(0..RETENTION);
         let until = Offset(self.active.min(self.synced));
-        let terms = Terms {
+        let terms = CleanOptions {
             wall: Timestamp(self.time),
             delete_retention_ms: RETENTION,
             keeps_tombstones: false,

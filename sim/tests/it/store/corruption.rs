@@ -8,7 +8,9 @@ use klamm_config::Durability;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::{EPOCH_FILE, encode_epoch};
 use klamm_log::log::FoundLog;
-use klamm_log::log::checkpoint::{HIGHS_FILE, RECOVERY_FLOOR_FILE, STARTS_FILE, SYNCED_METADATA};
+use klamm_log::log::checkpoint::{
+    HIGH_WATERMARKS_FILE, RECOVERY_FLOOR_FILE, START_OFFSETS_FILE, SYNCED_METADATA,
+};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
@@ -19,7 +21,7 @@ use klamm_store::repair::Directory;
 use klamm_store::{
     BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open,
 };
-use klamm_sys::fs::{File as _, Fs as _, Open};
+use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 
 const DIR: DirId = DirId(0);
 const TOPIC: Uuid = Uuid([2; 16]);
@@ -29,7 +31,7 @@ const EPOCH: i32 = 7;
 struct Node {
     slow: Slow,
     disk: Disk,
-    store: Option<Store<Disk>>,
+    store: Option<Store>,
     log: LogId,
 }
 
@@ -49,12 +51,15 @@ impl Node {
     fn empty_on(slow: Slow, folder: &str) -> Self {
         let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
-            &disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
-        let Opened { store, .. } =
-            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
+        let Opened { store, .. } = slow.block_on(open(
+            vec![(DIR, AnyFs::new(disk.clone()))],
+            &identity(),
+            Options::default(),
+        ));
         let mut node = Self { slow, disk, store: Some(store), log: LogId(0) };
         node.execute(StoreOp::Create {
             log: node.log,
@@ -112,7 +117,7 @@ impl Node {
 
     fn start(&mut self) -> FoundLog {
         let Opened { store, mut dirs } = self.slow.block_on(open(
-            vec![(DIR, self.disk.clone())],
+            vec![(DIR, AnyFs::new(self.disk.clone()))],
             &identity(),
             Options::default(),
         ));
@@ -142,7 +147,8 @@ impl Node {
     /// that can be read.
     fn repaired(&mut self, folder: &str) -> (Vec<(i64, i64)>, Vec<i64>) {
         let lost = self.slow.block_on(async {
-            let dir = Directory::lock(self.disk.clone()).await.expect("the node is down");
+            let dir =
+                Directory::lock(AnyFs::new(self.disk.clone())).await.expect("the node is down");
             let damage = dir.check(folder).await.expect("readable").expect("corrupt");
             dir.repair(&damage).await.expect("repaired");
             assert!(dir.check(folder).await.expect("readable").is_none(), "still corrupt");
@@ -280,7 +286,7 @@ fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with
         });
         node.execute(StoreOp::Save {
             dir: DIR,
-            name: HIGHS_FILE.to_owned(),
+            name: HIGH_WATERMARKS_FILE.to_owned(),
             bytes: "0\n1\nt 0 60\n".into(),
         });
         node.crash(false);
@@ -302,11 +308,15 @@ fn without_bounds_a_missing_folder_makes_the_start_unclean() {
             name: EPOCH_FILE.to_owned(),
             bytes: "5 Fsync\n".into(),
         });
-        node.execute(StoreOp::Save { dir: DIR, name: HIGHS_FILE.to_owned(), bytes: highs.into() });
+        node.execute(StoreOp::Save {
+            dir: DIR,
+            name: HIGH_WATERMARKS_FILE.to_owned(),
+            bytes: highs.into(),
+        });
         node.crash(false);
         node.disk.remove_externally(BOUNDS_FILE);
         let opened = node.slow.block_on(open(
-            vec![(DIR, node.disk.clone())],
+            vec![(DIR, AnyFs::new(node.disk.clone()))],
             &identity(),
             Options::default(),
         ));
@@ -375,7 +385,7 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
         if is_other_log_repaired {
             let dir = node
                 .slow
-                .block_on(Directory::lock(node.disk.clone()))
+                .block_on(Directory::lock(AnyFs::new(node.disk.clone())))
                 .expect("the node is stopped");
             node.slow.block_on(dir.forget_broker_epoch()).expect("the disk works");
         }
@@ -422,10 +432,10 @@ fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
         name: name.to_owned(),
         bytes: Bytes::from(text),
     };
-    node.execute(save(STARTS_FILE, "0\n1\nt 0 10\n"));
+    node.execute(save(START_OFFSETS_FILE, "0\n1\nt 0 10\n"));
     node.execute(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
     node.crash(false);
-    node.disk.edit(STARTS_FILE, |bytes| bytes[8] = b'9');
+    node.disk.edit(START_OFFSETS_FILE, |bytes| bytes[8] = b'9');
     node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
     let found = node.start();
     let log = found.state.expect("the segments are intact");
@@ -564,7 +574,7 @@ fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
     node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 40), |bytes| bytes[70] ^= 1);
     for _ in 0..2 {
         let mut opened = node.slow.block_on(open(
-            vec![(DIR, node.disk.clone())],
+            vec![(DIR, AnyFs::new(node.disk.clone()))],
             &identity(),
             Options::default(),
         ));

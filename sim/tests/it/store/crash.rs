@@ -19,6 +19,7 @@ use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, 
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Store, format, open};
+use klamm_sys::fs::AnyFs;
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
@@ -94,7 +95,7 @@ enum Pending {
 struct World {
     rng: Rng,
     disk: Disk,
-    store: Option<Store<Disk>>,
+    store: Option<Store>,
     tickets: u64,
     next_log: u64,
     pending: BTreeMap<Ticket, Pending>,
@@ -128,7 +129,8 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
         journal_bytes,
     };
     let properties = MetaProperties { owner: identity().clone(), directory: Uuid([1; 16]) };
-    slow.block_on(format(&world.disk, &properties)).map_err(|error| error.to_string())?;
+    slow.block_on(format(&AnyFs::new(world.disk.clone()), &properties))
+        .map_err(|error| error.to_string())?;
     for _ in 0..5 {
         world.run_incarnation(&slow)?;
     }
@@ -145,16 +147,17 @@ impl World {
         // Occasionally the power fails during recovery, a random number of times.
         while self.rng.random_bool(0.2) {
             let most = self.rng.random_range(0..200);
-            let opening = open(vec![(DIR, self.disk.clone())], identity(), options());
+            let opening = open(vec![(DIR, AnyFs::new(self.disk.clone()))], identity(), options());
             let interrupted = slow.run(opening, most).is_none();
             self.crash(true);
             if !interrupted {
                 break;
             }
         }
-        let Opened { mut store, mut dirs } =
-            slow.block_on(open(vec![(DIR, self.disk.clone())], identity(), options()));
-        store.use_journal(self.journal_bytes, self.tickets << 32);
+        let options =
+            Options { journal_bytes: self.journal_bytes, salt: self.tickets << 32, ..options() };
+        let Opened { store, mut dirs } =
+            slow.block_on(open(vec![(DIR, AnyFs::new(self.disk.clone()))], identity(), options));
         self.store = Some(store);
         let found =
             dirs.remove(0).1.map_err(|why| format!("the directory does not open: {why}"))?;
@@ -595,8 +598,8 @@ impl Model {
 /// What is derived from a log must equal a replay of it.
 fn check_derived_state(model: &Model, recovered: &Recovered) -> Result<(), String> {
     let mut expected = epochs(&model.batches);
-    expected.cut_end(recovered.end);
-    expected.cut_start(recovered.start);
+    expected.truncate_from_end(recovered.end);
+    expected.truncate_from_start(recovered.start);
     // If all records were discarded, only the checkpoint has their epochs. It may not have been
     // saved in time, or may describe records that were lost.
     let is_of_last = |(_, at): &(LeaderEpoch, Offset)| *at == recovered.start && *at > Offset::ZERO;
@@ -641,7 +644,13 @@ fn identity() -> &'static Identity {
 
 /// Small, so that indexes have entries and files are closed and opened again.
 fn options() -> Options {
-    Options { index_interval_bytes: 150, index_run: 64, open_files: 4, recoveries: 2 }
+    Options {
+        index_interval_bytes: 150,
+        index_run: 64,
+        open_files: 4,
+        recoveries: 2,
+        ..Options::DEFAULT
+    }
 }
 
 fn encoded(batch: &Batch) -> Vec<u8> {

@@ -3,13 +3,14 @@
 
 use super::latency::Slow;
 use klamm_log::log::FoundLog;
-use klamm_log::log::checkpoint::STARTS_FILE;
+use klamm_log::log::checkpoint::START_OFFSETS_FILE;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
+use klamm_sys::fs::AnyFs;
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(1);
@@ -22,7 +23,7 @@ pub(crate) fn create(log: LogId) -> StoreOp {
 pub(crate) struct Full {
     slow: Slow,
     pub(crate) disk: Disk,
-    store: Store<Disk>,
+    store: Store,
     next: u64,
 }
 
@@ -35,12 +36,15 @@ impl Full {
         let slow = Slow::new(seed);
         let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
         slow.block_on(format(
-            &disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
-        let Opened { store, .. } =
-            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), Options::default()));
+        let Opened { store, .. } = slow.block_on(open(
+            vec![(DIR, AnyFs::new(disk.clone()))],
+            &identity(),
+            Options::default(),
+        ));
         Self { slow, disk, store, next: 0 }
     }
 
@@ -85,8 +89,11 @@ impl Full {
     pub(crate) fn found(self, power: bool) -> FoundLog {
         drop(self.store);
         let disk = self.disk.crash(power);
-        let Opened { mut dirs, .. } =
-            self.slow.block_on(open(vec![(DIR, disk)], &identity(), Options::default()));
+        let Opened { mut dirs, .. } = self.slow.block_on(open(
+            vec![(DIR, AnyFs::new(disk))],
+            &identity(),
+            Options::default(),
+        ));
         let mut logs = dirs.remove(0).1.expect("the directory opens").logs;
         assert_eq!(logs.len(), 1, "{logs:?}");
         logs.remove(0)
@@ -124,7 +131,7 @@ fn segments_stay_if_their_bound_could_not_be_raised_for_another_operation() {
         full.disk.faults(|faults| faults.failing_writes = 1);
         let checkpoint = StoreOp::Save {
             dir: DIR,
-            name: STARTS_FILE.to_owned(),
+            name: START_OFFSETS_FILE.to_owned(),
             bytes: "0\n1\nt 0 30\n".into(),
         };
         full.store.start(Ticket(1000), checkpoint);

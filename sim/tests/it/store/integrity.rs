@@ -2,8 +2,8 @@
 //! changes what the store returns.
 
 use super::latency::Slow;
-use klamm_log::log::checkpoint::{HIGHS_FILE, STARTS_FILE};
-use klamm_log::log::clean::Terms;
+use klamm_log::log::checkpoint::{HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, Recovered};
 use klamm_log::store::StoreFault;
@@ -15,12 +15,18 @@ use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, OpenError, Options, Store, contract, format, open};
+use klamm_sys::fs::AnyFs;
 use std::collections::BTreeSet;
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(0);
-const OPTIONS: Options =
-    Options { index_interval_bytes: 100, index_run: 1, open_files: 16, recoveries: 1 };
+const OPTIONS: Options = Options {
+    index_interval_bytes: 100,
+    index_run: 1,
+    open_files: 16,
+    recoveries: 1,
+    ..Options::DEFAULT
+};
 const EPOCHS: &str = "t-0/leader-epoch-checkpoint";
 const COMPACTION: &str = "t-0/compaction-checkpoint";
 /// The offsets of two segments of five batches with one record each.
@@ -40,7 +46,7 @@ enum Stop {
 struct Node {
     slow: Slow,
     disk: Disk,
-    store: Option<Store<Disk>>,
+    store: Option<Store>,
 }
 
 fn identity() -> Identity {
@@ -75,7 +81,7 @@ impl Node {
         let slow = Slow::new(1);
         let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
         slow.block_on(format(
-            &disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
@@ -139,8 +145,11 @@ impl Node {
     }
 
     fn open(&mut self) -> Result<FoundDir, OpenError> {
-        let mut opened =
-            self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        let mut opened = self.slow.block_on(open(
+            vec![(DIR, AnyFs::new(self.disk.clone()))],
+            &identity(),
+            OPTIONS,
+        ));
         self.store = Some(opened.store);
         opened.dirs.remove(0).1
     }
@@ -163,7 +172,7 @@ impl Node {
 
     fn compact(&mut self, until: i64) -> Option<StoreFault> {
         let (wall, producers) = (Timestamp(2000), BTreeSet::new());
-        let terms = Terms {
+        let terms = CleanOptions {
             wall,
             delete_retention_ms: 0,
             keeps_tombstones: false,
@@ -359,7 +368,7 @@ fn truncated_gaps_do_not_apply_to_new_batches() {
 fn assert_flips_are_harmless(offsets: Offsets, is_old: bool, suffixes: &[&str]) {
     let prepared = || {
         let mut node = Node::filled(offsets, Stop::Never);
-        node.save(STARTS_FILE, "0\n1\nt 0 0\n");
+        node.save(START_OFFSETS_FILE, "0\n1\nt 0 0\n");
         node.stop(Stop::Clean);
         if is_old {
             node.remove_checksums();
@@ -432,9 +441,9 @@ fn a_shortened_time_index_does_not_age_a_segment() {
 #[test]
 fn a_lowered_log_start_checkpoint_exposes_no_deleted_records() {
     let mut node = Node::filled(DENSE, Stop::Never);
-    node.save(STARTS_FILE, "0\n1\nt 0 3\n");
+    node.save(START_OFFSETS_FILE, "0\n1\nt 0 3\n");
     node.stop(Stop::Kill);
-    node.flip(STARTS_FILE, 8, 2);
+    node.flip(START_OFFSETS_FILE, 8, 2);
     for _ in 0..2 {
         assert_eq!(node.start().expect("intact").start, Offset(3));
         node.stop(Stop::Kill);
@@ -443,7 +452,7 @@ fn a_lowered_log_start_checkpoint_exposes_no_deleted_records() {
 
 #[test]
 fn a_flipped_state_file_never_reaches_the_broker() {
-    let optional = [HIGHS_FILE, "broker-epoch"].map(|name| (name, true));
+    let optional = [HIGH_WATERMARKS_FILE, "broker-epoch"].map(|name| (name, true));
     for (name, opens) in optional
         .into_iter()
         .chain(["void-logs", "t-0/quorum-state", "t-0/recovery-floor"].map(|name| (name, false)))
@@ -626,7 +635,7 @@ fn a_segment_that_compaction_does_not_change_is_not_copied() {
     let mut node = Node::filled(DENSE, Stop::Never);
     let bytes: u64 = batches(DENSE)[..5].iter().map(|batch| u64::from(batch.header().bytes)).sum();
     let (wall, producers) = (Timestamp(2000), BTreeSet::new());
-    let terms = Terms {
+    let terms = CleanOptions {
         wall,
         delete_retention_ms: 0,
         keeps_tombstones: false,

@@ -15,7 +15,7 @@ use klamm_store::{
     BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store,
     contract, format, open,
 };
-use klamm_sys::fs::{Fs as _, Open};
+use klamm_sys::fs::{AnyFs, Fs as _, Open};
 
 const DIR: DirId = DirId(0);
 const JOURNAL_BYTES: u64 = 64 << 10;
@@ -23,7 +23,7 @@ const JOURNAL_BYTES: u64 = 64 << 10;
 struct Node {
     slow: Slow,
     disk: Disk,
-    store: Option<Store<Disk>>,
+    store: Option<Store>,
     /// The end offset of each log.
     ends: Vec<i64>,
 }
@@ -41,7 +41,7 @@ impl Node {
         let slow = Slow::new(seed);
         let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
         slow.block_on(format(
-            &disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
@@ -58,12 +58,11 @@ impl Node {
 
     /// Returns the end offset of each log, or why it is offline.
     fn start(&mut self) -> Result<Vec<Result<i64, StoreFault>>, OpenError> {
-        let Opened { mut store, mut dirs } = self.slow.block_on(open(
-            vec![(DIR, self.disk.clone())],
+        let Opened { store, mut dirs } = self.slow.block_on(open(
+            vec![(DIR, AnyFs::new(self.disk.clone()))],
             &identity(),
-            Options::default(),
+            Options { journal_bytes: JOURNAL_BYTES, salt: 7, ..Options::DEFAULT },
         ));
-        store.use_journal(JOURNAL_BYTES, 7);
         self.store = Some(store);
         Ok(dirs
             .remove(0)
@@ -248,8 +247,9 @@ fn a_repair_sees_the_records_that_only_the_journal_has() {
     let mut node = Node::new(1, 1);
     node.commit(10);
     node.lose_segments();
-    let damage =
-        node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    let damage = node.slow.block_on(async {
+        Directory::lock(AnyFs::new(node.disk.clone())).await?.check("t-0").await
+    });
     assert!(damage.expect("the log is readable").is_none());
     node.assert_recovers();
 }
@@ -262,7 +262,7 @@ fn a_journal_is_not_replayed_over_what_kafka_has_written_since() {
     let kafkas: Vec<u8> = contract::batch(0, 2, 5, 2000, 10).pieces().flatten().copied().collect();
     node.disk.edit(&segment(0), |bytes| bytes.clone_from(&kafkas));
     node.slow
-        .block_on(take_over(&[node.disk.clone()], DIR, &|_| false))
+        .block_on(take_over(&[AnyFs::new(node.disk.clone())], DIR, &|_| false))
         .expect("the takeover succeeds");
     assert_eq!(
         (node.start(), node.disk.content(&segment(0))),
@@ -310,8 +310,9 @@ impl Node {
 fn a_check_changes_no_file() {
     let (mut node, files) = Node::unmounted();
     let before = node.files(|_| true);
-    let damage =
-        node.slow.block_on(async { Directory::lock(node.disk.clone()).await?.check("t-0").await });
+    let damage = node.slow.block_on(async {
+        Directory::lock(AnyFs::new(node.disk.clone())).await?.check("t-0").await
+    });
     assert!(damage.expect("the log is readable").is_some());
     assert!(node.files(|_| true) == before);
     node.mount(&files);
@@ -343,7 +344,7 @@ fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
         |node| {
             node.crash(false);
             node.slow
-                .block_on(take_over(std::slice::from_ref(&node.disk), DIR, &|_| false))
+                .block_on(take_over(&[AnyFs::new(node.disk.clone())], DIR, &|_| false))
                 .expect("the takeover succeeds");
         },
     ];
@@ -361,7 +362,7 @@ fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
 fn a_repair_sets_waiting_entries_aside() {
     let (mut node, _) = Node::unmounted();
     let kept = node.slow.block_on(async {
-        let dir = Directory::lock(node.disk.clone()).await?;
+        let dir = Directory::lock(AnyFs::new(node.disk.clone())).await?;
         dir.repair(&dir.check("t-0").await?.expect("the records are missing")).await
     });
     assert_eq!(kept.expect("the repair succeeds"), ["journal-0.corrupt"]);

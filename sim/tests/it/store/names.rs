@@ -2,11 +2,12 @@
 //! acknowledged operation must survive any crash.
 
 use super::latency::Slow;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
+use klamm_sys::fs::AnyFs;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -20,12 +21,12 @@ pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
-        &disk,
+        &AnyFs::new(disk.clone()),
         &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) },
     ))
     .expect("a fresh disk");
     let Opened { mut store, .. } =
-        slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
+        slow.block_on(open(vec![(DIR, AnyFs::new(disk.clone()))], &identity, Options::default()));
     let create = |at: u64| StoreOp::Create {
         log: LogId(at),
         dir: DIR,
@@ -54,8 +55,11 @@ pub(crate) fn run(seed: u64, completions: u64) -> (usize, bool) {
     };
     let is_done = slow.run(work, completions).is_some();
     drop(store);
-    let Opened { mut dirs, .. } =
-        slow.block_on(open(vec![(DIR, disk.crash(true))], &identity, Options::default()));
+    let Opened { mut dirs, .. } = slow.block_on(open(
+        vec![(DIR, AnyFs::new(disk.crash(true)))],
+        &identity,
+        Options::default(),
+    ));
     let found: BTreeSet<String> = dirs
         .remove(0)
         .1

@@ -2,11 +2,12 @@
 //! reassigned.
 
 use super::latency::Slow;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Ticket, Uuid};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
+use klamm_sys::fs::AnyFs;
 
 #[test]
 fn log_ids_of_a_directory_that_fails_at_startup_are_reassigned() {
@@ -15,13 +16,18 @@ fn log_ids_of_a_directory_that_fails_at_startup_are_reassigned() {
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     for disk in &disks {
         slow.block_on(format(
-            disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
     }
     let started = |disks: &[Disk; 2]| {
-        let dirs = disks.iter().cloned().zip(0..).map(|(disk, at)| (DirId(at), disk)).collect();
+        let dirs = disks
+            .iter()
+            .cloned()
+            .zip(0..)
+            .map(|(disk, at)| (DirId(at), AnyFs::new(disk)))
+            .collect();
         slow.block_on(open(dirs, &identity, Options::default()))
     };
     let create = |name: &str, dir| StoreOp::Create {

@@ -7,6 +7,7 @@ use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Options, contract, format, open};
+use klamm_sys::fs::AnyFs;
 
 #[test]
 fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {
@@ -15,11 +16,12 @@ fn a_sync_of_the_metadata_log_overtakes_those_of_data_logs() {
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
     slow.block_on(format(
-        &disk,
+        &AnyFs::new(disk.clone()),
         &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
     ))
     .unwrap();
-    let mut store = slow.block_on(open(vec![(DirId(0), disk)], &owner, Options::default())).store;
+    let mut store =
+        slow.block_on(open(vec![(DirId(0), AnyFs::new(disk))], &owner, Options::default())).store;
     let logs = (0..DATA_LOGS)
         .map(|index| format!("t-{index}"))
         .chain([METADATA_FOLDER.to_owned()])

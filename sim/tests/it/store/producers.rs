@@ -57,7 +57,9 @@ fn without_first_snapshot(snapshot: i64) -> Full {
 
 fn duplicates(producers: &Producers) -> Vec<i64> {
     (0..6)
-        .filter(|at| matches!(producers.judge(batch(*at).header()), Ok(Verdict::Duplicate { .. })))
+        .filter(|at| {
+            matches!(producers.check_batch(batch(*at).header()), Ok(Verdict::Duplicate { .. }))
+        })
         .collect()
 }
 

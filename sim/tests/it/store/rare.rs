@@ -4,8 +4,8 @@
 use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::log::Recovered;
-use klamm_log::log::checkpoint::{self, STARTS_FILE};
-use klamm_log::log::clean::Terms;
+use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{Outcome, StoreOp, Stored};
@@ -15,7 +15,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::{Cost, Disk, Latency};
 use klamm_store::{Identity, MetaProperties, Opened, Options, Store, contract, format, open};
-use klamm_sys::fs::{File as _, Fs as _, Open};
+use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,8 +25,13 @@ const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(0);
 const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
 /// No file is kept open, so an unlinked file is gone.
-const OPTIONS: Options =
-    Options { index_interval_bytes: 4096, index_run: 64, open_files: 0, recoveries: 1 };
+const OPTIONS: Options = Options {
+    index_interval_bytes: 4096,
+    index_run: 64,
+    open_files: 0,
+    recoveries: 1,
+    ..Options::DEFAULT
+};
 
 /// A disk on which one read takes longer than all the syncs of a truncation.
 struct SlowReads(Slow);
@@ -48,7 +53,7 @@ impl Latency for SlowReads {
 struct Fixture {
     slow: Slow,
     disk: Disk,
-    store: Store<Disk>,
+    store: Store,
 }
 
 fn identity() -> Identity {
@@ -86,12 +91,12 @@ impl Fixture {
         let slow = Slow::new(0);
         let disk = Disk::new(Decider::of_seed(0), 1, 0, Arc::new(SlowReads(slow.clone())));
         slow.block_on(format(
-            &disk,
+            &AnyFs::new(disk.clone()),
             &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
         ))
         .expect("a fresh disk");
         let Opened { store, .. } =
-            slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS));
+            slow.block_on(open(vec![(DIR, AnyFs::new(disk.clone()))], &identity(), OPTIONS));
         let mut fixture = Self { slow, disk, store };
         fixture.execute_ok(StoreOp::Create {
             log: LOG,
@@ -144,8 +149,11 @@ impl Fixture {
     /// Restarts the process after a kill or a shutdown, and returns the recovered log.
     fn start(&mut self) -> Result<Recovered, StoreFault> {
         self.disk = self.disk.crash(false);
-        let Opened { store, mut dirs } =
-            self.slow.block_on(open(vec![(DIR, self.disk.clone())], &identity(), OPTIONS));
+        let Opened { store, mut dirs } = self.slow.block_on(open(
+            vec![(DIR, AnyFs::new(self.disk.clone()))],
+            &identity(),
+            OPTIONS,
+        ));
         self.store = store;
         dirs.remove(0).1.expect("the directory opens").logs.remove(0).state
     }
@@ -155,7 +163,7 @@ impl Fixture {
 fn an_invalid_checkpoint_causes_a_scan_and_loses_no_record() {
     passes!("a checkpoint file was no good");
     let mut fixture = Fixture::new();
-    for file in [POINTS_FILE, STARTS_FILE] {
+    for file in [POINTS_FILE, START_OFFSETS_FILE] {
         fixture.overwrite(file, "0\n2\nt 0 100\n");
     }
     assert_eq!(fixture.start().as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
@@ -168,7 +176,7 @@ fn an_invalid_checkpoint_causes_a_scan_and_loses_no_record() {
 fn a_log_that_ends_below_its_start_offset_restarts_there() {
     passes!("a log ended below its start");
     let mut fixture = Fixture::new();
-    fixture.execute_ok(save(STARTS_FILE, checkpoint_at(100)));
+    fixture.execute_ok(save(START_OFFSETS_FILE, checkpoint_at(100)));
     assert_eq!(fixture.start().as_ref().map(shape), Ok((100, 100, vec![100])));
     assert_eq!([0, 20, 40].map(|base| fixture.disk.content(&segment(base))), [None, None, None]);
     fixture.execute_ok(append(100));
@@ -199,7 +207,7 @@ fn a_partial_batch_after_a_cleanly_closed_log_is_truncated() {
     let Opened { dirs, .. } = slow.block_on(async {
         let file = disk.open(&segment(40), Open::Existing).await.expect("it is there");
         file.write_at(whole.len() as u64, &[whole.slice(..30)]).await.expect("there is room");
-        open(vec![(DIR, disk.clone())], &identity(), OPTIONS).await
+        open(vec![(DIR, AnyFs::new(disk.clone()))], &identity(), OPTIONS).await
     });
     let found = dirs[0].1.as_ref().expect("the directory opens");
     assert_eq!(found.logs[0].state.as_ref().map(shape), Ok((0, 60, vec![0, 20, 40])));
@@ -274,7 +282,7 @@ fn a_read_overtaken_by_a_truncation_reports_no_corruption() {
 /// A compaction of both sealed segments that `other` overtakes ends without any effect. Returns the
 /// log as the next start recovers it.
 fn compaction_overtaken_by(other: StoreOp) -> Recovered {
-    let terms = Terms {
+    let terms = CleanOptions {
         wall: Timestamp(2000),
         delete_retention_ms: 0,
         keeps_tombstones: false,

@@ -2,7 +2,7 @@
 //! affected.
 
 use super::latency::Slow;
-use klamm_log::store::op::StoreOp;
+use klamm_log::store::StoreOp;
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };
@@ -14,6 +14,7 @@ use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::repair::Directory;
 use klamm_store::{Identity, MetaProperties, Options, format, open};
+use klamm_sys::fs::AnyFs;
 use std::ops::Range;
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";
@@ -55,12 +56,13 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
     let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
-        &disk,
+        &AnyFs::new(disk.clone()),
         &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
     ))
     .expect("a fresh disk");
-    let mut store =
-        slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).store;
+    let mut store = slow
+        .block_on(open(vec![(dir, AnyFs::new(disk.clone()))], &owner, Options::default()))
+        .store;
     for op in [
         StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) },
         StoreOp::Append { log, at: Offset(0), batches: batches()[..BATCHES_IN_SEGMENT].to_vec() },
@@ -73,18 +75,25 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
     }
     drop(store);
     // A start records the size of the segments with gaps, as a compaction does.
-    drop(slow.block_on(open(vec![(dir, disk.crash(false))], &owner, Options::default())));
+    drop(slow.block_on(open(
+        vec![(dir, AnyFs::new(disk.crash(false)))],
+        &owner,
+        Options::default(),
+    )));
     let disk = disk.crash(false);
     disk.edit(SEGMENT, damage);
     let lost = slow.block_on(async {
-        let dir = Directory::lock(disk.clone()).await.expect("the node is down");
+        let dir = Directory::lock(AnyFs::new(disk.clone())).await.expect("the node is down");
         let Some(damage) = dir.check("t-0").await.expect("readable") else { return Vec::new() };
         dir.repair(&damage).await.expect("repaired");
         assert!(dir.check("t-0").await.expect("readable").is_none(), "still corrupt");
         damage.lost().iter().map(|lost| (lost.start.0, lost.end.0)).collect()
     });
-    let found =
-        slow.block_on(open(vec![(dir, disk.clone())], &owner, Options::default())).dirs.remove(0).1;
+    let found = slow
+        .block_on(open(vec![(dir, AnyFs::new(disk.clone()))], &owner, Options::default()))
+        .dirs
+        .remove(0)
+        .1;
     found.expect("the directory opens").logs.remove(0).state.expect("the log opens");
     let segments = disk.contents("t-0").into_iter().filter(|(path, _)| path.ends_with(".log"));
     let left: Vec<_> = segments

@@ -2,11 +2,12 @@
 //! the new one must remain.
 
 use super::latency::Slow;
-use klamm_log::store::op::{StoreOp, Stored};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Opened, Options, format, open};
+use klamm_sys::fs::AnyFs;
 
 const DIR: DirId = DirId(0);
 const LOG: LogId = LogId(1);
@@ -29,12 +30,12 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let identity = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
     slow.block_on(format(
-        &disk,
+        &AnyFs::new(disk.clone()),
         &MetaProperties { owner: identity.clone(), directory: Uuid([1; 16]) },
     ))
     .expect("a fresh disk");
     let Opened { mut store, .. } =
-        slow.block_on(open(vec![(DIR, disk.clone())], &identity, Options::default()));
+        slow.block_on(open(vec![(DIR, AnyFs::new(disk.clone()))], &identity, Options::default()));
     let mut ops =
         vec![StoreOp::Create { log: LOG, dir: DIR, name: "t-0".to_owned(), topic: Uuid([2; 16]) }];
     for base in (0..OLD_END).step_by(10) {
@@ -62,7 +63,7 @@ pub(crate) fn run(seed: u64, completions: u64, power: bool) -> (Left, bool) {
     drop(store);
     let disk = disk.crash(power);
     let Opened { mut dirs, .. } =
-        slow.block_on(open(vec![(DIR, disk)], &identity, Options::default()));
+        slow.block_on(open(vec![(DIR, AnyFs::new(disk))], &identity, Options::default()));
     let found = dirs.remove(0).1.expect("the directory opens");
     let log = found.logs[0]
         .state

@@ -3,7 +3,7 @@
 
 use super::latency::Slow;
 use klamm_log::log::checkpoint;
-use klamm_log::log::clean::Terms;
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
@@ -11,29 +11,37 @@ use klamm_protocol::time::Timestamp;
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::{Identity, MetaProperties, Options, Store, contract, format, open};
-use klamm_sys::fs::{File as _, Fs as _, Open};
+use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 use std::collections::BTreeSet;
 
 const DIR: DirId = DirId(0);
 const LOGS: u64 = 4;
 const END: i64 = 40;
 /// No file is kept open until its sync.
-const OPTIONS: Options =
-    Options { index_interval_bytes: 150, index_run: 64, open_files: 0, recoveries: 1 };
+const OPTIONS: Options = Options {
+    index_interval_bytes: 150,
+    index_run: 64,
+    open_files: 0,
+    recoveries: 1,
+    ..Options::DEFAULT
+};
 
 fn identity() -> Identity {
     Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
 }
 
-fn started(slow: &Slow, disk: &Disk) -> Store<Disk> {
-    slow.block_on(open(vec![(DIR, disk.clone())], &identity(), OPTIONS)).store
+fn started(slow: &Slow, disk: &Disk) -> Store {
+    slow.block_on(open(vec![(DIR, AnyFs::new(disk.clone()))], &identity(), OPTIONS)).store
 }
 
 /// Logs of four segments for which no sync was requested.
-fn filled(slow: &Slow, seed: u64) -> (Disk, Store<Disk>) {
+fn filled(slow: &Slow, seed: u64) -> (Disk, Store) {
     let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
-    slow.block_on(format(&disk, &MetaProperties { owner: identity(), directory: Uuid([1; 16]) }))
-        .expect("a fresh disk");
+    slow.block_on(format(
+        &AnyFs::new(disk.clone()),
+        &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
+    ))
+    .expect("a fresh disk");
     let mut store = started(slow, &disk);
     for log in (0..LOGS).map(LogId) {
         let mut ops =
@@ -96,7 +104,7 @@ fn corrupt_synced_data_is_not_truncated_once_three_segments_follow() {
         let disk = disk.crash(false);
         disk.rot(&format!("t-0/{:020}.log", END - 10), RECORDS_AT);
         let (_, found) =
-            slow.block_on(open(vec![(DIR, disk)], &identity(), OPTIONS)).dirs.remove(0);
+            slow.block_on(open(vec![(DIR, AnyFs::new(disk))], &identity(), OPTIONS)).dirs.remove(0);
         // Below the recovery point, recovery reads only headers. A read or the scrubber finds the
         // corruption.
         let state = found.expect("it opens").logs.remove(0).state;
@@ -115,8 +123,10 @@ fn a_log_with_a_decreasing_epoch_is_corrupt() {
     let slow = Slow::new(0);
     let (disk, _) = filled(&slow, 0);
     disk.rot("t-0/00000000000000000010.log", EPOCH_AT);
-    let (_, found) =
-        slow.block_on(open(vec![(DIR, disk.crash(false))], &identity(), OPTIONS)).dirs.remove(0);
+    let (_, found) = slow
+        .block_on(open(vec![(DIR, AnyFs::new(disk.crash(false)))], &identity(), OPTIONS))
+        .dirs
+        .remove(0);
     let damaged = found
         .expect("it opens")
         .logs
@@ -136,10 +146,10 @@ fn an_index_that_cannot_be_rebuilt_on_a_full_disk_is_removed() {
             disk.open("t-0/00000000000000000030.index", Open::Empty).await.expect("there is room");
         index.write_at(0, &[vec![7; 16].into()]).await.expect("there is room");
     });
-    assert_eq!(klamm_sim::check::derived::wrong(&disk).len(), 1);
+    assert_eq!(klamm_sim::check::derived::violations(&disk).len(), 1);
     disk.faults(|faults| faults.capacity = Some(0));
     let _store = started(&slow, &disk);
-    assert_eq!(klamm_sim::check::derived::wrong(&disk), [""; 0]);
+    assert_eq!(klamm_sim::check::derived::violations(&disk), [""; 0]);
 }
 
 /// Issues all operations at once after a start, and returns the first failure.
@@ -147,7 +157,7 @@ pub(crate) fn run(seed: u64) -> Result<(), String> {
     let slow = Slow::new(seed);
     let (disk, _) = filled(&slow, seed);
     let mut store = started(&slow, &disk.crash(false));
-    let terms = Terms {
+    let terms = CleanOptions {
         wall: Timestamp(2000),
         delete_retention_ms: 0,
         keeps_tombstones: false,

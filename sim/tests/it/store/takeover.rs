@@ -4,7 +4,7 @@
 use super::latency::Slow;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_log::log::aborted::{AbortedTxn, index_path};
-use klamm_log::log::clean::Terms;
+use klamm_log::log::clean::CleanOptions;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{
     BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
@@ -17,7 +17,7 @@ use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::takeover::{CLEANER_FILE, take_over};
 use klamm_store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
-use klamm_sys::fs::{File as _, Fs as _, Open};
+use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +85,12 @@ impl KafkaDir {
         {
             let stable = self.open.values().min().copied().unwrap_or(Offset(offset + 1));
             if !is_commit {
-                self.aborted.push(AbortedTxn { producer, first, last: Offset(offset), stable });
+                self.aborted.push(AbortedTxn {
+                    producer,
+                    first,
+                    last: Offset(offset),
+                    last_stable_offset: stable,
+                });
                 let index = self.indexes.entry(base).or_default();
                 index.put_i16(0);
                 for number in [producer.0, first.0, offset, stable.0] {
@@ -129,7 +134,11 @@ impl KafkaDir {
     }
 
     async fn write(&self, disk: &Disk) -> std::io::Result<()> {
-        format(disk, &MetaProperties { owner: owner(), directory: Uuid([1; 16]) }).await?;
+        format(
+            &AnyFs::new(disk.clone()),
+            &MetaProperties { owner: owner(), directory: Uuid([1; 16]) },
+        )
+        .await?;
         disk.create_dir(FOLDER).await?;
         for (path, content) in &self.files {
             let file = disk.open(path, Open::New).await?;
@@ -142,7 +151,7 @@ impl KafkaDir {
 
     /// Opens the directory as klamm, and compares.
     async fn verify(&self, disk: &Disk) -> Result<(), String> {
-        let found = open(vec![(DirId(0), disk.clone())], &owner(), Options::default())
+        let found = open(vec![(DirId(0), AnyFs::new(disk.clone()))], &owner(), Options::default())
             .await
             .dirs
             .remove(0)
@@ -186,7 +195,7 @@ fn transactions_survive_a_takeover_that_a_crash_interrupts() {
         for completions in 0.. {
             let (kafka, slow, disk) = prepared(seed);
             let run = |disk: Disk| async move {
-                take_over(&[disk], DirId(0), &|_| seed.is_multiple_of(2)).await.unwrap()
+                take_over(&[AnyFs::new(disk)], DirId(0), &|_| seed.is_multiple_of(2)).await.unwrap()
             };
             let is_complete = slow.run(run(disk.clone()), completions).is_some();
             let mut disk = disk.crash(completions % 4 != 0);
@@ -222,7 +231,7 @@ fn a_flipped_producer_or_marker_offset_in_kafkas_transaction_index_is_not_taken_
         for at in (0..index.len()).filter(|at| [9, 25].contains(&(at % 34))) {
             let (kafka, slow, disk) = prepared(3);
             disk.edit(&index_path(FOLDER, Offset(base)), |bytes| bytes[at] ^= 1);
-            slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| false)).unwrap();
+            slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| false)).unwrap();
             assert_eq!(slow.block_on(kafka.verify(&disk)), Ok(()), "byte {at} of index {base}");
         }
     }
@@ -265,9 +274,14 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
     let mut removed_markers = 0;
     for seed in 0..24_u64 {
         let (_, slow, disk) = prepared(seed);
-        slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| true)).unwrap();
-        let mut store =
-            slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default())).store;
+        slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| true)).unwrap();
+        let mut store = slow
+            .block_on(open(
+                vec![(DirId(0), AnyFs::new(disk.clone()))],
+                &owner(),
+                Options::default(),
+            ))
+            .store;
         let mut dirty = Offset::ZERO;
         let before = assert_indexes_match_segments(&disk, "after the takeover");
         for pass in 1..=8 {
@@ -275,7 +289,7 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
             let key_bytes = [70, 1 << 20][seed as usize % 2];
             let segment_bytes = [1, 1 << 20][seed as usize / 2 % 2];
             let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
-            let terms = Box::new(Terms {
+            let terms = Box::new(CleanOptions {
                 wall,
                 delete_retention_ms: 1,
                 keeps_tombstones: false,
@@ -309,13 +323,18 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
 fn recovery_from_an_interrupted_compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
     for completions in 0.. {
         let (_, slow, disk) = prepared(1);
-        slow.block_on(take_over(std::slice::from_ref(&disk), DirId(0), &|_| true)).unwrap();
-        let mut store =
-            slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default())).store;
+        slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| true)).unwrap();
+        let mut store = slow
+            .block_on(open(
+                vec![(DirId(0), AnyFs::new(disk.clone()))],
+                &owner(),
+                Options::default(),
+            ))
+            .store;
         // With little memory for keys, the pass ends within a segment that it merges with earlier
         // ones.
         let (wall, producers) = (Timestamp(1000), BTreeSet::new());
-        let terms = Terms {
+        let terms = CleanOptions {
             wall,
             delete_retention_ms: 1,
             keeps_tombstones: false,
@@ -337,7 +356,11 @@ fn recovery_from_an_interrupted_compaction_leaves_the_transaction_indexes_as_kaf
         let has_ended = slow.run(store.completion(), completions).is_some();
         drop(store);
         let disk = disk.crash(false);
-        slow.block_on(open(vec![(DirId(0), disk.clone())], &owner(), Options::default()));
+        slow.block_on(open(
+            vec![(DirId(0), AnyFs::new(disk.clone()))],
+            &owner(),
+            Options::default(),
+        ));
         assert_indexes_match_segments(
             &disk,
             &format!("a crash after {completions} disk operations"),

@@ -2,7 +2,7 @@
 //! log rebuilds the state.
 
 use super::*;
-use klamm_log::log::clean::{Left, Newest, Terms, left_of};
+use klamm_log::log::clean::{CleanOptions, CleanerState, Retained, filter_batch};
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
@@ -212,7 +212,7 @@ impl World {
 /// The log after compaction, with tombstones removed.
 fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
     let producers = Default::default();
-    let terms = Terms {
+    let terms = CleanOptions {
         wall: Timestamp(0),
         delete_retention_ms: 0,
         keeps_tombstones: false,
@@ -222,12 +222,12 @@ fn cleaned_twice(batches: &[Batch]) -> Vec<Batch> {
     };
     let mut left = batches.to_vec();
     for _ in 0..2 {
-        let mut newest = Newest::new(terms.key_bytes);
-        left.iter().for_each(|batch| newest.take_in(batch));
-        let of = |batch: &Batch| match left_of(batch, &newest, &terms) {
-            Left::Whole => Some(batch.clone()),
-            Left::Nothing => None,
-            Left::Some(reduced) => Some(reduced),
+        let mut newest = CleanerState::new(terms.key_bytes);
+        left.iter().for_each(|batch| newest.add_batch(batch));
+        let of = |batch: &Batch| match filter_batch(batch, &newest, &terms) {
+            Retained::Whole => Some(batch.clone()),
+            Retained::Nothing => None,
+            Retained::Some(reduced) => Some(reduced),
         };
         left = left.iter().filter_map(of).collect();
     }

@@ -8,7 +8,7 @@ use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager, check_leader_epoch};
 use klamm_log::log::Log;
-use klamm_log::log::snapshot::{SnapshotId, Standing};
+use klamm_log::log::snapshot::{PositionCheck, SnapshotId};
 use klamm_log::partition::Partition;
 use klamm_log::partition::leader::Leader;
 use klamm_protocol::error::ErrorCode;
@@ -215,11 +215,11 @@ impl<'a> Logs<'a> {
         if partition.id == METADATA {
             match self.metadata.compare_log(source.log, request.offset, request.last_fetched_epoch)
             {
-                Standing::Sound => {}
-                Standing::Diverging { epoch, end } => {
+                PositionCheck::Valid => {}
+                PositionCheck::Diverging { epoch, end } => {
                     return Ok(Some(Lookup::Diverging { epoch, end }));
                 }
-                Standing::Behind(id) => return Ok(Some(Lookup::Snapshot(id))),
+                PositionCheck::Behind(id) => return Ok(Some(Lookup::Snapshot(id))),
             }
         }
         // This comes before the epochs: a truncation would not get the follower to records that
@@ -276,7 +276,7 @@ impl<'a> Logs<'a> {
             .first()
             .is_none_or(|(first, _)| request.last_fetched_epoch < *first);
         let is_complete =
-            leader.isr().is_none_or(|isr| isr.counting().any(|member| *member == replica))
+            leader.isr().is_none_or(|isr| isr.maximal_members().any(|member| *member == replica))
                 || self.metadata.image().partition(partition.id).is_none_or(|state| {
                     state.isr.contains(&replica) || state.elr.contains(&replica)
                 });

@@ -11,8 +11,8 @@ use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::{METADATA, RemoteRead, ReplicaManager};
 use klamm_log::log::Log;
-use klamm_log::store::{StoreOp, Stored};
 use klamm_log::store::{Region, StoreFault};
+use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
@@ -514,7 +514,7 @@ impl Logs<'_> {
             let is_current = self
                 .replicas
                 .leader(METADATA)
-                .is_some_and(|leader| leader.high() > leader.epoch_start);
+                .is_some_and(|leader| leader.high_watermark() > leader.epoch_start);
             if guard!(NewLeaderSendsOldHw, !is_current) {
                 (data.high_watermark, data.last_stable_offset) = (Offset::UNKNOWN, Offset::UNKNOWN);
             }

@@ -34,14 +34,14 @@ impl<'a> ReadSource<'a> {
                     epoch: leader.epoch,
                     log,
                     start: log.start(),
-                    high: leader.high(),
-                    stable: leader.stable(),
+                    high: leader.high_watermark(),
+                    stable: leader.last_stable_offset(),
                     is_follower: false,
                 })
             }
             Role::Follower(follower) if allows_follower => {
                 probe!("a follower serves a client");
-                let committed = follower.high();
+                let committed = follower.high_watermark();
                 mutant!(FollowerServesEnd, let committed = follower.log.end());
                 // Committed records may not be written here yet.
                 let high = committed.min(follower.log.written()).max(follower.log.start());
@@ -51,7 +51,7 @@ impl<'a> ReadSource<'a> {
                     log,
                     start: log.start(),
                     high,
-                    stable: log.stable(high),
+                    stable: log.last_stable_offset(high),
                     is_follower: true,
                 })
             }
@@ -89,5 +89,5 @@ pub(super) fn preferred_replica(
     if is_in_rack(cx.me()) {
         return None;
     }
-    partition.leader()?.isr()?.fullest(offset, is_in_rack)
+    partition.leader()?.isr()?.preferred_read_replica(offset, is_in_rack)
 }

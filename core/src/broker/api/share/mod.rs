@@ -103,7 +103,7 @@ impl ShareHandler {
         restricted: Option<&Identity>,
         request: ShareRequest,
     ) {
-        let settings = self.config.of(with.image().set_for(&request.group));
+        let settings = self.config.of(with.image().group_config(&request.group));
         let reply = Reply { api: request.api, error: ErrorCode::NONE, lock_ms: settings.lock_ms };
         let restricted = restricted.cloned();
         let mut pending = Pending {
@@ -235,7 +235,7 @@ impl ShareHandler {
                 (Ok(()), Some(demand)) => self.partitions.fetch(
                     with,
                     &key,
-                    &self.config.of(with.image().set_for(&key.group)),
+                    &self.config.of(with.image().group_config(&key.group)),
                     token,
                     demand,
                 ),

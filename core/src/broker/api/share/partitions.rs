@@ -517,7 +517,7 @@ impl Entry {
             self.phase = Phase::Unloaded;
             return None;
         };
-        let high = leader.high();
+        let high = leader.high_watermark();
         match self.settings.reset {
             OffsetReset::Earliest => {
                 let start = with.replicas.log_start(id, &leader.log).unwrap_or_default();
@@ -525,7 +525,9 @@ impl Entry {
             }
             // Its high watermark may be below committed records, and its log may end with
             // uncommitted ones.
-            OffsetReset::Latest | OffsetReset::ByDuration(_) if !leader.knows_its_end() => {
+            OffsetReset::Latest | OffsetReset::ByDuration(_)
+                if !leader.has_reached_epoch_start() =>
+            {
                 self.phase = Phase::Failed(ErrorCode::OFFSET_NOT_AVAILABLE);
             }
             OffsetReset::Latest => self.activate(state_epoch, Window::starting_at(high)),

@@ -43,7 +43,11 @@ impl Read {
         settings: &ShareSettings,
         demand: &Demand,
     ) -> Option<Self> {
-        let end = if settings.is_read_committed { leader.stable() } else { leader.high() };
+        let end = if settings.is_read_committed {
+            leader.last_stable_offset()
+        } else {
+            leader.high_watermark()
+        };
         let (from, wanted_until) =
             window.next_range(settings, demand.records).filter(|(from, _)| *from < end)?;
         let is_filtered = guard!(ShareDeliversAborted, settings.is_read_committed);

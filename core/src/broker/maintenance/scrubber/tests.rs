@@ -80,8 +80,8 @@ fn a_log_that_grows_does_not_keep_the_scrubber_from_the_next() {
         let (config, wall) = (test.f.cx.config().topic_defaults(), test.f.cx.wall());
         test.f.replicas.update_log(&mut test.f.cx, T0, |log, ops| {
             log.append_as_leader(&batch(0, 0), LeaderEpoch(0), &config, wall, ops);
-            log.wrote(log.end());
-            log.synced_to(log.end());
+            log.on_written(log.end());
+            log.on_synced(log.end());
         });
     }
     assert_eq!(test.tick(None), (2, 0));

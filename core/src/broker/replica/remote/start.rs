@@ -92,7 +92,7 @@ impl ReplicaManager {
             self.remote.starts.partitions.get(&id).filter(|_| self.remote.starts.is_manifest_first);
         let wanted = start
             .zip(self.leader(id))
-            .map_or(Offset::ZERO, |(start, leader)| start.wanted.min(leader.high()));
+            .map_or(Offset::ZERO, |(start, leader)| start.wanted.min(leader.high_watermark()));
         self.recorded_start(id).max(wanted)
     }
 
@@ -146,7 +146,7 @@ impl ReplicaManager {
         let start = self
             .recorded_start(id)
             .max(committed.map_or(Offset::ZERO, |manifest| manifest.start()))
-            .min(leader.high());
+            .min(leader.high_watermark());
         if start > leader.log.start() {
             self.advance_log_start(cx, id, start);
         }
@@ -166,7 +166,7 @@ impl ReplicaManager {
                 let wanted =
                     if self.remote.starts.is_manifest_first { Offset::ZERO } else { *wanted };
                 let wanted = committed.map_or(wanted, |manifest| manifest.start().max(wanted));
-                let offset = self.recorded_start(id).max(wanted.min(leader.high()));
+                let offset = self.recorded_start(id).max(wanted.min(leader.high_watermark()));
                 let has_manifest = recorded.has_manifest
                     || committed.is_some_and(|manifest| !manifest.is_provisional());
                 let request = KlammTieredStart {

@@ -2,10 +2,10 @@
 
 use crate::broker::fixture::{Fixture, ME, T0, batch, registration};
 use crate::broker::replica::Timer;
-use klamm_log::store::Ops;
 use klamm_log::partition::Role;
 use klamm_log::partition::leader::{Commit, Leader};
 use klamm_log::store::Cleaned;
+use klamm_log::store::Ops;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Timestamp;
@@ -26,7 +26,7 @@ fn with_written_record() -> Fixture {
         Timestamp(1000),
         &mut Ops::default(),
     );
-    log.wrote(Offset(1));
+    log.on_written(Offset(1));
     f.check();
     f
 }
@@ -46,7 +46,7 @@ fn the_high_watermark_is_neither_above_the_durable_end_nor_behind_the_isr() {
     leader(&mut ahead).advance_to(Offset(1));
     leader(&mut ahead).commit = commit;
     panics("the high watermark 1 of t-0 is above the durable end", || ahead.check());
-    leader(&mut f).log.synced_to(Offset(1));
+    leader(&mut f).log.on_synced(Offset(1));
     panics("the high watermark 0 of t-0 lags behind its ISR", || f.check());
     leader(&mut f).advance();
     f.check();
@@ -66,7 +66,7 @@ fn no_compacted_batch_stays_cached() {
         bytes: 0,
         fault: None,
     };
-    leader(&mut f).log.take_over_cleaned(&cleaned);
+    leader(&mut f).log.on_cleaned(&cleaned);
     panics("t-0 is compacted below 1, but older batches are still cached", || f.check());
     f.replicas.tails.forget_below(log, Offset(1));
     f.check();

@@ -52,7 +52,7 @@ fn acks_1_waits_for_the_write_and_acks_all_for_the_isr() {
     assert_eq!(completed(&mut f), [(1, ErrorCode::NONE)]);
     f.peer_fetches(1);
     assert_eq!(completed(&mut f), [(0, ErrorCode::NONE)]);
-    assert_eq!(f.replicas.leader(T0).unwrap().high(), Offset(1));
+    assert_eq!(f.replicas.leader(T0).unwrap().high_watermark(), Offset(1));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::broker::io::Halt;
 use crate::broker::replica::ReplicaEvent;
 use crate::broker::replica::log_state::LogState;
 use klamm_log::log::Recovered;
-use klamm_log::log::checkpoint::STARTS_FILE;
+use klamm_log::log::checkpoint::START_OFFSETS_FILE;
 use klamm_log::log::segments::Segment;
 use klamm_log::partition::Loss;
 use klamm_log::store::StoreFault;
@@ -83,7 +83,7 @@ fn a_truncation_refused_by_a_full_disk_is_repeated_after_reopening_the_log() {
     let is_truncation = |op: &StoreOp| matches!(op, StoreOp::Truncate { to: Offset(1), .. });
     f.replicas.truncate(&mut f.cx, T0, Offset(1));
     f.complete(is_truncation, Err(StoreFault::Full));
-    assert_eq!(state(&f), LogState::Offline(Loss::Room));
+    assert_eq!(state(&f), LogState::Offline(Loss::DiskFull));
     f.measure_space(1 << 30);
     f.complete(|op| matches!(op, StoreOp::Reopen { .. }), reopened(ending_at(2)));
     assert_eq!(state(&f), LogState::Truncating { leader: None });
@@ -97,7 +97,7 @@ fn a_creation_refused_by_a_full_disk_is_repeated_when_there_is_space() {
     f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
     f.complete(is_create, Err(StoreFault::Full));
     f.measure_space(0);
-    assert_eq!(state(&f), LogState::Offline(Loss::Room));
+    assert_eq!(state(&f), LogState::Offline(Loss::DiskFull));
     f.measure_space(1);
     assert_eq!(state(&f), LogState::Opening);
     f.complete(is_create, Ok(Stored::Done));
@@ -114,7 +114,7 @@ fn a_log_is_replaced_only_after_its_higher_start_offset_has_left_the_checkpoint(
     };
     let mut f = Fixture::new(
         config(&[]),
-        recovered(vec![found_log("t-0", Ok(log))], &[(STARTS_FILE, b"0\n1\nt 0 20\n")]),
+        recovered(vec![found_log("t-0", Ok(log))], &[(START_OFFSETS_FILE, b"0\n1\nt 0 20\n")]),
     )
     .running();
     f.apply([topic("t"), partition(T0, &[ME, PEER], &[PEER], 0)]);
@@ -151,9 +151,9 @@ fn a_written_off_log_is_replaced_only_once_another_leader_has_answered() {
     f.replicas.on_read_fault(&mut f.cx, &f.image, T0, &corrupt_at(0));
     assert_eq!(state(&f), LogState::Online);
     f.replicas.on_written_off(&mut f.cx, &f.image, T0);
-    assert_eq!(state(&f), LogState::Offline(Loss::Given));
+    assert_eq!(state(&f), LogState::Offline(Loss::Replaceable));
     f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
-    assert_eq!(state(&f), LogState::Offline(Loss::Given));
+    assert_eq!(state(&f), LogState::Offline(Loss::Replaceable));
     let (probe, _) = f
         .calls()
         .into_iter()

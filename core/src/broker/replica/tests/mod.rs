@@ -9,10 +9,10 @@ mod provision;
 mod replaced;
 
 use super::ReplicaManager;
-use klamm_log::log::tail::Tails;
+use klamm_log::log::tail::TailCache;
 
 impl ReplicaManager {
-    pub(crate) fn tails_mut(&mut self) -> &mut Tails {
+    pub(crate) fn tails_mut(&mut self) -> &mut TailCache {
         &mut self.tails
     }
 }

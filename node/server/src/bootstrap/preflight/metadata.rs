@@ -80,7 +80,7 @@ impl Metadata {
                     String::new()
                 });
             }
-            drop(self.image.apply(&entry));
+            drop(self.image.replay(&record));
         }
     }
 

@@ -224,7 +224,8 @@ impl Leadership {
             && !step.view.defers_isr_expansion(partition.id);
         let keeps_up =
             !isr.is_under_min() || step.now.since(follower.caught_up.earliest) <= step.bounds.lag;
-        let is_ready = is_binding && keeps_up && offset >= leader.high().max(leader.epoch_start);
+        let is_ready =
+            is_binding && keeps_up && offset >= leader.high_watermark().max(leader.epoch_start);
         if !is_member
             && is_free
             && is_ready
@@ -256,7 +257,9 @@ impl Leadership {
             });
             let why = match self.followers.get(id).and_then(|follower| follower.last) {
                 None => "has not fetched in this leader epoch",
-                Some(fetch) if fetch.offset < leader.high() => "is below the high watermark",
+                Some(fetch) if fetch.offset < leader.high_watermark() => {
+                    "is below the high watermark"
+                }
                 Some(fetch) if fetch.offset < self.epoch_start => {
                     "is below the start of the leader epoch"
                 }

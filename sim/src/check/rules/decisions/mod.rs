@@ -152,7 +152,7 @@ impl Decisions {
                         .is_some_and(|metadata| metadata.log == *log) =>
             {
                 let records = batches.iter().flat_map(|batch| read(batch).unwrap_or_default());
- self.events.records.extend(records.map(|(_, record)| record));
+                self.events.records.extend(records.map(|(_, record)| record));
             }
             _ => {}
         }
@@ -184,8 +184,8 @@ impl Decisions {
                 .collect();
             Term { epoch: leader.epoch, end: leader.log.end(), voters, active: None }
         });
-        if leader.high() >= std::mem::replace(&mut term.end, leader.log.end())
-            && leader.high() > leader.epoch_start
+        if leader.high_watermark() >= std::mem::replace(&mut term.end, leader.log.end())
+            && leader.high_watermark() > leader.epoch_start
         {
             term.active.get_or_insert_with(|| {
                 (fencing::Fencing::new(step, &term.voters), Default::default())

@@ -20,7 +20,7 @@ use crate::plan::{FetcherKnobs, SECOND};
 use crate::random::Random as _;
 use crate::workload::clients::{IDLE_PHASES, SCENARIOS};
 use crate::workload::scenarios::{self, Scenario, Start};
-use crate::workload::{Book, canary};
+use crate::workload::{SharedState, canary};
 use crate::world::actor::{Actor, ClientId};
 use crate::world::health::Outage;
 use klamm_config::Durability;
@@ -36,14 +36,14 @@ const OUTAGE_LIMIT: u64 = 200 * SECOND;
 struct IdlePhases<'a, T> {
     tier: &'a mut T,
     plan: &'a Plan,
-    book: &'a Book,
+    book: &'a SharedState,
     rng: Rng,
     /// The broker that scenarios send their requests to, and another one.
     entry: u32,
     silent: Option<u32>,
 }
 
-pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &Book) {
+pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &SharedState) {
     if !plan.absent.contains(&IDLE_PHASES) {
         let mut rng = rng::stream(plan.seed, "finale");
         let brokers = plan.brokers().collect::<Vec<_>>();

@@ -3,6 +3,7 @@
 
 use super::*;
 use klamm_log::log::replaced;
+use klamm_sys::fs::AnyFs;
 
 const WHOLE: [i64; 7] = [0, 10, 20, 30, 40, 50, 60];
 
@@ -33,10 +34,13 @@ impl Node {
 
     /// Returns the first offsets of the ranges that were restored, and of those that were lost.
     fn repair_from(&self, other: &Self) -> (Vec<i64>, Vec<i64>) {
-        let others =
-            [other.slow.block_on(Directory::lock(other.disk.clone())).expect("the node is down")];
+        let others = [other
+            .slow
+            .block_on(Directory::lock(AnyFs::new(other.disk.clone())))
+            .expect("the node is down")];
         self.slow.block_on(async {
-            let dir = Directory::lock(self.disk.clone()).await.expect("the node is down");
+            let dir =
+                Directory::lock(AnyFs::new(self.disk.clone())).await.expect("the node is down");
             let damage = dir.check_with("t-0", &others).await.expect("readable").expect("corrupt");
             dir.repair(&damage).await.expect("repaired");
             let starts = |ranges: &[std::ops::Range<Offset>]| {
@@ -140,7 +144,7 @@ fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
     });
     node.crash(false);
     let offsets = node.slow.block_on(async {
-        Directory::lock(node.disk.clone()).await?.replaced_offsets("t-0").await
+        Directory::lock(AnyFs::new(node.disk.clone())).await?.replaced_offsets("t-0").await
     });
     assert_eq!(offsets.expect("readable"), None);
 }
@@ -169,7 +173,8 @@ fn a_repair_puts_replaced_segments_back() {
         node.re_replicate(end);
         node.crash(true);
         node.slow.block_on(async {
-            let dir = Directory::lock(node.disk.clone()).await.expect("the node is down");
+            let dir =
+                Directory::lock(AnyFs::new(node.disk.clone())).await.expect("the node is down");
             assert_eq!(
                 dir.replaced_offsets("t-0").await.expect("readable"),
                 Some(Offset(end)..Offset(60))
