@@ -227,7 +227,7 @@ impl Node {
         let (end, ended) = oneshot::channel();
         tokio::spawn(async move {
             let halt = driver.run(inbox).await;
-            drop(end.send(shutdown.run(halt, driver).await));
+            drop(end.send(Box::pin(shutdown.run(halt, driver)).await));
         });
         Ok(Self { addresses, viewer, stop, ended, last: None })
     }

@@ -1,4 +1,4 @@
-//! Tiered storage in a real process, with a folder as its bucket. `jepsen/system/checks/tiered.py`
+//! Tiered storage in a real process, with a folder as its bucket. `jepsen/system/checks/test_tiered.py`
 //! has a real S3 server.
 
 mod brokers;

@@ -228,7 +228,7 @@ impl Node {
         self.incarnations += 1;
         let disks = (0..).map(DirId).zip(self.disks.iter().cloned().map(AnyFs::new)).collect();
         let identity = self.spec.identity.clone();
-        let options = store::Options {
+        let options = Options {
             journal_bytes: self.spec.config.broker.journal_bytes(),
             salt: self.incarnations << 32,
             ..self.spec.options

@@ -26,6 +26,7 @@ use klamm_protocol::passes;
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::contract;
+use klamm_sys::fs::AnyFs;
 use latency::Slow;
 use rand::RngExt as _;
 

@@ -12,7 +12,6 @@ use crate::groups::appends::InFlightAppends;
 use crate::groups::decision::Decision;
 use crate::groups::{Mark, partition_for};
 use klamm_config::Layers;
-use klamm_config::Properties;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits, share_of_new};
 use klamm_config::share::GROUP_ID_MAX;

@@ -24,7 +24,6 @@ pub use state::{Partitions, Producer, Status};
 use crate::groups::Mark;
 use crate::groups::decision::Decision;
 use klamm_config::Layers;
-use klamm_config::Properties;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits};
 use klamm_protocol::collections::{SortedMap, SortedSet};

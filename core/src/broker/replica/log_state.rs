@@ -337,7 +337,7 @@ impl ReplicaManager {
             LogOperation::Truncate { to } => StoreOp::Truncate { log, to },
             LogOperation::Restart { at } => StoreOp::Restart { log, at },
         };
-        self.operations.submit(cx, op, Operation::LogOperation { id, shape });
+        self.operations.submit(cx, op, Operation::Log { id, shape });
     }
 
     pub(super) fn on_shaped(
@@ -518,7 +518,7 @@ impl ReplicaManager {
                     self.operations.submit(
                         cx,
                         StoreOp::Reopen { log: self.table[&id].log },
-                        Operation::LogOperation { id, shape },
+                        Operation::Log { id, shape },
                     );
                 }
                 LogOperation::Restart { at } => self.replace_log(cx, id, at),

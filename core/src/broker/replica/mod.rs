@@ -79,11 +79,11 @@ pub(crate) const METADATA: PartitionId = PartitionId {
     index: PartitionIndex(0),
 };
 
-/// The purpose of a store operation. `life` is `Partition::life` at the time it was submitted.
+/// The purpose of a store operation. `life` is `Partition::incarnation` at the time it was submitted.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     /// The log is created, recovered, truncated or replaced.
-    LogOperation {
+    Log {
         id: PartitionId,
         shape: LogOperation,
     },
@@ -441,7 +441,7 @@ impl ReplicaManager {
             return;
         };
         match operation {
-            Operation::LogOperation { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
+            Operation::Log { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
             Operation::Move { id, number, step } => {
                 self.on_move_step(cx, image, id, number, step, outcome)
             }

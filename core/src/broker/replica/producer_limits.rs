@@ -7,7 +7,6 @@
 use super::ReplicaManager;
 use crate::broker::context::Context;
 use klamm_config::Layers;
-use klamm_config::Properties;
 use klamm_config::limits::{Limit, Limits};
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;

@@ -140,7 +140,7 @@ impl ReplicaManager {
             return self.operations.submit(
                 cx,
                 StoreOp::Reopen { log },
-                Operation::LogOperation { id, shape },
+                Operation::Log { id, shape },
             );
         };
         if *fault == StoreFault::Full {

@@ -347,7 +347,7 @@ async fn records(cluster: &Cluster, part: &TopicPartition) -> Vec<String> {
     // A poll does not return for markers and aborted records, but the position passes them.
     while client
         .machine()
-        .high(part)
+        .high_watermark(part)
         .is_none_or(|high| client.machine().positions().any(|(_, position)| position < Some(high)))
     {
         waits += 1;

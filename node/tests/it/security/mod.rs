@@ -1,5 +1,5 @@
 //! TLS, SASL, ACLs and quotas on real processes, with klamm's own clients.
-//! `jepsen/system/checks/security_clients.py` has third-party clients and JKS.
+//! `jepsen/system/checks/test_security_clients.py` has third-party clients and JKS.
 
 mod commands;
 mod dynamic;

@@ -110,12 +110,11 @@ impl Decisions {
             self.start_next(*conn);
         } else if let Input::Closed { conn } = input {
             self.on_closed(*conn);
-        } else if let Input::Answer { call, outcome, .. } = input {
-            if let Some(broker) = self.probes.remove(call)
-                && matches!(outcome, Err(Unreachable::Refused))
-            {
-                self.events.refused.push(broker);
-            }
+        } else if let Input::Answer { call, outcome, .. } = input
+            && let Some(broker) = self.probes.remove(call)
+            && matches!(outcome, Err(Unreachable::Refused))
+        {
+            self.events.refused.push(broker);
         }
     }
 
