@@ -10,15 +10,14 @@ import json
 import struct
 import time
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import confluent_kafka
 
 import harness
 import memory
-from deploy_common import run
+from cluster import Cluster
+from commands import run
 from harness import CheckError, require, retry
-from memory import SizedCluster
 from overload_wire import Request, batch, exchange, expect, init_producer_id, produce, record, request
 
 MEMORY_MIB = 4096
@@ -40,7 +39,7 @@ def shares(requests: Sequence[Request], connections: int) -> list[tuple[int, Seq
     return [(1, requests[index::connections]) for index in range(min(connections, len(requests)))]
 
 
-def add_ids(cluster: SizedCluster, numbers: range) -> None:
+def add_ids(cluster: Cluster, numbers: range) -> None:
     pending: list[Request] = []
 
     def attempt() -> None:
@@ -60,14 +59,14 @@ def add_ids(cluster: SizedCluster, numbers: range) -> None:
         retry("InitProducerId", attempt, 300)
 
 
-def add_producers(cluster: SizedCluster, numbers: range) -> None:
+def add_producers(cluster: Cluster, numbers: range) -> None:
     for chunk in chunks(numbers, 250):
         batches = (batch(record(b"v"), producer=(1 << 32) + number) for number in chunk)
         requests = [produce(TOPIC, [(index, data) for index in range(PARTITIONS)]) for data in batches]
         expect("Produce", exchange(cluster, shares(requests, 8)), {"NONE": len(chunk) * PARTITIONS})
 
 
-def add_groups(cluster: SizedCluster, numbers: range) -> None:
+def add_groups(cluster: Cluster, numbers: range) -> None:
     name = "orders-service-consumer-{:07}".format
     topics = [{"name": TOPIC, "partitions": [{"partitionIndex": index, "committedOffset": 1} for index in range(OFFSETS)]}]
     commit = request("OffsetCommit", 8, groupId=name(0), topics=topics)
@@ -76,16 +75,20 @@ def add_groups(cluster: SizedCluster, numbers: range) -> None:
         expect("OffsetCommit", exchange(cluster, shares(requests, 128)), {"NONE": len(chunk) * OFFSETS})
 
 
-def await_state(cluster: SizedCluster, ids: int, producers: int, groups: int) -> None:
+def await_state(cluster: Cluster, ids: int, producers: int, groups: int) -> None:
     def attempt() -> None:
-        found = cluster.metric(1, "klamm_transactional_ids"), cluster.usage(1, BROKER_PRODUCERS)[0], cluster.usage(1, GROUP_COUNT)[0]
+        found = (
+            memory.metric(cluster, 1, "klamm_transactional_ids"),
+            memory.usage(cluster, 1, BROKER_PRODUCERS)[0],
+            memory.usage(cluster, 1, GROUP_COUNT)[0],
+        )
         require(found == (ids, producers * PARTITIONS, groups), f"the node has {found} transactional ids, producer ids and groups")
 
     retry("counting the state", attempt, 300)
 
 
-def prepare(cluster: SizedCluster) -> None:
-    cluster.start_brokers()
+def prepare(cluster: Cluster) -> None:
+    memory.start(cluster, MEMORY_MIB << 20)
     cluster.create(TOPIC, [[1]] * PARTITIONS)
 
     def find_coordinators() -> None:
@@ -96,22 +99,22 @@ def prepare(cluster: SizedCluster) -> None:
     retry("finding the coordinators", find_coordinators)
 
 
-def check_offline(cluster: SizedCluster, usage: dict[str, tuple[int, int]]) -> None:
+def check_offline(cluster: Cluster, usage: dict[str, tuple[int, int]]) -> None:
     """`klamm check` must find in the files what the gauges showed."""
     options = [word for key in usage for word in ("-o", f"{key}=1")]
-    warnings = json.loads(run(cluster.klamm, "check", "--json", *options, Path(cluster.path(1)) / "server.properties"))["warnings"]
+    warnings = json.loads(run(cluster.program, "check", "--json", *options, cluster.properties(1)))["warnings"]
     for key, (used, _) in usage.items():
         if not any(line.startswith(key) and f" need {used}," in line for line in warnings):
             raise CheckError(f"klamm check does not report {used} for {key}: {warnings}")
 
 
-def librdkafka_waits(cluster: SizedCluster) -> None:
+def librdkafka_waits(cluster: Cluster) -> None:
     cluster.alter(harness.BROKER_RESOURCE, "", PARTITION_PRODUCERS, 1)
     outcomes: list[object] = []
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True})
     producer.produce(TOPIC, b"waits", partition=0, on_delivery=lambda error, _: outcomes.append(error))
     rejections = 'kafka_network_requestmetrics_errors_total{request="Produce",error="NOT_ENOUGH_REPLICAS"}'
-    retry("waiting for a retry", lambda: require(cluster.metric(1, rejections) > 1, "there is none"))
+    retry("waiting for a retry", lambda: require(memory.metric(cluster, 1, rejections) > 1, "there is none"))
     cluster.alter(harness.BROKER_RESOURCE, "", PARTITION_PRODUCERS, 2 * PRODUCERS)
     producer.flush(60)
     if outcomes != [None]:
@@ -119,10 +122,10 @@ def librdkafka_waits(cluster: SizedCluster) -> None:
 
 
 @contextlib.contextmanager
-def step(cluster: SizedCluster, name: str) -> Iterator[None]:
+def step(cluster: Cluster, name: str) -> Iterator[None]:
     started = time.monotonic()
     yield
-    peak = cluster.peak_rss_mib()[1]
+    peak = memory.peak_rss_mib(cluster)[1]
     print(f"{name:40}{time.monotonic() - started:5.0f} s   peak RSS {peak:4.0f} MiB", flush=True)
     if peak > MEMORY_MIB:
         raise CheckError(f"the peak RSS exceeds {MEMORY_MIB} MiB")
@@ -141,14 +144,14 @@ def main() -> None:
         (add_groups, groups, f"groups with {OFFSETS} offsets"),
     )
 
-    with harness.workspace() as folder, SizedCluster(args, folder, MEMORY_MIB << 20, {}, count=1) as cluster:
+    with harness.workspace() as folder, memory.sized(args, folder, MEMORY_MIB << 20, {}, count=1) as cluster:
         with step(cluster, "empty"):
             prepare(cluster)
         for add, count, what in loads:
             with step(cluster, f"{count:,} {what}"):
                 add(cluster, range(count))
         await_state(cluster, ids, producers, groups)
-        usage = {key: cluster.usage(1, key) for key in KEYS}
+        usage = {key: memory.usage(cluster, 1, key) for key in KEYS}
         for key, (used, capacity) in usage.items():
             print(f"  {key:38}{used / capacity:7.1%}", flush=True)
             if used > 0.8 * capacity:
@@ -157,7 +160,7 @@ def main() -> None:
             check_offline(cluster, usage)
         cluster.crash()
         with step(cluster, "restart after SIGKILL"):
-            cluster.start_brokers()
+            memory.start(cluster, MEMORY_MIB << 20)
             await_state(cluster, ids, producers, groups)
         with step(cluster, "new clients"):
             for add, count, _ in loads:

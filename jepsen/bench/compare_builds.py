@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import harness
-from harness import CheckError, Cluster, retry
+from cluster import Cluster
+from harness import CheckError, retry
 
 SETUPS = {1: {"log.durability": "page-cache"}, 3: {}}
 PARTITIONS = 6
@@ -59,7 +60,7 @@ def measure(client: Path, cluster: Cluster, topic: str, row: Row) -> Sample:
     command = [str(client), "bench", "-b", cluster.bootstrap, "-t", topic, *row.bench.split()]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     if done.returncode:
-        raise CheckError(f"{row.name} on {cluster.klamm}: {done.stderr.strip()}")
+        raise CheckError(f"{row.name} on {cluster.program}: {done.stderr.strip()}")
     figures = json.loads(done.stdout)
     return Sample(figures["records_per_second"], (cpu_seconds(cluster) - before) / figures["records"] * 1e6)
 

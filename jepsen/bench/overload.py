@@ -19,15 +19,15 @@ import overload_requests
 import overload_state
 from harness import CheckError
 from overload_client import HealthyClient, Sample
-from overload_cluster import HEALTHY_TOPIC, LimitedCluster, Window
+from overload_cluster import HEALTHY_TOPIC, Run, Window, limited
 
-# Builds its requests, sends them inside `cluster.measured()`, and then checks the responses.
-Phase = Callable[[LimitedCluster], None]
+# Builds its requests, sends them inside `run.measured()`, and then checks the responses.
+Phase = Callable[[Run], None]
 
 
-def baseline(cluster: LimitedCluster) -> None:
+def baseline(run: Run) -> None:
     """No heavy input."""
-    with cluster.measured():
+    with run.measured():
         time.sleep(3)
 
 
@@ -61,15 +61,15 @@ NAMES = {phase: phase.__name__.replace("_", "-") for phase in ORDER + FILLING}
 PHASES = {name: phase for phase, name in NAMES.items()}
 
 
-def run_phase(cluster: LimitedCluster, name: str) -> bool:
+def run_phase(run: Run, name: str) -> bool:
     """Prints the phase's line and returns whether it passed."""
     started, problems = time.monotonic(), []
-    for step in (PHASES[name], LimitedCluster.check):
+    for step in (PHASES[name], Run.check):
         try:
-            step(cluster)
+            step(run)
         except (CheckError, *harness.TRANSIENT) as error:
             problems.append(str(error) or type(error).__name__)
-    peaks = " ".join(f"{peak:3.0f}" for peak in cluster.peak_rss_mib().values())
+    peaks = " ".join(f"{peak:3.0f}" for peak in memory.peak_rss_mib(run.cluster).values())
     verdict = f"FAILED: {'; '.join(problems)}" if problems else "ok"
     print(f"{name:20}{time.monotonic() - started:4.0f} s   peak RSS {peaks} MiB   {verdict}", flush=True)
     return not problems
@@ -99,23 +99,24 @@ def main() -> None:
     if others := set(args.phases or ()) - set(order):
         parser.error(f"{', '.join(sorted(others))}: only with --full")
 
-    with harness.workspace() as folder, LimitedCluster(args, folder) as cluster:
-        cluster.prepare()
-        with contextlib.closing(HealthyClient(cluster.bootstrap, HEALTHY_TOPIC, folder / "client.log")) as client:
+    with harness.workspace() as folder, limited(args, folder) as cluster:
+        run = Run(cluster, args.full)
+        run.prepare()
+        with contextlib.closing(HealthyClient(run.cluster.bootstrap, HEALTHY_TOPIC, folder / "client.log")) as client:
             client.wait_ready()
             failed, windows = [], {}
             for name in (name for name in order if name in (args.phases or order)):
-                if not run_phase(cluster, name):
+                if not run_phase(run, name):
                     failed.append(f"phase {name}")
-                if cluster.exited():
+                if run.cluster.exited():
                     raise CheckError(f"a node exited in phase {name}")
-                windows[name] = cluster.take_windows()
+                windows[name] = run.take_windows()
             outcome = client.finish()
         report(outcome.samples, windows)
         if problems := failed + outcome.problems:
             raise CheckError("; ".join(problems))
-        cluster.check()
-        peak = max(cluster.peak_rss_mib().values())
+        run.check()
+        peak = max(memory.peak_rss_mib(run.cluster).values())
     print(f"\nno node exited or was fenced, peak RSS {peak:.0f} MiB, all {len(outcome.samples)} records were acknowledged and consumed")
 
 

@@ -4,8 +4,9 @@ import time
 from collections.abc import Callable
 
 import harness
+import memory
 from harness import CheckError
-from overload_cluster import HEALTHY_TOPIC, LimitedCluster
+from overload_cluster import HEALTHY_TOPIC, Run
 from overload_state import GROUPS_MAX, flood, group_names
 from overload_wire import batch, init_producer_id, produce, record, request, results
 
@@ -15,40 +16,40 @@ TRANSACTIONAL = 0x10
 FILL_SECONDS = 1200
 
 
-def fill(cluster: LimitedCluster, key: str, step: Callable[[int], None]) -> None:
+def fill(run: Run, key: str, step: Callable[[int], None]) -> None:
     """Repeats a step until the gauge of a limit shows it full."""
     deadline, number = time.monotonic() + FILL_SECONDS, 0
-    while (usage := cluster.usage(1, key))[0] < 0.999 * usage[1]:
+    while (usage := memory.usage(run.cluster, 1, key))[0] < 0.999 * usage[1]:
         if time.monotonic() > deadline:
             raise CheckError(f"{key} is at {usage[0]} of {usage[1]} after {FILL_SECONDS} s")
         step(number)
         number += 1
 
 
-def id_names(cluster: LimitedCluster, prefix: str, count: int) -> list[str]:
-    harness.retry("finding a coordinator", lambda: harness.accepted(cluster.ask(1, "FindCoordinator", 3, key=prefix, keyType=1)))
-    return group_names(cluster, prefix, 1, count, TRANSACTIONS_TOPIC)
+def id_names(run: Run, prefix: str, count: int) -> list[str]:
+    harness.retry("finding a coordinator", lambda: harness.accepted(run.cluster.ask(1, "FindCoordinator", 3, key=prefix, keyType=1)))
+    return group_names(run, prefix, 1, count, TRANSACTIONS_TOPIC)
 
 
-def offsets(cluster: LimitedCluster) -> None:
+def offsets(run: Run) -> None:
     """With --full: offsets with 4 KB of metadata, up to group.coordinator.max.bytes."""
-    names = group_names(cluster, "many", 1, GROUPS_MAX)
+    names = group_names(run, "many", 1, GROUPS_MAX)
     topics = [{"name": HEALTHY_TOPIC, "partitions": [{"partitionIndex": 1, "committedOffset": 0, "committedMetadata": "m" * 4000}]}]
     commit = request("OffsetCommit", 8, groupId=names[0], topics=topics)
-    found = results(flood(cluster, 1, [commit.renamed(names[0], name) for name in names], 128))
+    found = results(flood(run, 1, [commit.renamed(names[0], name) for name in names], 128))
     if found.keys() != {"NONE", "INVALID_COMMIT_OFFSET_SIZE"}:
         raise CheckError(f"OffsetCommit: expected the limit, got {dict(found)}")
-    fill(cluster, "group.coordinator.max.bytes", lambda _: time.sleep(0.1))
+    fill(run, "group.coordinator.max.bytes", lambda _: time.sleep(0.1))
 
 
-def aborts(cluster: LimitedCluster) -> None:
+def aborts(run: Run) -> None:
     """With --full: aborted transactions on 50 partitions, up to transaction.aborted.max.per.broker."""
-    partitions, names, payload = list(range(50)), id_names(cluster, "aborting", 200), record(b"")
-    cluster.create("aborts", [[1, 2, 3]] * len(partitions))
+    partitions, names, payload = list(range(50)), id_names(run, "aborting", 200), record(b"")
+    run.cluster.create("aborts", [[1, 2, 3]] * len(partitions))
 
     def step(_: int) -> None:
         # A new epoch aborts the transaction of the previous step. A producer that must wait for that skips this one.
-        started = flood(cluster, 1, [init_producer_id(name) for name in names], len(names))
+        started = flood(run, 1, [init_producer_id(name) for name in names], len(names))
         adds, writes = [], []
         for name, body in zip(names, (response.body() for response in started), strict=True):
             if body["errorCode"] == 0:
@@ -58,15 +59,15 @@ def aborts(cluster: LimitedCluster) -> None:
                 data = batch(payload, TRANSACTIONAL, producer=producer, epoch=epoch)
                 writes.append(produce("aborts", [(index, data) for index in partitions], name))
         for requests in (adds, writes):
-            flood(cluster, 1, requests, 64)
+            flood(run, 1, requests, 64)
 
-    fill(cluster, "transaction.aborted.max.per.broker", step)
+    fill(run, "transaction.aborted.max.per.broker", step)
 
 
-def transactional_ids(cluster: LimitedCluster) -> None:
+def transactional_ids(run: Run) -> None:
     """With --full: new transactional ids, up to transaction.coordinator.max.bytes."""
 
     def step(number: int) -> None:
-        flood(cluster, 1, [init_producer_id(name) for name in id_names(cluster, f"id-{number}", 10_000)], 256)
+        flood(run, 1, [init_producer_id(name) for name in id_names(run, f"id-{number}", 10_000)], 256)
 
-    fill(cluster, "transaction.coordinator.max.bytes", step)
+    fill(run, "transaction.coordinator.max.bytes", step)

@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Iterator
 
-from overload_cluster import HEALTHY_TOPIC, LimitedCluster
+from overload_cluster import HEALTHY_TOPIC, Run
 from overload_wire import CLOSED, Request, array, batch, exchange, expect, framed, produce, record, request, string
 
 LONG_NAME = "x" * 32_000
@@ -15,21 +15,21 @@ def fetch(topic: str, count: int) -> Request:
     return framed("Fetch", 4, struct.pack(">iiiib", -1, 0, 0, 1 << 20, 0) + array([string(topic) + partitions]))
 
 
-def wide_fetch(cluster: LimitedCluster) -> None:
+def wide_fetch(run: Run) -> None:
     """Fetches of 100,000 partitions of a topic whose name has 32,000 bytes."""
     requests = [fetch(LONG_NAME, 100_000)] * 5
-    with cluster.measured():
-        responses = exchange(cluster, [(node, requests) for node in cluster.ids])
+    with run.measured():
+        responses = exchange(run.cluster, [(node, requests) for node in run.cluster.ids])
     expect("Fetch", responses, {"UNKNOWN_TOPIC_OR_PARTITION": 100_000 * len(responses)})
 
 
-def wide_produce(cluster: LimitedCluster) -> None:
+def wide_produce(run: Run) -> None:
     """Requests that write to 2,000 partitions, which have more files than a node has descriptors."""
     partitions = 2000
-    cluster.create("wide", [[1, 2, 3]] * partitions)
+    run.cluster.create("wide", [[1, 2, 3]] * partitions)
     requests = [produce("wide", enumerate([batch(record(b"value"))] * partitions))] * 2
-    with cluster.measured():
-        responses = exchange(cluster, [(1, requests)])
+    with run.measured():
+        responses = exchange(run.cluster, [(1, requests)])
     expect("Produce", responses, {"NONE": partitions * len(requests)})
 
 
@@ -53,9 +53,9 @@ def extremes() -> Iterator[tuple[str, Request, str, int]]:
     yield "10,001 changes", request("IncrementalAlterConfigs", 1, resources=changes), "POLICY_VIOLATION", len(changes)
 
 
-def extreme_requests(cluster: LimitedCluster) -> None:
+def extreme_requests(run: Run) -> None:
     """Metadata, coordinator and admin requests at and above the limits on one request."""
     for what, extreme, result, count in extremes():
-        with cluster.measured():
-            responses = exchange(cluster, [(node, [extreme]) for node in cluster.ids])
+        with run.measured():
+            responses = exchange(run.cluster, [(node, [extreme]) for node in run.cluster.ids])
         expect(f"{extreme.api} with {what}", responses, {result: count * len(responses)})

@@ -14,7 +14,8 @@ import crc32c
 import harness
 import records
 import wire
-from harness import Body, CheckError, Cluster
+from cluster import Cluster
+from harness import Body, CheckError
 
 TIMEOUT_SECONDS = 60
 CLOSED = "connection closed"

@@ -10,15 +10,16 @@ import time
 from pathlib import Path
 
 import harness
-from harness import CheckError, Cluster
+from application import JVM
+from cluster import Cluster
+from harness import CheckError
 
-ROOT = Path(__file__).resolve().parents[3]
 CONDITION = re.compile(r"log directory \S+ is (stalled|slow)")
 MOVED = re.compile(r"ISR shrank|removing it from|fenced broker|no longer the active controller")
 
 
 def producer(cluster: Cluster, topic: str, size: int, batch: int, output: Path, acks: str = "all") -> subprocess.Popen[bytes]:
-    command: list[str | Path] = [ROOT / "jepsen/system/clients/jvm", "org.apache.kafka.tools.ProducerPerformance", "--topic", topic]
+    command: list[str | Path] = [JVM, "org.apache.kafka.tools.ProducerPerformance", "--topic", topic]
     command += ["--bootstrap-server", cluster.bootstrap, "--num-records", str(10**12), "--throughput", "-1", "--payload-file", output]
     command += ["--command-property", f"acks={acks}", f"batch.size={batch}"]
     output.write_text("x" * size)
@@ -37,7 +38,7 @@ def main() -> None:
         loads = [("large", 10_000, 1 << 19), ("large", 10_000, 1 << 19), ("small", 100, 1 << 10)]
         for topic in ("large", "small"):
             cluster.create(topic, harness.SPREAD * 4, {"segment.bytes": 32 << 20, "retention.bytes": 64 << 20, "min.insync.replicas": 2})
-        logs = [Path(cluster.path(node)) / "node.log" for node in cluster.ids]
+        logs = [cluster.output(node) for node in cluster.ids]
         before = [log.stat().st_size for log in logs]
         with contextlib.ExitStack() as stack:
             for index, load in enumerate(loads):

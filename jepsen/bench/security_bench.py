@@ -23,12 +23,13 @@ from pathlib import Path
 
 import harness
 import security
+from cluster import Cluster
 from comparison import memory
 from comparison.peers import FILES, MinimalPeer
 from harness import Body, CheckError, Settings
-from security import DENY, LITERAL, PREFIXED, READ, WRITE, Authority, Connection, Listener, Login, SecureCluster, acl, expect
+from security import DENY, LITERAL, PREFIXED, READ, WRITE, Access, Authority, Connection, Listener, Login, acl, expect
 
-LOAD = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-ci/bin/securitybench"
+LOAD = harness.CACHE / "bin/securitybench"
 CLIENT = Listener("CLIENT", "SASL_SSL", 0)
 CONTROLLER = Listener("CONTROLLER", "SASL_SSL", 100)
 ADMIN = Login("PLAIN", "admin", "admin-secret")
@@ -56,53 +57,51 @@ class Transfer:
         return self.cpu_seconds / (self.bytes / GIB)
 
 
-class Node(SecureCluster):
-    entrance, login = CLIENT, ADMIN
+SETTINGS = {
+    "sasl.enabled.mechanisms": "PLAIN",
+    "sasl.mechanism.inter.broker.protocol": "PLAIN",
+    "sasl.mechanism.controller.protocol": "PLAIN",
+    "listener.name.client.plain.sasl.jaas.config": security.plain_jaas(ADMIN, USER),
+    "listener.name.controller.plain.sasl.jaas.config": security.plain_jaas(ADMIN),
+    "authorizer.class.name": security.AUTHORIZER,
+    "super.users": f"User:{ADMIN.user}",
+    "log.segment.delete.delay.ms": 0,
+}
 
-    def __init__(self, binary: Path, folder: Path, port: int, settings: Settings) -> None:
-        folder.mkdir(parents=True)
-        self.authority, self.topics = Authority(folder, "authority"), 0
-        self.identity = self.authority.issue("node", "/CN=node")
-        self.tls = security.tls_context(self.authority.certificate)
-        super().__init__(binary, folder, port, settings, count=1)
 
-    def configure(self, n: int, more: Settings) -> None:
-        settings = self.listeners(n, (CLIENT, CONTROLLER)) | {
-            "inter.broker.listener.name": CLIENT.name,
-            "ssl.keystore.type": "PEM",
-            "ssl.keystore.location": self.identity.store,
-            "ssl.truststore.type": "PEM",
-            "ssl.truststore.location": self.authority.certificate,
-            "sasl.enabled.mechanisms": "PLAIN",
-            "sasl.mechanism.inter.broker.protocol": "PLAIN",
-            "sasl.mechanism.controller.protocol": "PLAIN",
-            "listener.name.client.plain.sasl.jaas.config": security.plain_jaas(ADMIN, USER),
-            "listener.name.controller.plain.sasl.jaas.config": security.plain_jaas(ADMIN),
-            "authorizer.class.name": security.AUTHORIZER,
-            "super.users": f"User:{ADMIN.user}",
-            "log.segment.delete.delay.ms": 0,
-        }
-        super().configure(n, settings | dict(more))
+def secured(binary: Path, folder: Path, port: int, settings: Settings) -> Cluster:
+    folder.mkdir(parents=True)
+    authority = Authority(folder, "authority")
+    stores = security.pem_stores(authority.issue("node", "/CN=node").store, authority.certificate)
+    access = Access(CLIENT, authority.certificate, ADMIN)
+    return Cluster(binary, folder, port, {**SETTINGS, **stores, **settings}, 1, listeners=(CLIENT, CONTROLLER), access=access)
+
+
+class Node:
+    """The loads and measurements of a cluster of one node."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.topics = cluster, 0
 
     def cpu_seconds(self) -> float:
-        ticks = Path(f"/proc/{self.processes[1].pid}/stat").read_text().rsplit(") ", 1)[1].split()[11:13]
+        ticks = Path(f"/proc/{self.cluster.processes[1].pid}/stat").read_text().rsplit(") ", 1)[1].split()[11:13]
         return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
 
     def resident_bytes(self) -> int:
-        return int(Path(f"/proc/{self.processes[1].pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(Path(f"/proc/{self.cluster.processes[1].pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
     @contextlib.contextmanager
     def topic(self) -> Iterator[str]:
         self.topics += 1
         name = f"{PREFIX}{self.topics}"
-        self.create_topics([name], PARTITIONS)
+        self.cluster.create_topics([name], PARTITIONS)
         yield name
-        (result,) = self.ask(None, "DeleteTopics", 5, topicNames=[name], timeoutMs=5000)["responses"]
+        (result,) = self.cluster.ask(None, "DeleteTopics", 5, topicNames=[name], timeoutMs=5000)["responses"]
         expect(f"deleting {name}", result["errorCode"], 0)
 
     def load(self, topic: str, login: Login = USER, **options: float) -> Transfer:
         """Runs the load generator. `options` are its flags."""
-        flags = {"bootstrap": self.address(CLIENT), "authority": self.authority.certificate, "topic": topic}
+        flags: dict[str, object] = {"bootstrap": self.cluster.address(CLIENT), "authority": self.cluster.access.authorities, "topic": topic}
         flags |= {"user": login.user, "password": login.secret, **options}
         before = self.cpu_seconds()
         result = json.loads(security.run(LOAD, *(f"-{name.replace('_', '-')}={value}" for name, value in flags.items())))
@@ -127,9 +126,10 @@ class Node(SecureCluster):
 class MinimalNode(Node):
     def __init__(self, folder: Path, port: int) -> None:
         self.peer = MinimalPeer(FILES, Path(), folder / "peer", port, 1)
-        self.port, self.processes, self.authority = port, self.peer.processes, Authority(folder, "authority")
-        self.peer.arguments.append(f"tls={self.authority.issue('node', '/CN=node').store}")
-        self.peer.start_brokers()
+        super().__init__(self.peer.cluster)
+        authority = Authority(folder, "authority")
+        self.cluster.access = Access(CLIENT, authority.certificate)
+        self.peer.arguments.append(f"tls={authority.issue('node', '/CN=node').store}")
 
     @contextlib.contextmanager
     def topic(self) -> Iterator[str]:
@@ -143,11 +143,11 @@ def running(args: argparse.Namespace, folder: Path, *peers: str) -> Iterator[lis
     with contextlib.ExitStack() as stack:
         nodes = []
         for index, peer in enumerate(peers):
-            binary = security.KAFKA if peer == KAFKA else args.klamm
+            binary = harness.KAFKA if peer == KAFKA else args.klamm
             settings = {"log.durability": "page-cache"} if peer == PAGE_CACHE else {}
-            node = stack.enter_context(Node(binary, folder / str(index), args.port + 10 * index, settings))
-            node.start_brokers()
-            node.create_acls([acl(USER.user, operation, PREFIX, PREFIXED) for operation in (READ, WRITE)])
+            node = Node(stack.enter_context(secured(binary, folder / str(index), args.port + 10 * index, settings)))
+            node.cluster.start_brokers()
+            node.cluster.create_acls([acl(USER.user, operation, PREFIX, PREFIXED) for operation in (READ, WRITE)])
             nodes.append(node)
         yield nodes
 
@@ -168,7 +168,9 @@ def compare(title: str, args: argparse.Namespace, nodes: Mapping[str, Node], bat
 
 def measure_throughput(args: argparse.Namespace, folder: Path) -> None:
     peers = (KAFKA, PAGE_CACHE, DEFAULT)
-    with running(args, folder, *peers) as nodes, MinimalNode(folder, args.port + 10 * len(peers)) as minimal:
+    minimal = MinimalNode(folder, args.port + 10 * len(peers))
+    with running(args, folder, *peers) as nodes, minimal.cluster:
+        minimal.peer.start_brokers()
         # The JIT compiler needs many requests for the request path, and many bytes for the cipher.
         end = time.monotonic() + args.warmup
         while time.monotonic() < end:
@@ -194,7 +196,7 @@ def other_acls(count: int) -> list[Body]:
 def measure_acls(args: argparse.Namespace, folder: Path) -> None:
     with running(args, folder, PAGE_CACHE, PAGE_CACHE) as (few, many):
         before, start = many.resident_bytes(), time.monotonic()
-        many.create_acls(other_acls(args.acls))
+        many.cluster.create_acls(other_acls(args.acls))
         growth = (many.resident_bytes() - before) / MIB
         print(f"\ncreated {args.acls} ACLs in {time.monotonic() - start:.1f} s; resident memory grew by {growth:.1f} MiB")
         nodes = {"klamm, 2 ACLs": few, f"klamm, {args.acls + 2} ACLs": many}
@@ -214,7 +216,9 @@ def connection_memory(node: Node, count: int) -> Figures:
         before = settled_bytes()
         connections = []
         for _ in range(count):
-            connections.append(stack.enter_context(contextlib.closing(Connection(node.listener_port(CLIENT), node.tls, USER))))
+            connections.append(
+                stack.enter_context(contextlib.closing(Connection(node.cluster.listener_port(CLIENT), node.cluster.access.tls, USER)))
+            )
             use(connections[-1])
         after = settled_bytes()
         # Fails if the node saved memory by closing any.
@@ -235,7 +239,7 @@ def quota_rates(node: Node, args: argparse.Namespace) -> Figures:
     rate = args.quota * MIB
     limits = [{"key": key, "value": rate} for key in ("producer_byte_rate", "consumer_byte_rate")]
     entry = {"entity": [{"entityType": "user", "entityName": USER.user}], "ops": limits}
-    (result,) = node.ask(None, "AlterClientQuotas", 1, entries=[entry])["entries"]
+    (result,) = node.cluster.ask(None, "AlterClientQuotas", 1, entries=[entry])["entries"]
     expect(f"setting the quotas ({result['errorMessage']})", result["errorCode"], 0)
     options = {"settle": args.quota_settle, "seconds": args.quota_seconds, "batch_bytes": QUOTA_BATCH}
     with node.topic() as written, node.topic() as read, ThreadPoolExecutor() as pool:

@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import harness
-import transactions
-from compare import cpu_seconds
-from harness import Body, CheckError, Cluster, accepted, retry
+from cluster import Cluster
+from compare_builds import cpu_seconds
+from harness import KAFKA, Body, CheckError, accepted, retry
 from records import batch
 from takeover_clients import ACCEPT, topic_id
-from transaction_bench import KAFKA, TOPIC, Figures, ask_all
+from transaction_bench import TOPIC, Figures, ask_all
 
 CONSUMERS = (1, 32)
 STATE_TOPIC = "__share_group_state"
@@ -70,7 +70,7 @@ def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figu
     def client_cpu() -> float:
         return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
-    command = [str(transactions.CACHE / "bin/sharebench"), f"127.0.0.1:{cluster.port + cluster.leader(TOPIC, 0)}", topic_id(cluster, TOPIC)]
+    command = [str(harness.CACHE / "bin/sharebench"), f"127.0.0.1:{cluster.port + cluster.leader(TOPIC, 0)}", topic_id(cluster, TOPIC)]
     records = elapsed = broker = client = 0.0
     while elapsed < seconds:
         group = create_group(cluster, [0])
@@ -165,7 +165,6 @@ def measure_idle(cluster: Cluster, count: int, seconds: float) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.prog = "jepsen/bench/shares"
     parser.add_argument("klamm", type=harness.binary, help="an optimized build")
     parser.add_argument("--warmup", type=float, default=50, help="seconds of load before Kafka is measured (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=3, help="of each measurement (default: %(default)s)")

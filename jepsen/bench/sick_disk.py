@@ -6,9 +6,7 @@ coordinates groups and transactions. Java and librdkafka producers write to all 
 
 import contextlib
 import functools
-import itertools
 import json
-import os
 import signal
 import subprocess
 import threading
@@ -21,9 +19,11 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 import acked
 import harness
-from harness import CheckError, Cluster, require, retry
+from application import JVM
+from cluster import Cluster
+from disks import PULSE, Successes, filled, frozen, mounted, recovery
+from harness import CheckError, require, retry
 
-ROOT = Path(__file__).resolve().parents[3]
 PARTITIONS = 12
 # Their hashes select all three partitions of the internal topics.
 NAMES = ("a", "b", "c")
@@ -31,52 +31,8 @@ NAMES = ("a", "b", "c")
 LAYOUTS = {"only": ("sick",), "second": ("data", "sick"), "first": ("sick", "data")}
 # How long each fault lasts, and within how long the clients must have recovered, in seconds.
 FAULTS = {"hang": (10, 5), "full": (8, 5), "slow": (20, 15)}
-# A slow disk stops for this long, and then works for a fifth of it.
-PULSE = 0.5
 # The short probation only saves time between the cases.
 SETTINGS = {"offsets.topic.num.partitions": 3, "transaction.state.log.num.partitions": 3, "log.dir.probation.ms": 500}
-
-# When each stream of operations has succeeded.
-Successes = dict[str, list[float]]
-
-
-def run(*command: str | Path) -> None:
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-
-
-@contextlib.contextmanager
-def mounted(point: Path) -> Iterator[None]:
-    image = point.with_suffix(".img")
-    point.mkdir(parents=True)
-    run("truncate", "--size", "1G", image)
-    run("mkfs.ext4", "-q", "-m", "0", image)
-    run("mount", "-o", "loop", image, point)
-    try:
-        yield
-    finally:
-        run("umount", "--lazy", point)
-        image.unlink()
-
-
-@contextlib.contextmanager
-def frozen(point: Path) -> Iterator[None]:
-    if not point.is_mount():
-        raise CheckError(f"{point} is not the file system that this check has mounted")
-    run("fsfreeze", "--freeze", point)
-    try:
-        yield
-    finally:
-        run("fsfreeze", "--unfreeze", point)
-
-
-@contextlib.contextmanager
-def filled(point: Path) -> Iterator[None]:
-    space = os.statvfs(point)
-    run("fallocate", "--length", str(space.f_bavail * space.f_frsize - (8 << 20)), point / "filler")
-    try:
-        yield
-    finally:
-        (point / "filler").unlink()
 
 
 class Rdkafka(acked.Load):
@@ -100,7 +56,7 @@ class Java(threading.Thread):
         self.acked: dict[int, list[int]] = defaultdict(list)
         config = folder / "java.properties"
         config.write_text("retries=2147483647\nenable.idempotence=true\n")
-        command: list[str | Path] = [ROOT / "jepsen/system/clients/jvm", "org.apache.kafka.tools.VerifiableProducer", "--topic", "java"]
+        command: list[str | Path] = [JVM, "org.apache.kafka.tools.VerifiableProducer", "--topic", "java"]
         command += ["--bootstrap-server", bootstrap, "--throughput", "1000", "--repeating-keys", "100", "--command-config", config]
         with (folder / "java.log").open("ab") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log)
@@ -143,16 +99,6 @@ def coordinator_clients(bootstrap: str, name: str) -> dict[str, Callable[[], obj
     return {f"commit-{name}": lambda: consumer.commit(offsets=offsets, asynchronous=False), f"transaction-{name}": transaction}
 
 
-def recovery(successes: Successes, began: float, ended: float, is_slow: bool) -> tuple[float, str]:
-    """How long after `began` the last long pause of any stream ended, and which stream that was. `ended` ends all pauses."""
-    pause = 0.8 * PULSE if is_slow else 1
-    worst = 0.0, "none"
-    for name, times in list(successes.items()):
-        during = [began, *(at for at in times if began < at < ended), ended]
-        worst = max([worst, *((end - began, name) for start, end in itertools.pairwise(during) if end - start > pause)])
-    return worst
-
-
 def inject(fault: str, point: Path, seconds: float, during: Callable[[], None]) -> float:
     """Returns when the measurement has ended. `during` is called after that, before the fault ends."""
     if fault != "slow":
@@ -173,7 +119,7 @@ def inject(fault: str, point: Path, seconds: float, during: Callable[[], None]) 
 
 def require_named(cluster: Cluster, victim: int, fault: str) -> None:
     healthy = min(node for node in cluster.ids if node != victim)
-    command = [cluster.klamm, "cluster", "--bootstrap", f"127.0.0.1:{cluster.port + healthy}", "health"]
+    command = [str(cluster.program), "cluster", "--bootstrap", f"127.0.0.1:{cluster.port + healthy}", "health"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     expected = f"{cluster.path(victim)}/sick/logs of broker {victim} is {'stalled' if fault == 'hang' else fault}"
     if result.returncode == 0 or expected not in result.stderr:
@@ -204,14 +150,6 @@ def verify(cluster: Cluster, rdkafka: Rdkafka, java: Java) -> int:
     return int(count)
 
 
-class SickCluster(Cluster):
-    layout = "only"
-
-    def configure(self, n: int, more: harness.Settings) -> None:
-        dirs = ",".join(f"{self.path(n)}/{name}/logs" for name in LAYOUTS[self.layout])
-        super().configure(n, {**more, "log.dirs": dirs})
-
-
 @contextlib.contextmanager
 def clients(cluster: Cluster, folder: Path, successes: Successes) -> Iterator[Callable[[], int]]:
     """Starts the brokers and their clients. Yields a function that ends the clients, verifies the records and returns their number."""
@@ -238,13 +176,13 @@ def clients(cluster: Cluster, folder: Path, successes: Successes) -> Iterator[Ca
         yield finish
 
 
-def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, bool]], peer_seconds: float | None) -> int:
+def check_layout(binary: Path, folder: Path, port: int, layout: str, cases: list[tuple[str, bool]], peer_seconds: float | None) -> int:
     """Returns the number of records that were read back."""
     successes: Successes = defaultdict(list)
     with contextlib.ExitStack() as stack:
         for node in (1, 2, 3):
             stack.enter_context(mounted(folder / f"n{node}/sick"))
-        cluster = stack.enter_context(SickCluster(binary, folder, port, SETTINGS))
+        cluster = stack.enter_context(Cluster(binary, folder, port, SETTINGS, log_dirs=[f"{name}/logs" for name in LAYOUTS[layout]]))
         finish = stack.enter_context(clients(cluster, folder, successes))
         for fault, on_controller in cases:
             settle(cluster, successes)
@@ -253,7 +191,7 @@ def check_layout(binary: Path, folder: Path, port: int, cases: list[tuple[str, b
             named = (lambda: None) if peer_seconds else functools.partial(require_named, cluster, victim, fault)
             ended = inject(fault, folder / f"n{victim}/sick", peer_seconds or seconds, named)
             took, stream = recovery(successes, began, ended, fault == "slow")
-            case = f"{fault} disk, {SickCluster.layout} directory of {'the active controller' if on_controller else 'another node'}"
+            case = f"{fault} disk, {layout} directory of {'the active controller' if on_controller else 'another node'}"
             print(f"{case}: {'not recovered' if began + took >= ended else 'recovered'} after {took:.1f} s ({stream})", flush=True)
             if took > limit and not peer_seconds:
                 raise CheckError(f"{case}: the clients have not recovered within {limit} s")
@@ -271,9 +209,9 @@ def main() -> None:
     parser.add_argument("--peer", type=float, metavar="SECONDS", help="only measure, as for Apache Kafka, with faults of this length")
     args = parser.parse_args()
     cases, records = [(fault, victim == "controller") for fault in args.faults for victim in args.victims], 0
-    for SickCluster.layout in args.layouts:
+    for layout in args.layouts:
         with harness.workspace() as folder:
-            records += check_layout(args.klamm, folder, args.port, cases, args.peer)
+            records += check_layout(args.klamm, folder, args.port, layout, cases, args.peer)
     print(f"{len(cases) * len(args.layouts)} cases; all {records} records are there, once and in order")
 
 

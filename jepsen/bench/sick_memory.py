@@ -7,10 +7,11 @@ import contextlib
 import time
 from pathlib import Path
 
+import disks
 import harness
 import memory
 import saturation
-import sick_disk
+from cluster import Cluster
 from harness import CheckError
 
 MEMORY_MIB = 1024
@@ -18,25 +19,20 @@ MEMORY_MIB = 1024
 TOLERANCE_MIB = 16
 
 
-class SickCluster(memory.SizedCluster):
-    def configure(self, n: int, more: harness.Settings) -> None:
-        super().configure(n, {**more, "log.dirs": f"{self.path(n)}/data,{self.path(n)}/sick/logs"})
-
-
-def measure(cluster: SickCluster, folder: Path, seconds: float) -> list[float]:
+def measure(cluster: Cluster, folder: Path, seconds: float) -> list[float]:
     """Node 1's peak RSS before the stall, half way through it and at its end."""
-    cluster.start_brokers()
+    memory.start(cluster, MEMORY_MIB << 20)
     cluster.create("flood", harness.SPREAD * 4, {"segment.bytes": 8 << 20, "retention.bytes": 8 << 20})
     with contextlib.ExitStack() as stack:
         for index, acks in enumerate(("all", "1", "0")):
             process = stack.enter_context(saturation.producer(cluster, "flood", 10_000, 1 << 19, folder / f"producer-{index}", acks))
             stack.callback(process.kill)
         time.sleep(10)
-        peaks = [cluster.peak_rss_mib()[1]]
-        with sick_disk.frozen(folder / "n1/sick"):
+        peaks = [memory.peak_rss_mib(cluster)[1]]
+        with disks.frozen(folder / "n1/sick"):
             for _ in range(2):
                 time.sleep(seconds / 2)
-                peaks.append(cluster.peak_rss_mib()[1])
+                peaks.append(memory.peak_rss_mib(cluster)[1])
     return peaks
 
 
@@ -48,8 +44,8 @@ def main() -> None:
     args = parser.parse_args()
     for demotes in ("true", "false"):
         settings = {"log.dir.demotion.enable": demotes, "log.retention.check.interval.ms": 200, "log.segment.delete.delay.ms": 200}
-        with harness.workspace() as folder, sick_disk.mounted(folder / "n1/sick"):
-            with SickCluster(args, folder, MEMORY_MIB << 20, settings) as cluster:
+        with harness.workspace() as folder, disks.mounted(folder / "n1/sick"):
+            with memory.sized(args, folder, MEMORY_MIB << 20, settings, log_dirs=("data", "sick/logs")) as cluster:
                 before, half, end = measure(cluster, folder, args.seconds)
             result = f"log.dir.demotion.enable={demotes}: peak RSS {before:.0f} MiB before, {half:.0f} half way, {end:.0f} at the end"
             if end > min(half + TOLERANCE_MIB, MEMORY_MIB):

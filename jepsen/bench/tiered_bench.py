@@ -27,12 +27,14 @@ from pathlib import Path
 import crc32c
 
 import harness
+import tiers
+from cluster import Cluster
+from commands import expect
 from delay_proxy import delaying
-from deploy_common import expect
 from harness import Settings, require, retry
 from relay import relaying
-from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
 from tiered_stores import Seaweed
+from tiers import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED
 
 MB, RECORD_BYTES = 10**6, 1000
 DELAY_SECONDS, PROXY_PORT = 0.05, 170
@@ -62,23 +64,23 @@ def on_cores(cores: Sequence[int]) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-def peak_mib(cluster: TieredCluster) -> float:
+def peak_mib(cluster: Cluster) -> float:
     return int(re.findall(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{cluster.processes[1].pid}/status").read_text())[0]) / 1024
 
 
-def bench(cluster: TieredCluster, topic: str, *arguments: object) -> dict[str, float]:
-    command = [cluster.klamm, "bench", "-b", cluster.bootstrap, "-t", topic, *map(str, arguments)]
+def bench(cluster: Cluster, topic: str, *arguments: object) -> dict[str, float]:
+    command = [str(cluster.program), "bench", "-b", cluster.bootstrap, "-t", topic, *map(str, arguments)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600)
     expect(done.returncode == 0, f"{' '.join(command)}: {done.stderr.strip()}")
     return dict(json.loads(done.stdout))
 
 
-def produce(cluster: TieredCluster, topic: str, megabytes: int) -> float:
+def produce(cluster: Cluster, topic: str, megabytes: int) -> float:
     """Returns MB/s."""
     return bench(cluster, topic, "produce", "-s", RECORD_BYTES, "-n", megabytes * MB // RECORD_BYTES)["megabytes_per_second"]
 
 
-def consume(cluster: TieredCluster, topic: str, megabytes: int) -> float:
+def consume(cluster: Cluster, topic: str, megabytes: int) -> float:
     """Returns MB/s."""
     return bench(cluster, topic, "consume", "-n", megabytes * MB // RECORD_BYTES)["megabytes_per_second"]
 
@@ -104,9 +106,9 @@ class Benchmarks:
         self.rounds = range(args.rounds)
 
     @contextlib.contextmanager
-    def cluster(self, name: str, count: int = 1, store_port: int | None = None) -> Iterator[TieredCluster]:
+    def cluster(self, name: str, count: int = 1, store_port: int | None = None) -> Iterator[Cluster]:
         settings: Settings = self.store.settings(name, store_port) | INTERVALS
-        with TieredCluster(self.args.klamm, self.folder / name, self.args.port, settings, count) as cluster:
+        with Cluster(self.args.klamm, self.folder / name, self.args.port, settings, count) as cluster:
             cluster.start_brokers()
             yield cluster
         shutil.rmtree(self.folder / name)
@@ -122,7 +124,7 @@ class Benchmarks:
                     start, node_start, store_start = time.monotonic(), cpu_seconds(cluster.processes[1]), cpu_seconds(self.store.process)
                     figures["produce at full speed", "MB/s"][kind].append(produce(cluster, topic, self.megabytes))
                     if configs[kind]:
-                        cluster.wait_uploaded(topic)
+                        tiers.wait_uploaded(cluster, topic)
                         sustained.append(self.megabytes / (time.monotonic() - start))
                         store_cpu.append((cpu_seconds(self.store.process) - store_start) / self.megabytes * 1000)
                     figures["node CPU", "ms per MB"][kind].append((cpu_seconds(cluster.processes[1]) - node_start) / self.megabytes * 1000)
@@ -137,7 +139,7 @@ class Benchmarks:
                     os.sync()
                     paced[kind] = bench(cluster, topic, "e2e", "-s", RECORD_BYTES, "--rate", int(rate * MB / RECORD_BYTES), "--seconds", 5)
                     if config:
-                        cluster.wait_uploaded(topic)
+                        tiers.wait_uploaded(cluster, topic)
                 for name, unit, key in (("produce and consume", "MB/s", "megabytes_per_second"), ("end-to-end p99", "ms", "p99_ms")):
                     show(f"{name} at {rate:.0f} MB/s", unit, ("local", [paced["local"][key]]), ("tiered", [paced["tiered"][key]]))
 
@@ -173,7 +175,7 @@ class Benchmarks:
             for topic, config in (("local", {}), ("backlog", REMOTE_ONLY)):
                 cluster.create(topic, [[1]], config)
                 produce(cluster, topic, self.megabytes)
-            cluster.wait_uploaded("backlog", EARLIEST_LOCAL)
+            tiers.wait_uploaded(cluster, "backlog", EARLIEST_LOCAL)
             keys = sorted(key for key in self.store.keys("read/") if "/segments/" in key)
             for _ in self.rounds:
                 download_all("objects", [(key, None) for key in keys])
@@ -183,7 +185,7 @@ class Benchmarks:
                 # A restart empties the cache.
                 cluster.crash()
                 cluster.start_brokers()
-                cluster.offset("backlog", 0, EARLIEST)
+                tiers.offset(cluster, "backlog", 0, EARLIEST)
                 cpu = cpu_seconds(self.store.process)
                 record("one consumer", consume(cluster, "backlog", self.megabytes), cpu)
                 speeds["local"].append(consume(cluster, "local", self.megabytes))
@@ -200,7 +202,7 @@ class Benchmarks:
                     cluster.create(topic, [[1]] * 6, config)
                 produce(cluster, "backlog", self.megabytes // 2)
                 if config:
-                    cluster.wait_uploaded("backlog", EARLIEST_LOCAL)
+                    tiers.wait_uploaded(cluster, "backlog", EARLIEST_LOCAL)
                 for load in [
                     pool.submit(load, cluster, topic, self.megabytes // 2) for load, topic in ((produce, "live"), (consume, "backlog"))
                 ]:
@@ -210,22 +212,24 @@ class Benchmarks:
 
         with self.cluster("manifest") as cluster:
             cluster.create("long", [[1]], TIERED)
-            cluster.wait_uploaded("long")
+            tiers.wait_uploaded(cluster, "long")
             before = peak_mib(cluster)
             cluster.crash()
             folder, sequence = max(key for key in self.store.keys("manifest/") if "/manifests/" in key).rsplit("/", 1)
             self.store.request("PUT", f"{folder}/{int(sequence) + 1:020}", body=manifest(int(sequence) + 1, self.args.segments))
             cluster.start_brokers()
-            retry("loading the manifest", lambda: require(cluster.offset("long", 0, LATEST) == self.args.segments, "the log is empty"))
+            retry(
+                "loading the manifest", lambda: require(tiers.offset(cluster, "long", 0, LATEST) == self.args.segments, "the log is empty")
+            )
             show("peak memory", "MiB", ("no segments", [before]), (f"{self.args.segments} segments", [peak_mib(cluster)]))
 
     def replica(self) -> None:
         def add(topic: str) -> float:
             """Returns milliseconds."""
             start = time.monotonic()
-            cluster.reassign(topic, 0, [1, 2])
+            tiers.reassign(cluster, topic, 0, [1, 2])
             elapsed = time.monotonic() - start
-            cluster.reassign(topic, 0, [1])
+            tiers.reassign(cluster, topic, 0, [1])
             retry("waiting for the replica's deletion", lambda: require(not (cluster.data(2) / f"{topic}-0").exists(), "it exists"))
             return elapsed * 1000
 
@@ -239,7 +243,7 @@ class Benchmarks:
                 for _ in range(loads):
                     produce(cluster, topic, self.megabytes)
                     if topic == "tiered":
-                        cluster.wait_uploaded(topic)
+                        tiers.wait_uploaded(cluster, topic)
                 times.append([add(topic) for _ in self.rounds])
         small = f"{self.megabytes} MB tiered", times[1]
         show("adding a replica", "ms", (f"{self.megabytes} MB local", times[0]), small)

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import harness
 import transactions
-from harness import Body, CheckError, Cluster, retry
+from cluster import Cluster
+from harness import KAFKA, Body, CheckError, retry
 from records import batch
 
-KAFKA = Path(__file__).resolve().parents[1] / "system/kafka/node"
 PRODUCERS = (1, 32)
 TOPIC = "bench"
 CONNECTIONS = 100
@@ -29,7 +29,7 @@ Figures = dict[str, float]
 
 
 def load(cluster: Cluster, partitions: int, producers: int, seconds: float) -> Figures:
-    command = [transactions.CACHE / "bin/txnbench", cluster.bootstrap, TOPIC, partitions, producers, f"{seconds}s"]
+    command = [harness.CACHE / "bin/txnbench", cluster.bootstrap, TOPIC, partitions, producers, f"{seconds}s"]
     figures: Figures = json.loads(transactions.run([str(word) for word in command], seconds + 90))
     return figures
 
@@ -92,7 +92,6 @@ def measure_memory(cluster: Cluster, count: int) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
-    parser.prog = "jepsen/bench/transactions"
     parser.add_argument("klamm", type=harness.binary, help="an optimized build")
     parser.add_argument("--warmup", type=float, default=75, help="seconds of load before Kafka is measured (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=5, help="of each measurement (default: %(default)s)")

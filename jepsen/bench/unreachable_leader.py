@@ -10,10 +10,14 @@ import socketserver
 import threading
 import time
 from collections import defaultdict
+from functools import partial
 
+import disks
 import harness
 import sick_disk
-from harness import CheckError, Cluster, require, retry
+from cluster import CONTROLLER, PLAINTEXT, Cluster
+from harness import CheckError, require, retry
+from security import Listener
 
 INTERNAL, PROXY = 20, 40
 BLOCKED_SECONDS, LIMIT_SECONDS = 25, 15
@@ -41,16 +45,9 @@ class Proxy(socketserver.ThreadingTCPServer):
                 (upstream if source is request else request).sendall(data)
 
 
-class ProxiedCluster(Cluster):
-    def configure(self, n: int, more: harness.Settings) -> None:
-        others = f"PLAINTEXT://127.0.0.1:{self.port + n},CONTROLLER://127.0.0.1:{self.port + 100 + n}"
-        listeners = {
-            "listeners": f"{others},INTERNAL://127.0.0.1:{self.port + INTERNAL + n}",
-            "advertised.listeners": f"{others},INTERNAL://127.0.0.1:{self.port + PROXY + n}",
-            "inter.broker.listener.name": "INTERNAL",
-            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT",
-        }
-        super().configure(n, {**more, **listeners})
+def proxied(port: int, node: int) -> harness.Settings:
+    offsets = {"PLAINTEXT": 0, "CONTROLLER": CONTROLLER.offset, "INTERNAL": PROXY}
+    return {"advertised.listeners": ",".join(f"{name}://127.0.0.1:{port + offset + node}" for name, offset in offsets.items())}
 
 
 def leaders(cluster: Cluster) -> set[int]:
@@ -62,11 +59,12 @@ def main() -> None:
     parser.add_argument("klamm", type=harness.binary, help="the binary to test")
     args = parser.parse_args()
     proxies = {node: Proxy(args.port + PROXY + node, args.port + INTERNAL + node) for node in (1, 2, 3)}
-    successes: sick_disk.Successes = defaultdict(list)
-    settings = {**sick_disk.SETTINGS, "leader.imbalance.check.interval.seconds": 3}
+    successes: disks.Successes = defaultdict(list)
+    settings = {**sick_disk.SETTINGS, "leader.imbalance.check.interval.seconds": 3, "inter.broker.listener.name": "INTERNAL"}
+    listeners = (PLAINTEXT, CONTROLLER, Listener("INTERNAL", "PLAINTEXT", INTERNAL))
     with (
         harness.workspace() as folder,
-        ProxiedCluster(args.klamm, folder, args.port, settings) as cluster,
+        Cluster(args.klamm, folder, args.port, settings, listeners=listeners, node_settings=partial(proxied, args.port)) as cluster,
         sick_disk.clients(cluster, folder, successes) as verify,
     ):
         sick_disk.settle(cluster, successes)
@@ -74,10 +72,10 @@ def main() -> None:
         proxies[victim].is_open.clear()
         time.sleep(BLOCKED_SECONDS)
         writes = {name: times for name, times in successes.items() if name.startswith(("java", "librdkafka"))}
-        took, stream = sick_disk.recovery(writes, began, time.monotonic(), is_slow=False)
+        took, stream = disks.recovery(writes, began, time.monotonic(), is_slow=False)
         if took > LIMIT_SECONDS or victim in leaders(cluster):
             raise CheckError(f"{stream} waited until {took:.1f} s after broker {victim} was blocked; the leaders are {leaders(cluster)}")
-        everything = sick_disk.recovery(successes, began, time.monotonic(), is_slow=False)[0]
+        everything = disks.recovery(successes, began, time.monotonic(), is_slow=False)[0]
         proxies[victim].is_open.set()
         retry("waiting for the preferred leader", lambda: require(victim in leaders(cluster), f"broker {victim} leads nothing"))
         print(f"writes resumed after {took:.1f} s, all clients after {everything:.1f} s; {verify()} records, each once and in order")

@@ -83,7 +83,7 @@ def connected(peer: Peer, mode: str, topic: str, properties: Sequence[str], **op
     """A generator that is ready to start."""
     flags = [f"--{name}={value}" for name, value in options.items()]
     program = tools.HERE / "java" if JAVA in properties else tools.load_generator()
-    command = [str(program), mode, peer.bootstrap, topic, *flags, *(it for it in properties if it != JAVA)]
+    command = [str(program), mode, peer.cluster.bootstrap, topic, *flags, *(it for it in properties if it != JAVA)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:
             generator = Generator(peer, process)
@@ -118,7 +118,7 @@ def consume(peer: Peer, topic: str, records: int, *properties: str) -> Figures:
 
 
 def samples_file(peer: Peer) -> Path:
-    return Path(peer.folder) / "latencies"
+    return peer.cluster.folder / "latencies"
 
 
 def read_latencies(peer: Peer) -> Sequence[float]:

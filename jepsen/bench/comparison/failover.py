@@ -20,19 +20,19 @@ ROLES = {"the leader": (True, False), "the leader and active controller": (True,
 
 
 def stop_one(peer: Peer, is_leader: bool, is_controller: bool, signal_number: int) -> Figures:
-    controller = peer.controller()
+    controller = peer.cluster.controller()
     if not controller:
         raise CheckError("the cluster has no active controller")
     victim = controller if is_controller else controller % NODES + 1
-    others = [node for node in peer.ids if node != victim]
+    others = [node for node in peer.cluster.ids if node != victim]
     with peer.topic("failover", [[victim, *others] if is_leader else [*others, victim]]) as topic:
         with client.tailing(peer, topic, RATE, BEFORE_SECONDS + AFTER_SECONDS, LINGER_0) as tail:
             tail.start()
             time.sleep(BEFORE_SECONDS)
-            peer.signal(victim, signal_number)
+            peer.cluster.signal(victim, signal_number)
             tail.finish()
         peer.start_brokers(victim)
-        peer.wait_in_sync(topic)
+        peer.cluster.wait_in_sync(topic)
     return client.percentiles(client.read_latencies(peer)[RATE * BEFORE_SECONDS // 2 :])
 
 

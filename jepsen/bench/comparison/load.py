@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
@@ -111,7 +110,7 @@ def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -
 
 def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
     for method, name in APPENDS.items() if peers[0].count == 1 else ():
-        measure = partial(disk.append_rate, Path(peers[0].folder), method, sizes.records_1_kib * KIB)
+        measure = partial(disk.append_rate, peers[0].cluster.folder, method, sizes.records_1_kib * KIB)
         results.record("disk", f"append, {name}", "disk", 1, measure)
     peers = [peer for peer in peers if peer.name not in (JOURNAL, *LEADER_PEERS)]
     for peer in peers:
@@ -127,7 +126,7 @@ def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> 
 
 def narrow_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
     """No topic is deleted before the last round has ended."""
-    folder, nodes = Path(peers[0].folder), peers[0].count
+    folder, nodes = peers[0].cluster.folder, peers[0].count
     with contextlib.ExitStack() as stack:
         topics = [(peer, stack.enter_context(peer.topic("latency"))) for peer in peers if peer.name not in WIDE_LAYOUTS]
         disk.wait_until_calm(folder, sizes.calm_seconds)

@@ -4,7 +4,7 @@ import contextlib
 import struct
 from typing import NamedTuple
 
-from harness import Cluster
+from cluster import Cluster
 
 INT16, INT32 = struct.Struct(">h"), struct.Struct(">i")
 

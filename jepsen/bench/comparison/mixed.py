@@ -5,7 +5,6 @@ import shutil
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 
 from harness import TOPIC_RESOURCE, CheckError, accepted, require, retry
 
@@ -30,7 +29,7 @@ def during(peer: Peer, interference: Callable[[], float | None], cached_bytes: i
     An interference that starts after a delay returns its start time. It adds up to `cached_bytes` to the page cache.
     """
     peer.settle()
-    disk.wait_until_calm(Path(peer.folder))
+    disk.wait_until_calm(peer.cluster.folder)
     with (
         memory.reserved(cached_bytes),
         peer.topic("tail") as topic,
@@ -66,7 +65,7 @@ def quiet(peer: Peer, seconds: float) -> Figures:
 
 
 def cold_backlog(peer: Peer, size: int) -> Figures:
-    if (free := shutil.disk_usage(peer.folder).free) < 1.2 * size:
+    if (free := shutil.disk_usage(peer.cluster.folder).free) < 1.2 * size:
         raise CheckError(f"only {free / 1e9:.1f} GB of disk space is free; lower --backlog-gb")
     records, (pid,) = size // KIB, peer.pids()
     with peer.topic("backlog") as topic:
@@ -112,7 +111,7 @@ def compaction(peer: Peer, size: int) -> Figures:
             require(not unchanged, f"{len(unchanged)} of {len(closed)} segments are unchanged")
 
         def compact() -> float:
-            peer.alter(TOPIC_RESOURCE, topic, "cleanup.policy", "compact")
+            peer.cluster.alter(TOPIC_RESOURCE, topic, "cleanup.policy", "compact")
             start = wait_for_cleaner(peer)
             retry("waiting for compaction", is_compacted, LIMIT_SECONDS)
             return start
@@ -149,9 +148,11 @@ def replica_rebuild(peer: Peer, size: int) -> Figures:
 
         def rebuild() -> None:
             target = [{"name": topic, "partitions": [{"partitionIndex": 0, "replicas": [1, 2, 3]}]}]
-            response = accepted(peer.ask(1, "AlterPartitionReassignments", 0, topics=target, timeoutMs=5000))
+            response = accepted(peer.cluster.ask(1, "AlterPartitionReassignments", 0, topics=target, timeoutMs=5000))
             accepted(response["responses"][0]["partitions"][0])
-            retry("rebuilding", lambda: require(3 in peer.partitions(topic)[0]["isrNodes"], "node 3 is not in the ISR"), LIMIT_SECONDS)
+            retry(
+                "rebuilding", lambda: require(3 in peer.cluster.partitions(topic)[0]["isrNodes"], "node 3 is not in the ISR"), LIMIT_SECONDS
+            )
             if (copied := sum(segment_sizes(peer, topic, 3).values())) < size // KIB * KIB:
                 raise CheckError(f"node 3 joined the ISR with {copied:,} of {size:,} bytes")
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import harness
+from cluster import Cluster
 from harness import CheckError, Settings, accepted, require, retry
 
 from . import usage
@@ -60,28 +60,41 @@ SETTLED_CORES, SETTLE_STEP_SECONDS, SETTLE_MAX_SECONDS = 0.25, 0.2, 3
 SETTLED_SECTORS = 2048
 
 
-class Peer(harness.Cluster):
+class Peer:
+    has_format_command = True
+
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
         self.name, self.count = name, count
         settings: Settings = {"log.durability": FSYNC if name == FSYNC else PAGE_CACHE}
         if name == KAFKA:
             binary, settings = HERE / "kafka", KAFKA_SETTINGS
-        super().__init__(binary, folder, port, {**COMMON_SETTINGS, **settings}, count)
+        self.cluster = Cluster(
+            binary,
+            folder,
+            port,
+            {**COMMON_SETTINGS, **settings},
+            count,
+            node_settings=lambda node: {"broker.rack": f"r{node}"},
+            format_nodes=self.has_format_command,
+        )
 
-    def configure(self, n: int, more: Settings) -> None:
-        super().configure(n, {"broker.rack": f"r{n}", **more})
+    def start_brokers(self, *which: int) -> None:
+        self.cluster.start_brokers(*which)
+
+    def create(self, topic: str, replicas: Sequence[Sequence[int]], settings: Settings | None = None) -> None:
+        self.cluster.create(topic, replicas, settings)
 
     def pids(self) -> list[int]:
-        if exited := self.exited():
+        if exited := self.cluster.exited():
             raise CheckError(f"nodes have exited; exit codes by node: {exited}")
-        return [process.pid for process in self.processes.values()]
+        return [process.pid for process in self.cluster.processes.values()]
 
     def spread(self, partitions: int) -> list[list[int]]:
         """Replicas on every node, with the leaders distributed evenly."""
         return [[(partition + replica) % self.count + 1 for replica in range(self.count)] for partition in range(partitions)]
 
     def segments(self, topic: str, node: int) -> list[Path]:
-        return sorted(self.data(node).glob(f"{topic}-*/*.log"))
+        return sorted(self.cluster.data(node).glob(f"{topic}-*/*.log"))
 
     @contextlib.contextmanager
     def topic(self, name: str, replicas: Sequence[Sequence[int]] | None = None, settings: Settings | None = None) -> Iterator[str]:
@@ -94,10 +107,10 @@ class Peer(harness.Cluster):
             self.delete(topic)
 
     def delete(self, topic: str) -> None:
-        accepted(self.ask(None, "DeleteTopics", 5, topicNames=[topic], timeoutMs=5000)["responses"][0])
+        accepted(self.cluster.ask(None, "DeleteTopics", 5, topicNames=[topic], timeoutMs=5000)["responses"][0])
 
         def is_removed() -> None:
-            require(not any(self.segments(topic, node) for node in self.ids), "its segments still exist")
+            require(not any(self.segments(topic, node) for node in self.cluster.ids), "its segments still exist")
 
         retry(f"deleting {topic}", is_removed)
 
@@ -106,46 +119,47 @@ class Peer(harness.Cluster):
         os.sync()
         deadline = time.monotonic() + SETTLE_MAX_SECONDS
         while time.monotonic() < deadline:
-            cpu, discarded = sum(map(usage.cpu_seconds, self.pids())), usage.discarded_sectors(Path(self.folder))
+            cpu, discarded = sum(map(usage.cpu_seconds, self.pids())), usage.discarded_sectors(self.cluster.folder)
             time.sleep(SETTLE_STEP_SECONDS)
             is_idle = sum(map(usage.cpu_seconds, self.pids())) - cpu <= SETTLED_CORES * SETTLE_STEP_SECONDS
-            if is_idle and usage.discarded_sectors(Path(self.folder)) - discarded <= SETTLED_SECTORS:
+            if is_idle and usage.discarded_sectors(self.cluster.folder) - discarded <= SETTLED_SECTORS:
                 return
 
 
 class MinimalPeer(Peer):
     """One or three processes of minimal.c. Its topics are files, and it serves only librdkafka and franz-go."""
 
+    has_format_command = False
+
     def __init__(self, name: str, binary: Path, folder: Path, port: int, count: int) -> None:
         super().__init__(name, binary, folder, port, count if name in LEADER_PEERS else 1)
         self.count = count
-        self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > len(self.ids) else [])
-
-    def format(self, n: int, *_: str) -> None:
-        self.data(n).mkdir()
+        self.arguments = OPTIONS.get(name, [name]) + (["replicas"] if count > len(self.cluster.ids) else [])
+        for n in self.cluster.ids:
+            self.cluster.data(n).mkdir()
 
     def start_brokers(self, *_: int) -> None:
-        for n in self.ids:
+        for n in self.cluster.ids:
             self.start_process(n)
 
     def start_process(self, n: int) -> None:
-        command = [str(minimal_broker()), str(self.port + n), str(self.data(n)), *self.arguments]
-        if len(self.ids) > 1:
+        command = [str(minimal_broker()), str(self.cluster.port + n), str(self.cluster.data(n)), *self.arguments]
+        if len(self.cluster.ids) > 1:
             command.append(f"node={n}")
-        path = Path(self.path(n)) / "node.log"
+        path = self.cluster.output(n)
         with path.open("wb") as log:
-            self.processes[n] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            self.cluster.processes[n] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
         retry("starting minimal.c", lambda: require(self.pids() and path.read_text() == "ready\n", "it does not listen"))
 
     def create(self, topic: str, replicas: Sequence[Sequence[int]], settings: Settings | None = None) -> None:
         if settings:
             raise CheckError("minimal.c has no topic configs")
-        for n in self.ids:
-            (folder := self.data(n) / f"{topic}-{len(replicas)}").mkdir()
+        for n in self.cluster.ids:
+            (folder := self.cluster.data(n) / f"{topic}-{len(replicas)}").mkdir()
             (folder / "0.log").touch()
 
     def delete(self, topic: str) -> None:
-        for n in self.ids:
+        for n in self.cluster.ids:
             paths = self.segments(topic, n)
             for path in paths:
                 # The process keeps it open.
@@ -158,7 +172,7 @@ def running(name: str, binary: Path, folder: Path, port: int, count: int, logs: 
     """A started cluster in `folder`. The end of the block kills it, copies its nodes' logs to `logs` and deletes its data."""
     peer = (MinimalPeer if name in MINIMAL_PEERS else Peer)(name, binary, folder, port, count)
     try:
-        with peer:
+        with peer.cluster:
             peer.start_brokers()
             yield peer
     finally:

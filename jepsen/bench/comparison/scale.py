@@ -30,11 +30,11 @@ def topic_name(index: int) -> str:
 
 def wait_for_all(peer: Peer, topics: int, state: str, holds: Callable[[Partition], bool], start: float, limit: float) -> Figures:
     """The time from `start` until every running node has reported that all partitions are in this state."""
-    for node in list(peer.processes):
+    for node in list(peer.cluster.processes):
         while True:
             peer.pids()
             try:
-                count = sum(map(holds, metadata.all_partitions(peer, node)))
+                count = sum(map(holds, metadata.all_partitions(peer.cluster, node)))
                 if count >= topics:
                     break
                 problem = f"node {node} reports {count:,} of {topics:,} partitions {state}"
@@ -48,7 +48,7 @@ def wait_for_all(peer: Peer, topics: int, state: str, holds: Callable[[Partition
 
 def create(peer: Peer, topics: int) -> Figures:
     start = time.monotonic()
-    with contextlib.closing(peer.connect(1)) as connection:
+    with contextlib.closing(peer.cluster.connect(1)) as connection:
         for first in range(0, topics, TOPICS_PER_REQUEST):
             names = map(topic_name, range(first, min(first + TOPICS_PER_REQUEST, topics)))
             batch = [{"name": name, "numPartitions": 1, "replicationFactor": NODES} for name in names]
@@ -68,8 +68,8 @@ def wait_for_logs(peer: Peer, topics: int, start: float) -> Figures:
     """Metadata can name a leader before the replicas have created their logs."""
 
     def exist() -> None:
-        for node in peer.ids:
-            count = sum(name.startswith("topic-") for name in os.listdir(peer.data(node)))
+        for node in peer.cluster.ids:
+            count = sum(name.startswith("topic-") for name in os.listdir(peer.cluster.data(node)))
             require(count >= topics, f"node {node} has {count:,} of {topics:,}")
 
     retry("waiting for the log directories", exist, CREATE_LIMIT_SECONDS)
@@ -78,12 +78,12 @@ def wait_for_logs(peer: Peer, topics: int, start: float) -> Figures:
 
 def write_each(peer: Peer, topics: int) -> Figures:
     """Sends each leader one request with a record for each of its partitions among the first `topics`."""
-    partitions = sorted(metadata.all_partitions(peer, 1))[:topics]
+    partitions = sorted(metadata.all_partitions(peer.cluster, 1))[:topics]
     data = [{"index": 0, "records": records.batch([b"x" * 100])}]
 
     def write(node: int) -> None:
         led = [{"name": each.topic, "partitionData": data} for each in partitions if each.leader == node]
-        for topic in peer.ask(node, "Produce", 9, acks=-1, timeoutMs=30_000, topicData=led)["responses"]:
+        for topic in peer.cluster.ask(node, "Produce", 9, acks=-1, timeoutMs=30_000, topicData=led)["responses"]:
             accepted(topic["partitionResponses"][0])
 
     peer.settle()
@@ -115,16 +115,16 @@ def idle(peer: Peer, settle_seconds: float, seconds: float) -> Figures:
 
 def fail_over(peer: Peer, topics: int, victim: int) -> Figures:
     start = time.monotonic()
-    peer.signal(victim)
+    peer.cluster.signal(victim)
     return wait_for_all(peer, topics, "with a live leader", lambda each: each.leader not in (victim, -1), start, FAILOVER_LIMIT_SECONDS)
 
 
 def restart(peer: Peer, victim: int, start: float) -> Figures:
-    peer.launch(victim)
+    peer.cluster.launch(victim)
 
     def responds() -> None:
         peer.pids()
-        peer.partitions(topic_name(0), victim)
+        peer.cluster.partitions(topic_name(0), victim)
 
     retry("timed out waiting for a Metadata response", responds, RESTART_LIMIT_SECONDS)
     return {"seconds": time.monotonic() - start}
@@ -134,7 +134,7 @@ def run(results: Results, peer: Peer, topics: int, keep_seconds: float, kill_con
     def record(case: str, measure: Callable[[], Figures]) -> bool:
         return results.record("scale", f"{topics:,} topics: {case}", peer.name, NODES, measure)
 
-    progress(f"pids of nodes 1 to {NODES}: {' '.join(map(str, peer.pids()))}; data in {peer.folder}")
+    progress(f"pids of nodes 1 to {NODES}: {' '.join(map(str, peer.pids()))}; data in {peer.cluster.folder}")
     start = time.monotonic()
     if not record("created, with leaders", partial(create, peer, topics)):
         return
@@ -147,7 +147,7 @@ def run(results: Results, peer: Peer, topics: int, keep_seconds: float, kill_con
         progress(f"idle for {keep_seconds:g} s; pids: {' '.join(map(str, peer.pids()))}")
         time.sleep(keep_seconds)
 
-    controller = peer.controller()
+    controller = peer.cluster.controller()
     if not controller:
         raise CheckError("the cluster has no active controller")
     victim, role = (controller, "the active controller") if kill_controller else (controller % NODES + 1, "a standby controller's node")

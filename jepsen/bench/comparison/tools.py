@@ -7,8 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from harness import CACHE
+
 HERE = Path(__file__).resolve().parent
-CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-ci"
+
 MATPLOTLIB = "matplotlib==3.11.2"
 
 

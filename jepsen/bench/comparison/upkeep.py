@@ -23,9 +23,11 @@ CRASH_PARTITIONS = 6
 def cleaned_offset(peer: Peer, topic: str) -> int:
     with contextlib.suppress(FileNotFoundError):
         if peer.name == KAFKA:
-            found = re.search(rf"^{re.escape(topic)} 0 (\d+)", (peer.data(1) / "cleaner-offset-checkpoint").read_text(), re.MULTILINE)
+            found = re.search(
+                rf"^{re.escape(topic)} 0 (\d+)", (peer.cluster.data(1) / "cleaner-offset-checkpoint").read_text(), re.MULTILINE
+            )
         else:
-            found = re.search(r"^\d+ (\d+)", (peer.data(1) / f"{topic}-0/compaction-checkpoint").read_text(), re.MULTILINE)
+            found = re.search(r"^\d+ (\d+)", (peer.cluster.data(1) / f"{topic}-0/compaction-checkpoint").read_text(), re.MULTILINE)
         return int(found[1]) if found else 0
     return 0
 
@@ -39,7 +41,7 @@ def compaction(peer: Peer, keys: int) -> Figures:
         (pid,), active = peer.pids(), int(peer.segments(topic, 1)[-1].stem)
         before = usage.cpu_seconds(pid)
         usage.reset_peak_rss(pid)
-        peer.alter(TOPIC_RESOURCE, topic, "cleanup.policy", "compact")
+        peer.cluster.alter(TOPIC_RESOURCE, topic, "cleanup.policy", "compact")
         retry("compacting", lambda: require(cleaned_offset(peer, topic) >= active, "some segments are dirty"), LIMIT_SECONDS)
         return {"cpu_seconds": usage.cpu_seconds(pid) - before, "peak_rss_mib": usage.peak_rss_mib(pid)}
 
@@ -48,7 +50,7 @@ def crash(peer: Peer, size: int) -> Figures:
     """All records are in active segments, and none is in the page cache."""
     with peer.topic("crashed", peer.spread(CRASH_PARTITIONS)) as topic:
         client.fill(peer, topic, size // KIB)
-        peer.crash()
+        peer.cluster.crash()
         disk.evict(peer.segments(topic, 1))
         start = time.monotonic()
         peer.start_brokers()

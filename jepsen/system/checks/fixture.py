@@ -16,7 +16,8 @@ from pathlib import Path
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 
 import harness
-from harness import METADATA_LOG, CheckError, Cluster, accepted, require, retry
+from cluster import Cluster
+from harness import METADATA_LOG, CheckError, accepted, require, retry
 
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 CODECS = ("gzip", "snappy", "lz4", "zstd")
@@ -41,17 +42,6 @@ SETTINGS = {
     "metadata.log.max.record.bytes.between.snapshots": 2048,
     "metadata.max.retention.bytes": 4096,
 }
-
-
-class StaticQuorum(Cluster):
-    """The voters' addresses are in the configuration and not in the log, so a test can choose other ports."""
-
-    def configure(self, n: int, more: harness.Settings) -> None:
-        voters = ",".join(f"{node}@127.0.0.1:{self.port + 100 + node}" for node in self.ids)
-        super().configure(n, {**more, "controller.quorum.voters": voters, "controller.quorum.bootstrap.servers": ""})
-
-    def format(self, n: int, *_: str) -> None:
-        super().format(n)
 
 
 def produce(cluster: Cluster, topic: str, pairs: list[tuple[str, str | None]], codec: str = "none", partition: int = 0) -> None:
@@ -211,11 +201,13 @@ def lose_journaled_records(data: Path) -> None:
 
 def main() -> None:
     parser = harness.arguments(__doc__)
+    parser.prog = "jepsen/system/fixture"
     parser.add_argument("klamm", type=harness.binary)
     parser.add_argument("output", type=Path, help="the folder for the two files")
     args = parser.parse_args()
 
-    with harness.workspace() as folder, StaticQuorum(args.klamm, folder, args.port, SETTINGS) as cluster:
+    # A static quorum's addresses are in the configuration and not in the log, so a test can choose other ports.
+    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, SETTINGS, quorum_kind="static") as cluster:
         cluster.start_brokers()
         write_topics(cluster)
         # A restart gives the logs a second leader epoch.

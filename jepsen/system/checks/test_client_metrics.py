@@ -17,12 +17,11 @@ from pathlib import Path
 from confluent_kafka import Producer
 
 import harness
-from deploy_common import background, expect, get, run
-from harness import Cluster, require, retry
+from cluster import Cluster
+from commands import background, expect, get, run
+from harness import CACHE, SYSTEM, require, retry
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
-TOOL = Path(__file__).resolve().parents[1] / "kafka/tool"
-HTTP = 50
+TOOL = SYSTEM / "kafka/tool"
 TOPIC, EMPTY_TOPIC = "orders", "empty"
 # A metric of each client, by its client id.
 EXPECTED = {
@@ -68,7 +67,7 @@ def exported(cluster: Cluster) -> dict[str, set[str]]:
     time.sleep(0.5)
     found: dict[str, set[str]] = {}
     for node in cluster.ids:
-        status, page = get(cluster.port + HTTP + node, "/metrics/clients")
+        status, page = get(cluster.http_port(node), "/metrics/clients")
         require(status == 200, f"node {node} responds with {status}: {page}")
         expect(not re.search(r"^klamm_client_instances_left_out.* [1-9]", page, re.MULTILINE), f"node {node} has left out a client")
         # Exit code 3 is for remarks on style, such as a metric without a help text.
@@ -92,43 +91,32 @@ def await_all(cluster: Cluster) -> dict[str, set[str]]:
     return retry("waiting for the metrics of all clients", attempt, 90)
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test")
-    args = parser.parse_args()
+def test_client_metrics(new_cluster, folder):
+    cluster = new_cluster({"offsets.topic.num.partitions": 3}, http=True)
+    cluster.start_brokers()
+    for topic in (TOPIC, EMPTY_TOPIC):
+        cluster.create(topic, harness.SPREAD)
 
-    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
-        for node in cluster.ids:
-            with (Path(cluster.path(node)) / "server.properties").open("a") as file:
-                file.write(f"\nhttp.listen=127.0.0.1:{args.port + HTTP + node}\n")
+    def tool(*arguments: str) -> str:
+        return run(TOOL, "kafka-client-metrics", "--bootstrap-server", cluster.bootstrap, *arguments)
+
+    tool("--alter", "--name", "s", "--metrics", "org.apache.kafka.", "--interval", "500", "--match", f"client_id={'|'.join(EXPECTED)}")
+    cluster.crash()
+    with (
+        java_producer(cluster.bootstrap, folder / "java.log"),
+        librdkafka_producer(cluster.bootstrap, "librdkafka"),
+        librdkafka_producer(cluster.bootstrap, "unmatched"),
+        background([CACHE / "bin/member", cluster.bootstrap, EMPTY_TOPIC, "g", "classic", folder / "member.txt"], folder / "franz.log"),
+    ):
+        retry(
+            "waiting for Java to connect",
+            lambda: require("could not be established" in (folder / "java.log").read_text(), "no attempt"),
+        )
         cluster.start_brokers()
-        for topic in (TOPIC, EMPTY_TOPIC):
-            cluster.create(topic, harness.SPREAD)
-
-        def tool(*arguments: str) -> str:
-            return run(TOOL, "kafka-client-metrics", "--bootstrap-server", cluster.bootstrap, *arguments)
-
-        tool("--alter", "--name", "s", "--metrics", "org.apache.kafka.", "--interval", "500", "--match", f"client_id={'|'.join(EXPECTED)}")
-        cluster.crash()
-        with (
-            java_producer(cluster.bootstrap, folder / "java.log"),
-            librdkafka_producer(cluster.bootstrap, "librdkafka"),
-            librdkafka_producer(cluster.bootstrap, "unmatched"),
-            background([CACHE / "bin/member", cluster.bootstrap, EMPTY_TOPIC, "g", "classic", folder / "member.txt"], folder / "franz.log"),
-        ):
-            retry(
-                "waiting for Java to connect",
-                lambda: require("could not be established" in (folder / "java.log").read_text(), "no attempt"),
-            )
-            cluster.start_brokers()
-            counts = {client: len(names) for client, names in sorted(await_all(cluster).items())}
-            expect("interval.ms=500" in tool("--describe"), "the subscription has not survived the restart")
-            tool("--alter", "--name", "s", "--metrics", "org.apache.kafka.consumer.")
-            retry("waiting for the change", lambda: require((found := set(exported(cluster))) == {"kgo"}, f"exported are {found}"))
-            tool("--delete", "--name", "s")
-            retry("waiting for the deletion", lambda: require(not (found := set(exported(cluster))), f"exported are {found}"))
+        counts = {client: len(names) for client, names in sorted(await_all(cluster).items())}
+        expect("interval.ms=500" in tool("--describe"), "the subscription has not survived the restart")
+        tool("--alter", "--name", "s", "--metrics", "org.apache.kafka.consumer.")
+        retry("waiting for the change", lambda: require((found := set(exported(cluster))) == {"kgo"}, f"exported are {found}"))
+        tool("--delete", "--name", "s")
+        retry("waiting for the deletion", lambda: require(not (found := set(exported(cluster))), f"exported are {found}"))
     print(f"exported metrics by client id: {counts}")
-
-
-if __name__ == "__main__":
-    main()

@@ -11,7 +11,8 @@ from pathlib import Path
 import harness
 import transactions
 from application import Application
-from harness import CheckError, Cluster, require, retry
+from harness import CheckError, require, retry
+from security import expect
 
 TOPIC = CONNECTOR = "lines"
 GROUP = "connect"
@@ -38,7 +39,7 @@ def write_properties(path: Path, bootstrap: str, port: int) -> None:
         "heartbeat.interval.ms": 1000,
         "scheduled.rebalance.max.delay.ms": 0,
     }
-    path.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
+    harness.write_properties(path, properties)
 
 
 def create_connector(worker: Application, port: int, file: Path) -> None:
@@ -57,57 +58,50 @@ def create_connector(worker: Application, port: int, file: Path) -> None:
         require(response.status in (200, 201), f"status {response.status}: {response.read().decode()}")
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test, or jepsen/system/kafka/node")
-    args = parser.parse_args()
-    rest_port, lines = args.port + 50, list[str]()
+def test_connect(new_cluster, folder, port):
+    rest_port, lines = port + 50, list[str]()
 
-    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, transactions.SETTINGS) as cluster:
-        file, properties = folder / "lines.txt", folder / "worker.properties"
+    cluster = new_cluster(transactions.SETTINGS)
+    file, properties = folder / "lines.txt", folder / "worker.properties"
 
-        def append() -> None:
-            more = [f"line {len(lines) + n}" for n in range(LINES)]
-            with file.open("a") as out:
-                out.write("".join(f"{line}\n" for line in more))
-            lines.extend(more)
+    def append() -> None:
+        more = [f"line {len(lines) + n}" for n in range(LINES)]
+        with file.open("a") as out:
+            out.write("".join(f"{line}\n" for line in more))
+        lines.extend(more)
 
-        def delivered(isolation: str) -> list[str]:
-            return [value for values in transactions.read_values(cluster, TOPIC, isolation) for value in values]
+    def delivered(isolation: str) -> list[str]:
+        return [value for values in transactions.read_values(cluster, TOPIC, isolation) for value in values]
 
-        def await_lines(isolation: str) -> None:
-            def attempt() -> None:
-                worker.check_running()
-                missing = set(lines) - set(delivered(isolation))
-                require(not missing, f"{len(missing)} lines are missing with {isolation}")
+    def await_lines(isolation: str) -> None:
+        def attempt() -> None:
+            worker.check_running()
+            missing = set(lines) - set(delivered(isolation))
+            require(not missing, f"{len(missing)} lines are missing with {isolation}")
 
-            retry("waiting for the lines", attempt)
+        retry("waiting for the lines", attempt)
 
-        cluster.start_brokers()
-        cluster.create(TOPIC, harness.SPREAD)
-        write_properties(properties, cluster.bootstrap, rest_port)
-        append()
-        with Application(folder / "worker.log", "org.apache.kafka.connect.cli.ConnectDistributed", properties) as worker:
-            retry("creating the connector", lambda: create_connector(worker, rest_port, file))
+    cluster.start_brokers()
+    cluster.create(TOPIC, harness.SPREAD)
+    write_properties(properties, cluster.bootstrap, rest_port)
+    append()
+    with Application(folder / "worker.log", "org.apache.kafka.connect.cli.ConnectDistributed", properties) as worker:
+        retry("creating the connector", lambda: create_connector(worker, rest_port, file))
+        await_lines("read_committed")
+        # A kill that comes after the commit is repeated.
+        for _ in range(3):
+            append()
+            await_lines("read_uncommitted")
+            worker.kill()
+            is_open = transactions.describe(cluster, TASK)["transactionState"] == "Ongoing"
+            worker.start()
+            append()
             await_lines("read_committed")
-            # A kill that comes after the commit is repeated.
-            for _ in range(3):
-                append()
-                await_lines("read_uncommitted")
-                worker.kill()
-                is_open = transactions.describe(cluster, TASK)["transactionState"] == "Ongoing"
-                worker.start()
-                append()
-                await_lines("read_committed")
-                if is_open:
-                    break
-            committed = delivered("read_committed")
-            aborted = len(delivered("read_uncommitted")) - len(committed)
-        transactions.expect("number of committed lines", len(committed), len(lines))
-        if not aborted:
-            raise CheckError("no kill interrupted a transaction")
+            if is_open:
+                break
+        committed = delivered("read_committed")
+        aborted = len(delivered("read_uncommitted")) - len(committed)
+    expect("number of committed lines", len(committed), len(lines))
+    if not aborted:
+        raise CheckError("no kill interrupted a transaction")
     print(f"Connect delivered each of {len(lines)} lines once; {aborted} lines of the killed worker were aborted")
-
-
-if __name__ == "__main__":
-    main()

@@ -17,9 +17,12 @@ from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 
+import pytest
+
 import harness
 import records
-from harness import METADATA_LOG, CheckError, Cluster, NotYetError, accepted, require, retry
+from cluster import Cluster
+from harness import METADATA_LOG, CheckError, NotYetError, accepted, require, retry
 
 TOPIC, GROUP, OFFSETS = "events", "readers", "__consumer_offsets"
 # The topic setting whose changes fill the metadata log.
@@ -27,6 +30,9 @@ SETTING = "retention.bytes"
 OFFSET_OUT_OF_RANGE = 1
 # Long enough for the other two nodes to elect leaders.
 LATE_SECONDS = 3
+RECOVERY_SECONDS = 45
+# Rounds at once.
+JOBS = 4
 # A panic or a signal is not a refusal to start.
 REFUSAL_EXIT_CODES = (1, 2)
 SETTINGS = {
@@ -222,7 +228,7 @@ def restart(cluster: Cluster, late: int | None) -> None:
         cluster.launch(late)
 
 
-def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> bool:
+def play(new_cluster: Callable[..., Cluster], folder: Path, port: int, seed: int, seconds: float) -> bool:
     """Plays one round and prints its line."""
     rng, damage, started = random.Random(seed), DAMAGES[seed % len(DAMAGES)], time.monotonic()
     # With the default interval nothing is checkpointed before the crash; with the short one nearly everything is.
@@ -233,7 +239,7 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
     settings = SETTINGS | {"replica.high.watermark.checkpoint.interval.ms": checkpoint_ms, "log.journal.bytes": 65536 * has_journal}
     done, problem = "before any damage", None
     try:
-        with Cluster(klamm, folder, port, settings) as cluster:
+        with new_cluster(settings, folder=folder, port=port) as cluster:
             cluster.start_brokers()
             cluster.create(TOPIC, [rng.choice(harness.SPREAD)], {"internal.segment.bytes": 16384})
             acknowledged = Acknowledged({})
@@ -255,7 +261,7 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
             verify(cluster, acknowledged, may_refuse, seconds)
             if cluster.exited():
                 done += ", and the node refuses to start"
-    except (CheckError, SystemExit) as error:
+    except CheckError as error:
         problem = error
     verdict = f"FAILED: {problem}" if problem else "ok"
     print(f"seed {seed} ({time.monotonic() - started:.0f} s) {done}: {verdict}\n", end="", flush=True)
@@ -264,34 +270,24 @@ def play(klamm: Path, folder: Path, port: int, seed: int, seconds: float) -> boo
     return not problem
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary)
-    parser.add_argument("--rounds", type=int, default=50, help="default: %(default)s")
-    parser.add_argument("--seed", type=int, default=0, help="of the first round; the others count up (default: %(default)s)")
-    parser.add_argument("--jobs", type=int, choices=range(1, 10), default=4, metavar="1..9", help="rounds at once (default: %(default)s)")
-    parser.add_argument("--timeout", type=float, default=45, help="seconds allowed for recovery (default: %(default)s)")
-    args = parser.parse_args()
-    if args.rounds < 1:
-        parser.error("--rounds must be at least 1")
+@pytest.mark.limit(600)
+def test_corruption(new_cluster, folder, port, pytestconfig):
+    first, rounds = pytestconfig.option.seed or 0, pytestconfig.option.rounds
+    assert rounds >= 1, "--rounds must be at least 1"
     ports = SimpleQueue[int]()
-    for job in range(args.jobs):
-        ports.put(args.port + 10 * job)
+    for job in range(JOBS):
+        ports.put(port + 10 * job)
 
-    with harness.workspace() as folder, ThreadPoolExecutor(args.jobs) as pool:
+    with ThreadPoolExecutor(JOBS) as pool:
 
         def play_seed(seed: int) -> bool:
-            port = ports.get()
+            own = ports.get()
             try:
-                return play(args.klamm, folder / f"seed-{seed}", port, seed, args.timeout)
+                return play(new_cluster, folder / f"seed-{seed}", own, seed, RECOVERY_SECONDS)
             finally:
-                ports.put(port)
+                ports.put(own)
 
-        passed = Counter(pool.map(play_seed, range(args.seed, args.seed + args.rounds)))
+        passed = Counter(pool.map(play_seed, range(first, first + rounds)))
         if passed[False]:
-            raise CheckError(f"{passed[False]} of {args.rounds} rounds; repeat one with --rounds 1 --seed SEED")
-    print(f"{args.rounds} rounds, nothing acknowledged was lost")
-
-
-if __name__ == "__main__":
-    main()
+            raise CheckError(f"{passed[False]} of {rounds} rounds; repeat one with --rounds 1 --seed SEED")
+    print(f"{rounds} rounds, nothing acknowledged was lost")

@@ -16,11 +16,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import kubernetes_validate  # type: ignore[import-untyped]
+import kubernetes_validate
 import yaml
 
 import harness
-from deploy_common import DEPLOY, background, expect, expect_records, get, lines, produce, run
+from commands import DEPLOY, background, expect, expect_records, get, lines, produce, run
 from harness import CheckError, NotYetError, require, retry
 
 Yaml = dict[str, Any]
@@ -294,17 +294,10 @@ def check_kubernetes(klamm: Path, folder: Path, port: int, stack: contextlib.Exi
     engine.wait(pods[0], "probes without a quorum", probe)
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary)
-    options = parser.parse_args()
+def test_deploy_containers(klamm, folder, port, stack):
     # Both mostly wait for timeouts, so they run at the same time.
-    with harness.workspace() as folder, contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(1) as pool:
-        compose = pool.submit(check_compose, options.klamm, folder / "compose", options.port, stack)
-        check_kubernetes(options.klamm, folder / "kubernetes", options.port + 100, stack)
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        compose = pool.submit(check_compose, klamm, folder / "compose", port, stack)
+        check_kubernetes(klamm, folder / "kubernetes", port + 100, stack)
         compose.result()
     print("the Compose cluster survived a restart, and the StatefulSet a rolling update")
-
-
-if __name__ == "__main__":
-    main()

@@ -9,8 +9,7 @@ import shlex
 import subprocess
 from pathlib import Path
 
-import harness
-from deploy_common import DEPLOY, background, expect, expect_records, get, lines, produce, run
+from commands import DEPLOY, background, expect, expect_records, get, lines, produce, run
 from harness import require, retry
 
 CONFIGURATION, DATA = "/etc/klamm/server.properties", "/var/lib/klamm"
@@ -112,18 +111,10 @@ def check_deb(deb: Path, folder: Path, port: int) -> None:
     check_node(klamm, unit, root / CONFIGURATION.lstrip("/"), folder / "deb", port)
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary)
-    options = parser.parse_args()
-    with harness.workspace() as folder:
-        (folder / "bin").mkdir()
-        (folder / "bin/klamm").symlink_to(options.klamm)
-        archive, deb = map(Path, run(DEPLOY / "package", "--binaries", folder / "bin", "--out", folder / "dist").splitlines())
-        check_archive(archive, folder, options.port)
-        check_deb(deb, folder, options.port + 10)
+def test_deploy_packages(klamm, folder, port):
+    (folder / "bin").mkdir()
+    (folder / "bin/klamm").symlink_to(klamm)
+    archive, deb = map(Path, run(DEPLOY / "package", "--binaries", folder / "bin", "--out", folder / "dist").splitlines())
+    check_archive(archive, folder, port)
+    check_deb(deb, folder, port + 10)
     print(f"a node ran from {archive.name} and from {deb.name}")
-
-
-if __name__ == "__main__":
-    main()

@@ -3,10 +3,8 @@
 Every query of the dashboard must return a number, and every selector in a rule must match a series. Killing a node must raise its alerts.
 """
 
-import contextlib
 import json
 import math
-import os
 import re
 import urllib.parse
 from pathlib import Path
@@ -14,14 +12,15 @@ from typing import Any
 
 import yaml
 
-import harness
-from deploy_common import DEPLOY, background, expect, get, lines, produce, run
-from harness import Cluster, require, retry
+from cluster import CONTROLLER, HTTP_OFFSET, PLAINTEXT
+from commands import DEPLOY, background, expect, get, lines, produce, run
+from harness import CACHE, require, retry
+from security import Listener
 
 RULES = DEPLOY / "prometheus"
 # Where jepsen/system/clients/install unpacks Prometheus.
-TOOLS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci/prometheus/usr/bin"
-HTTP, PROMETHEUS = 50, 99
+TOOLS = CACHE / "prometheus/usr/bin"
+PROMETHEUS = 99
 SELECTOR = re.compile(r"\w+\{[^}]*\}")
 # Function calls, label lists, ranges and operators. Any other word is a metric without a job label.
 SYNTAX = re.compile(r"\b(?:sum|min|max) by \([^)]*\)|\w+\(|\[\w+\]|\b(?:and|or|unless)\b")
@@ -51,7 +50,7 @@ def dashboard_queries() -> list[str]:
 def prometheus_command(folder: Path, port: int) -> list[str | Path]:
     """Prometheus with the sample configuration, at a shorter interval and with the cluster's ports."""
     config = yaml.safe_load((RULES / "prometheus.yml").read_text())
-    addresses = {f"127.0.0.1:{9643 + node}": f"127.0.0.1:{port + HTTP + node}" for node in (1, 2, 3)}
+    addresses = {f"127.0.0.1:{9643 + node}": f"127.0.0.1:{port + HTTP_OFFSET + node}" for node in (1, 2, 3)}
     for job in config["scrape_configs"]:
         for group in job["static_configs"]:
             group["targets"] = [addresses[target] for target in group["targets"]]
@@ -78,30 +77,24 @@ def alerts(port: int) -> set[str]:
     return {alert["labels"]["alertname"] for alert in api(port, "alerts")["alerts"]}
 
 
-def start_nodes(cluster: Cluster, folder: Path, port: int) -> None:
-    """Each also has a TLS listener, without which there are no certificate metrics."""
+def self_signed_store(folder: Path) -> Path:
     key, certificate, store = folder / "key.pem", folder / "certificate.pem", folder / "store.pem"
     options = ["-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=localhost", "-days", "90"]
     run("openssl", "req", *options, "-keyout", key, "-out", certificate)
     store.write_text(key.read_text() + certificate.read_text())
-    for node in cluster.ids:
-        listeners = ",".join(f"{name}://127.0.0.1:{port + at + node}" for name, at in (("PLAINTEXT", 0), ("SSL", 20), ("CONTROLLER", 100)))
-        settings = {
-            "listeners": listeners,
-            "advertised.listeners": listeners,
-            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SSL:SSL",
-            "ssl.keystore.location": store,
-            "http.listen": f"127.0.0.1:{port + HTTP + node}",
-            "offsets.topic.num.partitions": 3,
-            "transaction.state.log.num.partitions": 3,
-        }
-        cluster.configure(node, settings)
+    return store
+
+
+def test_monitoring(new_cluster, klamm, folder, port, stack):
+    selectors = check_rules()
+    # Without a TLS listener there are no certificate metrics.
+    settings = {
+        "ssl.keystore.location": self_signed_store(folder),
+        "offsets.topic.num.partitions": 3,
+        "transaction.state.log.num.partitions": 3,
+    }
+    cluster = new_cluster(settings, listeners=(PLAINTEXT, Listener("SSL", "SSL", 20), CONTROLLER), http=True)
     cluster.start_brokers()
-
-
-def check_cluster(klamm: Path, folder: Path, port: int, selectors: list[str], stack: contextlib.ExitStack) -> None:
-    cluster = stack.enter_context(Cluster(klamm, folder, port))
-    start_nodes(cluster, folder, port)
     bootstrap = ("-b", cluster.bootstrap)
     # The state behind metrics that are otherwise absent: a group with lag and deleted records, one without commits, an open transaction.
     cluster.create("numbers", [(1, 2, 3)])
@@ -132,17 +125,4 @@ def check_cluster(klamm: Path, folder: Path, port: int, selectors: list[str], st
     for group in api(port, "rules")["groups"]:
         for rule in group["rules"]:
             expect(rule["health"] == "ok", f"{rule['name']} is {rule['health']}: {rule.get('lastError')}")
-
-
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary)
-    options = parser.parse_args()
-    with harness.workspace() as folder, contextlib.ExitStack() as stack:
-        selectors = check_rules()
-        check_cluster(options.klamm, folder, options.port, selectors, stack)
     print(f"{len(dashboard_queries())} dashboard queries and {len(selectors)} selectors of alert rules returned data")
-
-
-if __name__ == "__main__":
-    main()

@@ -9,7 +9,6 @@ Installs the registry and the serializer's dependencies in the CI cache.
 import contextlib
 import importlib.metadata
 import json
-import os
 import re
 import shutil
 import signal
@@ -20,16 +19,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 import harness
-from deploy_common import background, expect, get, run
-from harness import CheckError, Cluster, require, retry
+from cluster import Cluster
+from commands import background, expect, get, run
+from harness import CACHE, CheckError, require, retry
 
 VERSION = "3.3.3"
 AVRO = (f"confluent-kafka[avro]=={importlib.metadata.version('confluent-kafka')}", "fastavro==1.16.0")
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
+
 HTTP, MANAGEMENT = 50, 51
 JOURNAL, TOPIC, SUBJECT = "kafkasql-journal", "orders", "orders-value"
 CONTEXT = SerializationContext(TOPIC, MessageField.VALUE)
@@ -160,37 +161,31 @@ class Orders:
         expect(sorted(found, key=lambda record: record["id"]) == self.written, "the decoded records differ from the produced ones")
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test")
-    args = parser.parse_args()
-
-    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
-        jar, orders = install(), Orders(cluster)
-        cluster.start_brokers()
-        cluster.create(TOPIC, harness.SPREAD)
-        with registry(jar, cluster, folder):
-            orders.client().set_compatibility(level="BACKWARD")
+@pytest.mark.full
+@pytest.mark.limit(900)
+def test_schema_registry(new_cluster, folder):
+    cluster = new_cluster({"offsets.topic.num.partitions": 3})
+    jar, orders = install(), Orders(cluster)
+    cluster.start_brokers()
+    cluster.create(TOPIC, harness.SPREAD)
+    with registry(jar, cluster, folder):
+        orders.client().set_compatibility(level="BACKWARD")
+        orders.write_next_version()
+        orders.check_registry()
+        leader = retry("finding the journal's leader", lambda: cluster.leader(JOURNAL, 0))
+        for node in [leader, *(node for node in cluster.ids if node != leader)]:
+            cluster.signal(node, signal.SIGKILL if node == leader else signal.SIGTERM)
             orders.write_next_version()
-            orders.check_registry()
-            leader = retry("finding the journal's leader", lambda: cluster.leader(JOURNAL, 0))
-            for node in [leader, *(node for node in cluster.ids if node != leader)]:
-                cluster.signal(node, signal.SIGKILL if node == leader else signal.SIGTERM)
-                orders.write_next_version()
-                cluster.start_brokers(node)
-                cluster.wait_in_sync(JOURNAL, TOPIC, "registry-events", "__consumer_offsets")
-            orders.check_registry()
-        cluster.crash()
-        cluster.start_brokers()
-        with registry(jar, cluster, folder):
-            orders.check_registry()
-            orders.write_next_version()
-            orders.check_records()
-        for node in cluster.ids:
-            lines = [line for line in (Path(cluster.path(node)) / "node.log").read_text().splitlines() if SUSPICIOUS.search(line)]
-            expect(not lines, f"node {node} logged {lines[:3]}")
+            cluster.start_brokers(node)
+            cluster.wait_in_sync(JOURNAL, TOPIC, "registry-events", "__consumer_offsets")
+        orders.check_registry()
+    cluster.crash()
+    cluster.start_brokers()
+    with registry(jar, cluster, folder):
+        orders.check_registry()
+        orders.write_next_version()
+        orders.check_records()
+    for node in cluster.ids:
+        lines = [line for line in cluster.output(node).read_text().splitlines() if SUSPICIOUS.search(line)]
+        expect(not lines, f"node {node} logged {lines[:3]}")
     print(f"Apicurio Registry {VERSION} kept {len(orders.ids)} schema versions, and all {len(orders.written)} records were decoded")
-
-
-if __name__ == "__main__":
-    main()

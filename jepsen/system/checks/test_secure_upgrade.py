@@ -11,15 +11,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 import harness
 import records
+import releases
 import secure_upgrade_clients as clients
 import security
-import upgrade
 from application import Application
+from cluster import Cluster
 from harness import BROKER_RESOURCE, TOPIC_RESOURCE, CheckError, accepted, require, retry
 from secure_upgrade_clients import COMPACTED, PARTITIONS, PLAIN, TOPICS
-from security import PREFIXED, READ, WRITE, Authority, Listener, Login, SecureCluster, expect
+from security import PREFIXED, READ, WRITE, Access, Authority, Listener, Login, expect
 
 CLIENT = Listener("CLIENT", "SASL_SSL", 0)
 BROKER = Listener("BROKER", "SSL", 10)
@@ -29,10 +32,9 @@ GROUP_RESOURCE, TRANSACTIONAL_ID_RESOURCE = 3, 5
 SMALL_SEGMENTS = {"internal.segment.bytes": 4096}
 MOVE_RATE, COMPACTION_LAG = "replica.alter.log.dirs.io.max.bytes.per.second", "min.compaction.lag.ms"
 HOUR_MS = 3_600_000
+BACKOFF = {"reconnect.backoff.max.ms": 500}
 SETTINGS = {
     "inter.broker.listener.name": BROKER.name,
-    "ssl.keystore.type": "PEM",
-    "ssl.truststore.type": "PEM",
     "ssl.client.auth": "required",
     "sasl.enabled.mechanisms": APPLICATION.mechanism,
     "listener.name.client.scram-sha-512.sasl.jaas.config": security.jaas(APPLICATION.mechanism),
@@ -44,41 +46,21 @@ SETTINGS = {
 }
 
 
-class Secured(SecureCluster):
-    entrance = BROKER
-
-    def __init__(self, binary: Path, folder: Path, port: int) -> None:
-        authority = Authority(folder, "authority")
-        identity = authority.issue("node", "/CN=node")
-        self.authority, self.tls = authority.certificate, security.tls_context(authority.certificate, identity)
-        stores = {"ssl.keystore.location": identity.store, "ssl.truststore.location": authority.certificate}
-        super().__init__(binary, folder, port, SETTINGS | stores)
-
-    def directories(self, node: int) -> list[Path]:
-        return [self.data(node), self.data(node).with_name("second")]
-
-    def configure(self, n: int, more: harness.Settings) -> None:
-        directories = ",".join(map(str, self.directories(n)))
-        super().configure(n, {**more, **self.listeners(n, (CLIENT, BROKER, CONTROLLER)), "log.dirs": directories})
-
-    def client_config(self) -> dict[str, object]:
-        common = {"bootstrap.servers": self.bootstrap, "security.protocol": CLIENT.protocol, "sasl.mechanism": APPLICATION.mechanism}
-        return {**common, "reconnect.backoff.max.ms": 500}
-
-    def librdkafka_config(self) -> dict[str, object]:
-        login = {"sasl.username": APPLICATION.user, "sasl.password": APPLICATION.secret}
-        return self.client_config() | login | {"ssl.ca.location": str(self.authority), "log_level": 0}
-
-    def java_properties(self) -> Path:
-        config = self.client_config() | {"sasl.jaas.config": APPLICATION.jaas(), "transactional.id": "app-java"}
-        config |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": self.authority}
-        config |= dict.fromkeys(("transaction.timeout.ms", "max.block.ms"), clients.TIMEOUT_SECONDS * 1000)
-        path = Path(self.folder) / "java.properties"
-        path.write_text("".join(f"{key}={value}\n" for key, value in config.items()))
-        return path
+def application_access(cluster: Cluster) -> Access:
+    return Access(CLIENT, cluster.access.authorities, APPLICATION)
 
 
-def prepare(cluster: Secured) -> None:
+def librdkafka_config(cluster: Cluster) -> dict[str, object]:
+    return cluster.librdkafka_config(application_access(cluster)) | BACKOFF
+
+
+def java_properties(cluster: Cluster) -> Path:
+    config = {"bootstrap.servers": cluster.bootstrap, "transactional.id": "app-java", **BACKOFF, **application_access(cluster).java()}
+    config |= dict.fromkeys(("transaction.timeout.ms", "max.block.ms"), clients.TIMEOUT_SECONDS * 1000)
+    return harness.write_properties(cluster.folder / "java.properties", config)
+
+
+def prepare(cluster: Cluster) -> None:
     cluster.start_brokers()
     cluster.create(PLAIN, harness.SPREAD, SMALL_SEGMENTS)
     cluster.create(COMPACTED, harness.SPREAD, SMALL_SEGMENTS | {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0})
@@ -87,7 +69,7 @@ def prepare(cluster: Secured) -> None:
     cluster.create_acls([security.acl(APPLICATION.user, action, "app-", PREFIXED) | {"resourceType": kind} for kind, action in grants])
 
 
-def lead(cluster: Secured, replicas: Sequence[Sequence[int]]) -> None:
+def lead(cluster: Cluster, replicas: Sequence[Sequence[int]]) -> None:
     """Reorders the replicas of both topics, and elects the first of each partition."""
     partitions = [{"partitionIndex": index, "replicas": list(order)} for index, order in enumerate(replicas)]
 
@@ -101,7 +83,7 @@ def lead(cluster: Secured, replicas: Sequence[Sequence[int]]) -> None:
     retry("electing leaders", attempt)
 
 
-def locations(cluster: Secured, node: int) -> dict[tuple[str, int], Path]:
+def locations(cluster: Cluster, node: int) -> dict[tuple[str, int], Path]:
     return {
         (topic["name"], partition["partitionIndex"]): Path(directory["logDir"])
         for directory in cluster.ask(node, "DescribeLogDirs", 4, topics=None)["results"]
@@ -111,14 +93,14 @@ def locations(cluster: Secured, node: int) -> dict[tuple[str, int], Path]:
     }
 
 
-def move_replicas(cluster: Secured, node: int, run_load: Callable[[], None]) -> None:
+def move_replicas(cluster: Cluster, node: int, run_load: Callable[[], None]) -> None:
     """Compaction is due only in the middle of the move, so that it neither precedes the copy nor cleans up after it."""
     cluster.alter(TOPIC_RESOURCE, COMPACTED, COMPACTION_LAG, HOUR_MS)
     run_load()
     cluster.alter(BROKER_RESOURCE, str(node), MOVE_RATE, 10_000)
     targets = {}
     for (topic, index), source in sorted(locations(cluster, node).items(), reverse=True):
-        (targets[topic, index],) = set(cluster.directories(node)) - {source}
+        (targets[topic, index],) = {cluster.path(node) / name for name in cluster.log_dirs} - {source}
         request = [{"path": str(targets[topic, index]), "topics": [{"name": topic, "partitions": [index]}]}]
         (result,) = cluster.ask(node, "AlterReplicaLogDirs", 2, dirs=request)["results"]
         expect(f"moving {topic}-{index}", result["partitions"][0]["errorCode"], 0)
@@ -129,12 +111,12 @@ def move_replicas(cluster: Secured, node: int, run_load: Callable[[], None]) -> 
     cluster.alter(BROKER_RESOURCE, str(node), MOVE_RATE, 1 << 30)
     retry("moving replicas", lambda: require(locations(cluster, node) == targets, "a move has not finished"))
     lead(cluster, [harness.SPREAD[node - 1]] * len(harness.SPREAD))
-    clients.read(cluster.librdkafka_config())
+    clients.read(librdkafka_config(cluster))
     lead(cluster, harness.SPREAD)
     cluster.alter(TOPIC_RESOURCE, COMPACTED, COMPACTION_LAG, 0)
 
 
-def create_topic(cluster: Secured, name: str) -> None:
+def create_topic(cluster: Cluster, name: str) -> None:
     def attempt() -> None:
         topics = [{"name": name, "numPartitions": 1, "replicationFactor": 3}]
         (result,) = cluster.ask(None, "CreateTopics", 7, topics=topics, timeoutMs=5000)["topics"]
@@ -144,7 +126,7 @@ def create_topic(cluster: Secured, name: str) -> None:
     cluster.produce(name, 0, records.batch([b"first"]))
 
 
-def roll(cluster: Secured, run_load: Callable[[], None]) -> None:
+def roll(cluster: Cluster, run_load: Callable[[], None]) -> None:
     topics = [*TOPICS, "__transaction_state"]
     for is_upgrade in (True, False):
         for node in cluster.ids:
@@ -159,53 +141,54 @@ def roll(cluster: Secured, run_load: Callable[[], None]) -> None:
             lead(cluster, harness.SPREAD)
             if is_upgrade:
                 move_replicas(cluster, node, run_load)
-            clients.read(cluster.librdkafka_config())
+            clients.read(librdkafka_config(cluster))
             print(f"node {node} {'upgraded, and its replicas moved' if is_upgrade else 'restarted'}", flush=True)
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: the latest release, built once)")
-    parser.add_argument("new", type=harness.binary)
-    args = parser.parse_args()
-    old = args.old or Path(upgrade.build("jepsen/system/baseline", "binary"))
+@pytest.mark.full
+@pytest.mark.limit(1500)
+def test_secure_upgrade(new_cluster, klamm, folder, pytestconfig):
+    old = pytestconfig.option.old or releases.binary()
+    authority = Authority(folder, "authority")
+    identity = authority.issue("node", "/CN=node")
+    cluster = new_cluster(
+        SETTINGS | security.pem_stores(identity.store, authority.certificate),
+        program=old,
+        listeners=(CLIENT, BROKER, CONTROLLER),
+        access=Access(BROKER, authority.certificate, identity=identity),
+        log_dirs=("data", "second"),
+    )
+    prepare(cluster)
+    writer = clients.Writer(librdkafka_config(cluster), folder / "stop")
+    writer.start()
+    with Application(folder / "java.log", clients.JAVA_WRITER, java_properties(cluster), writer.stop) as java:
 
-    with harness.workspace() as folder, Secured(old, folder, args.port) as cluster:
-        prepare(cluster)
-        writer = clients.Writer(cluster.librdkafka_config(), folder / "stop")
-        writer.start()
-        with Application(folder / "java.log", clients.JAVA_WRITER, cluster.java_properties(), writer.stop) as java:
+        def rounds() -> dict[str, int]:
+            return {"librdkafka": writer.rounds, "java": java.log.read_text().count("finished round")}
 
-            def rounds() -> dict[str, int]:
-                return {"librdkafka": writer.rounds, "java": java.log.read_text().count("finished round")}
+        def require_progress(before: dict[str, int]) -> None:
+            java.check_running()
+            if not writer.is_alive() or cluster.exited():
+                raise CheckError(f"librdkafka or a node has failed (node: exit code): {cluster.exited()}")
+            require(all(count >= before[name] + 8 for name, count in rounds().items()), f"from {before} only to {rounds()}")
 
-            def require_progress(before: dict[str, int]) -> None:
-                java.check_running()
-                if not writer.is_alive() or cluster.exited():
-                    raise CheckError(f"librdkafka or a node has failed (node: exit code): {cluster.exited()}")
-                require(all(count >= before[name] + 8 for name, count in rounds().items()), f"from {before} only to {rounds()}")
+        def run_load() -> None:
+            retry("transactions", partial(require_progress, rounds()), clients.TIMEOUT_SECONDS)
 
-            def run_load() -> None:
-                retry("transactions", partial(require_progress, rounds()), clients.TIMEOUT_SECONDS)
+        run_load()
+        cluster.program = klamm
+        roll(cluster, run_load)
+        run_load()
+        writer.stop.touch()
+        writer.join(clients.TIMEOUT_SECONDS)
+        expect("the Java writer's exit code", java.process.wait(clients.TIMEOUT_SECONDS), 0)
 
-            run_load()
-            cluster.klamm = str(args.new)
-            roll(cluster, run_load)
-            run_load()
-            writer.stop.touch()
-            writer.join(clients.TIMEOUT_SECONDS)
-            expect("the Java writer's exit code", java.process.wait(clients.TIMEOUT_SECONDS), 0)
-
-        for order in harness.SPREAD:
-            lead(cluster, [order] * len(harness.SPREAD))
-            retry(f"the records of node {order[0]}", lambda: clients.require_exact(clients.read(cluster.librdkafka_config()), rounds()), 20)
-            # Re-replication would hide a replica that was misread.
-            log = (Path(cluster.path(order[0])) / "node.log").read_text()
-            expect(f"node {order[0]} reports corruption", [line for line in log.splitlines() if "corrupt" in line], [])
-        total = sum(rounds().values())
-        upgrade.check_refuses_journal(cluster, old)
+    for order in harness.SPREAD:
+        lead(cluster, [order] * len(harness.SPREAD))
+        retry(f"the records of node {order[0]}", lambda: clients.require_exact(clients.read(librdkafka_config(cluster)), rounds()), 20)
+        # Re-replication would hide a replica that was misread.
+        log = cluster.output(order[0]).read_text()
+        expect(f"node {order[0]} reports corruption", [line for line in log.splitlines() if "corrupt" in line], [])
+    total = sum(rounds().values())
+    releases.check_refuses_journal(cluster, old)
     print(f"3 secured nodes upgraded; each serves exactly the {total} committed transactions, and none of the {total} aborted ones")
-
-
-if __name__ == "__main__":
-    main()

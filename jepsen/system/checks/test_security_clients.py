@@ -8,7 +8,6 @@ check the exact error messages and the end of a session. Finally, the tools remo
 import contextlib
 import dataclasses
 import json
-import os
 import re
 import ssl
 import time
@@ -18,17 +17,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import harness
 import security
 import wire
 from application import Launcher
-from harness import CheckError, require, retry
-from security import AuthenticationError, Authority, Connection, Identity, Listener, Login, SecureCluster, expect, jaas, run
+from cluster import Cluster
+from harness import CACHE, SYSTEM, CheckError, require, retry
+from security import Access, AuthenticationError, Authority, Connection, Identity, Listener, Login, expect, jaas, run
 from security_cases import Case, run_librdkafka
 from security_tokens import AUDIENCE, ISSUER, Issuer
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "klamm-ci"
-KAFKAJS = Path(__file__).resolve().parents[1] / "clients/node/security.js"
+KAFKAJS = SYSTEM / "clients/node/security.js"
 CLIENTS = ("java", "librdkafka", "franz", "kafkajs")
 
 UNENCRYPTED = Listener("UNENCRYPTED", "SASL_PLAINTEXT", 0)
@@ -165,19 +166,10 @@ def keytool(*arguments: str | Path) -> None:
     run("keytool", "-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC", "-noprompt", *arguments)
 
 
-class Node(SecureCluster):
-    entrance, login = UNENCRYPTED, ADMIN
-
-    def __init__(self, binary: Path, folder: Path, port: int, credentials: Credentials, jwks_url: str) -> None:
-        self.credentials, self.jwks_url = credentials, jwks_url
-        # Kafka serves a deleted user until its session expires.
-        self.ends_sessions = binary != security.KAFKA
-        super().__init__(binary, folder, port, count=1)
-
-    def configure(self, n: int, more: harness.Settings) -> None:
-        credentials = self.credentials
-        settings = self.listeners(n, (UNENCRYPTED, ENCRYPTED, MUTUAL, EXPIRING, CONTROLLER)) | {
-            "inter.broker.listener.name": UNENCRYPTED.name,
+class Node:
+    def __init__(self, new_cluster: Callable[..., Cluster], credentials: Credentials, jwks_url: str) -> None:
+        self.credentials = credentials
+        settings: dict[str, object] = {
             "sasl.mechanism.inter.broker.protocol": NODE.mechanism,
             "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
             "sasl.oauthbearer.expected.issuer": ISSUER,
@@ -213,7 +205,7 @@ class Node(SecureCluster):
             "ssl.keystore.password": STORE_PASSWORD,
         }
         by_listener: dict[Listener, harness.Settings] = {
-            UNENCRYPTED: sasl | {"sasl.oauthbearer.jwks.endpoint.url": self.jwks_url},
+            UNENCRYPTED: sasl | {"sasl.oauthbearer.jwks.endpoint.url": jwks_url},
             ENCRYPTED: sasl | jks,
             EXPIRING: sasl | pem[EXPIRING] | {"connections.max.reauth.ms": SESSION_MS},
             MUTUAL: pkcs12 | credentials.truststore("PKCS12") | {"ssl.client.auth": "required"},
@@ -221,14 +213,15 @@ class Node(SecureCluster):
         }
         for listener, overrides in by_listener.items():
             settings |= security.listener_settings(listener.name, overrides)
-        super().configure(n, settings)
-
-    def format(self, n: int, *how: str) -> None:
-        super().format(n, "--standalone", "--add-scram", f"{ADMIN.mechanism}=[name={ADMIN.user},password={ADMIN.secret}]")
+        listeners = (UNENCRYPTED, ENCRYPTED, MUTUAL, EXPIRING, CONTROLLER)
+        access = Access(UNENCRYPTED, login=ADMIN)
+        self.cluster = new_cluster(settings, count=1, quorum_kind="standalone", listeners=listeners, access=access, users=[ADMIN])
+        # Kafka serves a deleted user until its session expires.
+        self.ends_sessions = self.cluster.program != harness.KAFKA
 
     def open(self, listener: Listener, login: Login | None = None, identity: Identity | None = None) -> contextlib.closing[Connection]:
-        tls = None if listener == UNENCRYPTED else security.tls_context(self.credentials.authority, identity)
-        return contextlib.closing(Connection(self.listener_port(listener), tls, login))
+        authorities = None if listener == UNENCRYPTED else self.credentials.authority
+        return contextlib.closing(self.cluster.connect(1, Access(listener, authorities, login, identity)))
 
     def login_error(self, listener: Listener, login: Login) -> str | None:
         try:
@@ -246,11 +239,8 @@ class Jvm(Launcher):
         super().__init__(folder)
 
     def tool(self, name: str, arguments: str, login: Login = ADMIN, status: int = 0) -> str:
-        config = self.folder / "tool.properties"
-        settings = {"security.protocol": ENCRYPTED.protocol, "sasl.mechanism": login.mechanism, "sasl.jaas.config": login.jaas()}
-        settings |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": str(self.node.credentials.authority)}
-        config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
-        connection = ("--bootstrap-server", self.node.address(ENCRYPTED), "--command-config", str(config))
+        config = harness.write_properties(self.folder / "tool.properties", Access(ENCRYPTED, self.node.credentials.authority, login).java())
+        connection = ("--bootstrap-server", self.node.cluster.address(ENCRYPTED), "--command-config", str(config))
         return self.run(name, *connection, *arguments.split(), status=status)
 
     def acls(self, arguments: str, login: Login = ADMIN, status: int = 0) -> str:
@@ -285,7 +275,7 @@ def principals(*users: str) -> str:
 
 USERS = principals(PLAIN.user, SCRAM_256.user, TOKEN_USER, CERTIFICATE_USER, *(login.user for login in TEMPORARY.values()))
 GRANT = f"{USERS} --producer --consumer --topic {PREFIX} --group {PREFIX} --resource-pattern-type prefixed"
-DESCRIBE_GRANT = f"--allow-principal User:* --allow-host {security.HOST} --operation Describe --topic {DESCRIBE_ONLY}"
+DESCRIBE_GRANT = f"--allow-principal User:* --allow-host {harness.HOST} --operation Describe --topic {DESCRIBE_ONLY}"
 SCRAM_USER = f"--entity-type users --entity-name {SCRAM_256.user}"
 
 
@@ -301,7 +291,7 @@ def add_with_tools(jvm: Jvm) -> None:
         "listing the ACLs of a topic",
         partial(jvm.acls, f"--list --topic {DESCRIBE_ONLY}"),
         f"Current ACLs for resource `ResourcePattern(resourceType=TOPIC, name={DESCRIBE_ONLY}, patternType=LITERAL)`:",
-        f"(principal=User:*, host={security.HOST}, operation=DESCRIBE, permissionType=ALLOW)",
+        f"(principal=User:*, host={harness.HOST}, operation=DESCRIBE, permissionType=ALLOW)",
     )
     expect_lines(
         "listing the ACLs that match a topic",
@@ -403,7 +393,7 @@ def check_session_expiry(node: Node) -> None:
 def check_refused_renewals(node: Node) -> None:
     temporary = TEMPORARY["raw"]
     with node.open(ENCRYPTED, temporary) as established:
-        node.delete_user(temporary)
+        node.cluster.delete_user(temporary)
         retry("deleting a user", lambda: require(node.login_error(UNENCRYPTED, temporary), "it is still accepted"), 5)
         if node.ends_sessions:
             expect_closed("an established session of a deleted user", established)
@@ -435,7 +425,9 @@ def client_cases(node: Node, client: str) -> dict[Case, str]:
         login = proof if isinstance(proof, Login) else Login("", "", "")
         authority = "" if listener == UNENCRYPTED else str(credentials.authority)
         keystore = str(proof.store) if isinstance(proof, Identity) else ""
-        case = Case(name, action, own, own, node.address(listener), authority, keystore, login.mechanism, login.user, login.secret, 0)
+        case = Case(
+            name, action, own, own, node.cluster.address(listener), authority, keystore, login.mechanism, login.user, login.secret, 0
+        )
         cases[dataclasses.replace(case, **changes)] = outcome
 
     def error(kind: str, message: str = "") -> str:
@@ -482,18 +474,21 @@ def delete_connected_user(node: Node, client: str) -> None:
     topic = f"{PREFIX}{client}-deleted-user"
     with contextlib.suppress(CheckError):
         # If no record arrives, the client's own outcome says why.
-        retry(topic, lambda: require(node.end_offset(topic) > 0, "no record"), 30)
-    node.delete_user(TEMPORARY[client])
+        retry(topic, lambda: require(node.cluster.end_offset(topic) > 0, "no record"), 30)
+    node.cluster.delete_user(TEMPORARY[client])
 
 
 def check_clients(node: Node, jvm: Jvm, folder: Path) -> int:
     """Returns the number of cases."""
     cases = {client: client_cases(node, client) for client in CLIENTS}
-    node.create_topics(sorted({case.topic for each in cases.values() for case in each}))
+    node.cluster.create_topics(sorted({case.topic for each in cases.values() for case in each}))
     for login in TEMPORARY.values():
-        node.create_user(login)
+        node.cluster.create_user(login)
     retry("creating a user", lambda: require(not node.login_error(UNENCRYPTED, TEMPORARY["raw"]), "it is refused"), 5)
-    retry("loading the group coordinator", lambda: harness.accepted(node.ask(node.coordinator(PRIVATE), "OffsetFetch", 7, groupId=PRIVATE)))
+    retry(
+        "loading the group coordinator",
+        lambda: harness.accepted(node.cluster.ask(node.cluster.coordinator(PRIVATE), "OffsetFetch", 7, groupId=PRIVATE)),
+    )
     logins: list[Callable[[Node], None]] = [check_logins]
     sessions: list[Callable[[Node], None]] = [check_session_expiry, check_refused_renewals]
     sessions += [partial(delete_connected_user, client=client) for client in CLIENTS]
@@ -509,30 +504,25 @@ def check_clients(node: Node, jvm: Jvm, folder: Path) -> int:
     if failures:
         raise CheckError("\n".join((f"{len(failures)} cases", *failures)))
     for topic in (REFUSED, PRIVATE, DESCRIBE_ONLY):
-        expect(f"records in {topic}", node.end_offset(topic), 0)
+        expect(f"records in {topic}", node.cluster.end_offset(topic), 0)
     for client in CLIENTS:
-        expect(f"records of the deleted user of {client}", node.end_offset(f"{PREFIX}{client}-deleted-user"), 1)
+        expect(f"records of the deleted user of {client}", node.cluster.end_offset(f"{PREFIX}{client}-deleted-user"), 1)
     return sum(map(len, cases.values()))
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    security.add_broker_arguments(parser)
-    args = parser.parse_args()
-    with harness.workspace() as folder:
-        credentials = Credentials(folder / "credentials")
-        with credentials.issuer.serve(args.port + JWKS_OFFSET) as url:
-            allowed = f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url},{credentials.issuer.jwks.as_uri()}"
-            binary = security.broker_binary(args, allowed)
-            with Node(binary, folder, args.port, credentials, url) as node, contextlib.closing(Jvm(node, folder)) as jvm:
-                node.start_brokers()
-                add_with_tools(jvm)
-                count = check_clients(node, jvm, folder)
-                check_quota_tool(jvm)
-                check_tool_errors(jvm)
-                remove_with_tools(node, jvm)
+@pytest.mark.busy
+@pytest.mark.limit(600)
+def test_security_clients(new_cluster, klamm, folder, port, stack):
+    credentials = Credentials(folder / "credentials")
+    url = stack.enter_context(credentials.issuer.serve(port + JWKS_OFFSET))
+    if klamm == harness.KAFKA:
+        harness.use_quick_jvms(f"-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls={url},{credentials.issuer.jwks.as_uri()}")
+    node = Node(new_cluster, credentials, url)
+    jvm = stack.enter_context(contextlib.closing(Jvm(node, folder)))
+    node.cluster.start_brokers()
+    add_with_tools(jvm)
+    count = check_clients(node, jvm, folder)
+    check_quota_tool(jvm)
+    check_tool_errors(jvm)
+    remove_with_tools(node, jvm)
     print(f"{count} cases of {len(CLIENTS)} clients passed; kafka-acls and kafka-configs add, list and remove ACLs, users and quotas")
-
-
-if __name__ == "__main__":
-    main()

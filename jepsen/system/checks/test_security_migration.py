@@ -19,13 +19,16 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 import acked
 import harness
 import records
 import security
 import wire
+from cluster import Cluster
 from harness import CheckError, accepted, require, retry
-from security import Authority, Connection, Identity, Listener, Login, SecureCluster, concatenate, expect
+from security import Access, Authority, Connection, Identity, Listener, Login, concatenate, expect
 
 TOPIC, PRIVATE = "events", "private"
 TOPICS = {TOPIC: len(harness.SPREAD)}
@@ -52,21 +55,20 @@ class Stage(enum.IntEnum):
     PLAINTEXT_REMOVED = 3
 
 
-class Migration(SecureCluster):
-    entrance = PLAINTEXT
+class Migration:
+    """A cluster on its way through the stages, and its producers."""
 
-    def __init__(self, binary: Path, folder: Path, port: int, is_static: bool) -> None:
-        self.stage, self.is_static = Stage.PLAINTEXT, is_static
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster, self.stage = cluster, Stage.PLAINTEXT
         self.loads: list[acked.Load] = []
-        super().__init__(binary, folder, port)
 
     def keystore(self, node: int) -> Path:
-        return Path(self.path(node)) / "keystore.pem"
+        return self.cluster.path(node) / "keystore.pem"
 
     def truststore(self, node: int) -> Path:
-        return Path(self.path(node)) / "truststore.pem"
+        return self.cluster.path(node) / "truststore.pem"
 
-    def configure(self, n: int, more: harness.Settings) -> None:
+    def configure(self, node: int) -> None:
         controllers = {
             Stage.PLAINTEXT: [CONTROLLER],
             Stage.LISTENERS_ADDED: [CONTROLLER, QUORUM],
@@ -75,23 +77,14 @@ class Migration(SecureCluster):
         }[self.stage]
         brokers = [PLAINTEXT] if self.stage < Stage.PLAINTEXT_REMOVED else []
         brokers += [CLIENT, BROKER] if self.stage >= Stage.LISTENERS_ADDED else []
-        settings = self.listeners(n, brokers + controllers)
-        settings["controller.listener.names"] = ",".join(listener.name for listener in controllers)
-        settings["inter.broker.listener.name"] = (BROKER if self.stage >= Stage.NODES_MOVED else PLAINTEXT).name
-        # A node connects to these addresses with the settings of its first controller listener.
-        addresses = {node: self.address(controllers[0], node) for node in self.ids}
-        settings["controller.quorum.bootstrap.servers"] = "" if self.is_static else ",".join(addresses.values())
-        if self.is_static:
-            settings["controller.quorum.voters"] = ",".join(f"{node}@{address}" for node, address in addresses.items())
-        super().configure(n, settings | (self.security_settings(n) if self.stage >= Stage.LISTENERS_ADDED else {}))
+        self.cluster.listeners = brokers + controllers
+        settings = {"inter.broker.listener.name": (BROKER if self.stage >= Stage.NODES_MOVED else PLAINTEXT).name}
+        self.cluster.configure(node, settings | (self.security_settings(node) if self.stage >= Stage.LISTENERS_ADDED else {}))
 
     def security_settings(self, node: int) -> dict[str, object]:
         super_users = [BROKER_LOGIN.user, ADMIN.user] + (["ANONYMOUS"] if self.stage < Stage.PLAINTEXT_REMOVED else [])
         return {
-            "ssl.keystore.type": "PEM",
-            "ssl.keystore.location": self.keystore(node),
-            "ssl.truststore.type": "PEM",
-            "ssl.truststore.location": self.truststore(node),
+            **security.pem_stores(self.keystore(node), self.truststore(node)),
             "sasl.enabled.mechanisms": BROKER_LOGIN.mechanism,
             "sasl.mechanism.inter.broker.protocol": BROKER_LOGIN.mechanism,
             "sasl.mechanism.controller.protocol": CONTROLLER_LOGIN.mechanism,
@@ -105,14 +98,8 @@ class Migration(SecureCluster):
             "super.users": ";".join(f"User:{user}" for user in super_users),
         }
 
-    def format(self, n: int, *how: str) -> None:
-        super().format(n, *(() if self.is_static else how))
-
-    def servers(self, listener: Listener) -> str:
-        return ",".join(self.address(listener, node) for node in self.ids)
-
     def start_load(self, name: str, listener: Listener, config: harness.Settings) -> acked.Load:
-        load = acked.Load(name, self.servers(listener), TOPICS, 0.005, **{"compression.type": "none", **config})
+        load = acked.Load(name, self.cluster.servers(listener), TOPICS, 0.005, **{"compression.type": "none", **config})
         load.start()
         self.loads.append(load)
         return load
@@ -123,7 +110,7 @@ class Migration(SecureCluster):
         before = {(load, part): load.sent[part] for load in running for part in load.parts}
 
         def attempt() -> None:
-            if exited := self.exited():
+            if exited := self.cluster.exited():
                 raise CheckError(f"nodes exited (node: exit code): {exited}")
             for (load, part), sent in before.items():
                 if load.failed:
@@ -132,39 +119,37 @@ class Migration(SecureCluster):
 
         retry("client progress", attempt)
 
-    def quorum(self) -> harness.Body:
-        topics = [{"topicName": "__cluster_metadata", "partitions": [{"partitionIndex": 0}]}]
-        return accepted(self.ask(None, "DescribeQuorum", 2, topics=topics))
-
     def require_voters_caught_up(self) -> None:
-        partition = accepted(self.quorum()["topics"][0]["partitions"][0])
+        partition = self.cluster.quorum()
         behind = [voter["replicaId"] for voter in partition["currentVoters"] if voter["logEndOffset"] < partition["highWatermark"]]
         require(not behind, f"voters {behind} are behind")
 
     def require_voter_endpoints(self, *listeners: Listener) -> None:
-        actual = {node["nodeId"]: {endpoint["name"] for endpoint in node["listeners"]} for node in self.quorum()["nodes"]}
-        require(actual == {node: {listener.name for listener in listeners} for node in self.ids}, f"the voters have endpoints {actual}")
+        actual = {node["nodeId"]: {endpoint["name"] for endpoint in node["listeners"]} for node in self.cluster.describe_quorum()["nodes"]}
+        require(
+            actual == {node: {listener.name for listener in listeners} for node in self.cluster.ids}, f"the voters have endpoints {actual}"
+        )
 
     def restart(self, node: int) -> None:
         # The JVM reports SIGTERM in its exit code even after a clean shutdown.
-        if (code := self.signal(node, signal.SIGTERM)) not in (0, 128 + signal.SIGTERM):
+        if (code := self.cluster.signal(node, signal.SIGTERM)) not in (0, 128 + signal.SIGTERM):
             raise CheckError(f"node {node} stopped with exit code {code}")
-        self.configure(node, {})
-        self.start_brokers(node)
-        self.wait_in_sync(TOPIC)
+        self.configure(node)
+        self.cluster.start_brokers(node)
+        self.cluster.wait_in_sync(TOPIC)
         retry("waiting for the voters", self.require_voters_caught_up)
         self.require_progress()
 
     def roll(self, stage: Stage) -> None:
         self.stage = stage
-        for node in self.ids:
+        for node in self.cluster.ids:
             self.restart(node)
         print(f"{stage.name.lower().replace('_', ' ')}: {sum(load.count() for load in self.loads)} records acknowledged", flush=True)
 
     def served_certificate(self, listener: Listener, node: int, tls: ssl.SSLContext) -> bytes | None:
         """The node's certificate, or None if either side rejects the other's."""
         try:
-            with contextlib.closing(Connection(self.listener_port(listener, node), tls)) as connection:
+            with contextlib.closing(Connection(self.cluster.listener_port(listener, node), tls)) as connection:
                 # With TLS 1.3, a client learns that its certificate was rejected only when it reads.
                 connection.ask("ApiVersions", 0)
                 return connection.certificate
@@ -172,46 +157,43 @@ class Migration(SecureCluster):
             return None
 
 
-def librdkafka_config(login: Login, authorities: Path) -> dict[str, object]:
-    sasl = {"sasl.mechanism": login.mechanism, "sasl.username": login.user, "sasl.password": login.secret}
-    return {"security.protocol": CLIENT.protocol, "ssl.ca.location": str(authorities), **sasl}
-
-
-def migrate(cluster: Migration, authorities: Path) -> None:
-    plaintext = cluster.start_load("plaintext", PLAINTEXT, {})
-    cluster.require_progress()
-    cluster.roll(Stage.LISTENERS_ADDED)
-    if not cluster.is_static:
-        retry("waiting for the voters' new endpoints", lambda: cluster.require_voter_endpoints(CONTROLLER, QUORUM))
+def migrate(migration: Migration, authorities: Path) -> None:
+    cluster = migration.cluster
+    plaintext = migration.start_load("plaintext", PLAINTEXT, {})
+    migration.require_progress()
+    migration.roll(Stage.LISTENERS_ADDED)
+    if cluster.quorum_kind == "dynamic":
+        retry("waiting for the voters' new endpoints", lambda: migration.require_voter_endpoints(CONTROLLER, QUORUM))
     for login in (BROKER_LOGIN, ADMIN, APPLICATION):
         cluster.create_user(login)
     cluster.create_acls([security.acl(APPLICATION.user, security.WRITE, TOPIC)])
-    cluster.entrance, cluster.tls, cluster.login = CLIENT, security.tls_context(authorities), ADMIN
-    cluster.start_load("secured", CLIENT, librdkafka_config(APPLICATION, authorities))
-    cluster.require_progress()
-    cluster.roll(Stage.NODES_MOVED)
+    cluster.access = Access(CLIENT, authorities, ADMIN)
+    migration.start_load("secured", CLIENT, Access(CLIENT, authorities, APPLICATION).librdkafka())
+    migration.require_progress()
+    migration.roll(Stage.NODES_MOVED)
     plaintext.finish()
-    cluster.roll(Stage.PLAINTEXT_REMOVED)
-    if not cluster.is_static:
-        retry("waiting for the voters to drop their old endpoints", lambda: cluster.require_voter_endpoints(QUORUM))
+    migration.roll(Stage.PLAINTEXT_REMOVED)
+    if cluster.quorum_kind == "dynamic":
+        retry("waiting for the voters to drop their old endpoints", lambda: migration.require_voter_endpoints(QUORUM))
 
 
-def check_secured(cluster: Migration) -> None:
+def check_secured(cluster: Cluster) -> None:
     for node in cluster.ids:
         for listener in (PLAINTEXT, CONTROLLER):
             with contextlib.suppress(ConnectionRefusedError):
                 Connection(cluster.listener_port(listener, node)).close()
                 raise CheckError(f"node {node} still listens on {listener.name}")
-        with contextlib.closing(Connection(cluster.listener_port(CLIENT, node), cluster.tls, APPLICATION)) as connection:
+        with contextlib.closing(Connection(cluster.listener_port(CLIENT, node), cluster.access.tls, APPLICATION)) as connection:
             (topic,) = connection.ask("Metadata", 9, topics=[{"name": PRIVATE}], allowAutoTopicCreation=False)["topics"]
             expect(f"a topic without an ACL on node {node}", topic["errorCode"], security.TOPIC_AUTHORIZATION_FAILED)
 
 
-def issue_node_certificates(cluster: Migration, authority: Authority, generation: str) -> dict[int, Identity]:
+def issue_node_certificates(cluster: Cluster, authority: Authority, generation: str) -> dict[int, Identity]:
     return {node: authority.issue(f"{generation}-node-{node}", f"/CN=node-{node}") for node in cluster.ids}
 
 
-def rotate(cluster: Migration, old: Authority, new: Authority, authorities: Path, is_kafka: bool) -> None:
+def rotate(migration: Migration, old: Authority, new: Authority, authorities: Path, is_kafka: bool) -> None:
+    cluster = migration.cluster
     old_client, new_client = (security.tls_context(authorities, each.issue(f"{each.key.stem}-probe", "/CN=probe")) for each in (old, new))
     identities = issue_node_certificates(cluster, new, "new")
     pids = {node: process.pid for node, process in cluster.processes.items()}
@@ -219,7 +201,7 @@ def rotate(cluster: Migration, old: Authority, new: Authority, authorities: Path
     def served(tls: ssl.SSLContext, *listeners: Listener) -> Iterator[tuple[str, int, bytes | None]]:
         for node in cluster.ids:
             for listener in listeners:
-                yield f"{listener.name} of node {node}", node, cluster.served_certificate(listener, node, tls)
+                yield f"{listener.name} of node {node}", node, migration.served_certificate(listener, node, tls)
 
     def require_trust(tls: ssl.SSLContext, is_trusted: bool) -> None:
         for where, _, certificate in served(tls, BROKER, QUORUM):
@@ -231,7 +213,7 @@ def rotate(cluster: Migration, old: Authority, new: Authority, authorities: Path
 
     def install(store: str, sources: dict[int, list[Path]]) -> None:
         for node in cluster.ids:
-            path = concatenate(cluster.keystore(node) if store == "keystore" else cluster.truststore(node), *sources[node])
+            path = concatenate(migration.keystore(node) if store == "keystore" else migration.truststore(node), *sources[node])
             # Kafka does not watch the files. It reloads one when its location is set, even to the same value.
             for listener in SECURED if is_kafka else ():
                 key = f"listener.name.{listener.name.lower()}.ssl.{store}.location"
@@ -249,26 +231,27 @@ def rotate(cluster: Migration, old: Authority, new: Authority, authorities: Path
     retry("still trusting the old authority", lambda: require_trust(old_client, True), 0)
     install("keystore", {node: [identities[node].store] for node in cluster.ids})
     retry("swapping the keys", require_new_certificates, RELOAD_SECONDS)
-    cluster.require_progress()
+    migration.require_progress()
     install("truststore", {node: [new.certificate] for node in cluster.ids})
     retry("dropping the old authority", lambda: require_trust(old_client, False), RELOAD_SECONDS)
     retry("after the rotation", require_new_certificates, 0)
-    cluster.require_progress()
+    migration.require_progress()
     expect("the process ids after the rotation", {node: process.pid for node, process in cluster.processes.items()}, pids)
-    print(f"certificates rotated: {sum(load.count() for load in cluster.loads)} records acknowledged", flush=True)
+    print(f"certificates rotated: {sum(load.count() for load in migration.loads)} records acknowledged", flush=True)
 
 
-def check_new_connections(cluster: Migration) -> None:
+def check_new_connections(migration: Migration) -> None:
     """Connections outlive a rotation. Restarting the active controller makes the other nodes connect with their reloaded files."""
-    active = retry("finding the active controller", lambda: accepted(cluster.quorum()["topics"][0]["partitions"][0])["leaderId"])
-    cluster.restart(active)
+    cluster = migration.cluster
+    active = retry("finding the active controller", lambda: cluster.quorum()["leaderId"])
+    migration.restart(active)
     # Its follower replicas are in sync again, but the other nodes connect to it only when it leads.
     replicas = [active, *(node for node in cluster.ids if node != active)]
     cluster.create(PRIVATE, [replicas], {"min.insync.replicas": len(replicas)})
     cluster.produce(PRIVATE, 0, records.batch([b"replicated"], at=int(time.time()) * 1000))
 
 
-def read_back(cluster: Migration) -> dict[tuple[str, int], list[bytes]]:
+def read_back(cluster: Cluster) -> dict[tuple[str, int], list[bytes]]:
     found: dict[tuple[str, int], list[bytes]] = {}
     for partition in range(TOPICS[TOPIC]):
         values = found.setdefault((TOPIC, partition), [])
@@ -280,37 +263,34 @@ def read_back(cluster: Migration) -> dict[tuple[str, int], list[bytes]]:
     return found
 
 
-def fetch(cluster: Migration, partition: int, offset: int) -> harness.Body:
+def fetch(cluster: Cluster, partition: int, offset: int) -> harness.Body:
     topics = [{"topic": TOPIC, "partitions": [{"partition": partition, "fetchOffset": offset, "partitionMaxBytes": 1 << 20}]}]
     return accepted(cluster.ask(cluster.leader(TOPIC, partition), "Fetch", 12, topics=topics)["responses"][0]["partitions"][0])
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    security.add_broker_arguments(parser)
-    parser.add_argument("--static-quorum", action="store_true", help="use controller.quorum.voters instead of a dynamic quorum")
-    args = parser.parse_args()
-    with harness.workspace() as folder, Migration(security.broker_binary(args), folder, args.port, args.static_quorum) as cluster:
-        old, new = Authority(folder, "old"), Authority(folder, "new")
-        # Clients trust both authorities from the start.
-        authorities = concatenate(folder / "authorities.pem", old.certificate, new.certificate)
-        for node, identity in issue_node_certificates(cluster, old, "old").items():
-            concatenate(cluster.keystore(node), identity.store)
-            concatenate(cluster.truststore(node), old.certificate)
-        cluster.start_brokers()
-        cluster.create(TOPIC, harness.SPREAD)
-        migrate(cluster, authorities)
-        check_secured(cluster)
-        rotate(cluster, old, new, authorities, args.kafka)
-        # Kafka's Raft client never reloads its stores, so its controllers need a restart after each step of a rotation.
-        if not args.kafka:
-            check_new_connections(cluster)
-        cluster.loads[-1].finish()
-        faults, total = acked.judge(cluster.loads, read_back(cluster))
-        if faults:
-            raise CheckError("; ".join(faults))
+@pytest.mark.limit(900)
+@pytest.mark.parametrize("quorum_kind", ["dynamic", pytest.param("static", marks=pytest.mark.manual)])
+def test_security_migration(new_cluster, klamm, folder, quorum_kind):
+    if is_kafka := klamm == harness.KAFKA:
+        harness.use_quick_jvms()
+    cluster = new_cluster(quorum_kind=quorum_kind)
+    migration = Migration(cluster)
+    old, new = Authority(folder, "old"), Authority(folder, "new")
+    # Clients trust both authorities from the start.
+    authorities = concatenate(folder / "authorities.pem", old.certificate, new.certificate)
+    for node, identity in issue_node_certificates(cluster, old, "old").items():
+        concatenate(migration.keystore(node), identity.store)
+        concatenate(migration.truststore(node), old.certificate)
+    cluster.start_brokers()
+    cluster.create(TOPIC, harness.SPREAD)
+    migrate(migration, authorities)
+    check_secured(cluster)
+    rotate(migration, old, new, authorities, is_kafka)
+    # Kafka's Raft client never reloads its stores, so its controllers need a restart after each step of a rotation.
+    if not is_kafka:
+        check_new_connections(migration)
+    migration.loads[-1].finish()
+    faults, total = acked.judge(migration.loads, read_back(cluster))
+    if faults:
+        raise CheckError("; ".join(faults))
     print(f"3 nodes moved to SASL_SSL and a new certificate authority; all {total} acknowledged records are there, once and in order")
-
-
-if __name__ == "__main__":
-    main()

@@ -3,18 +3,16 @@
 Each client releases some records once. It must get each committed record exactly as often as that implies, also after all nodes crashed.
 """
 
-import os
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
+import pytest
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 import harness
-from deploy_common import expect, run
-from harness import Cluster
+from commands import expect, run
+from harness import CACHE
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
 TOPIC, GROUP_RESOURCE, COUNT = "jobs", 32, 300
 
 # A value and its delivery count.
@@ -59,30 +57,24 @@ def franz_go(bootstrap: str) -> list[Delivery]:
     return [(value, int(count)) for value, count in map(str.split, lines)]
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test")
-    args = parser.parse_args()
+@pytest.mark.full
+def test_share_groups(new_cluster, stack):
     clients = {"librdkafka": librdkafka, "franz-go": franz_go}
     settings = {f"{topic}.num.partitions": 3 for topic in ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic")}
 
-    with harness.workspace() as folder, Cluster(args.klamm, folder, args.port, settings) as cluster, ThreadPoolExecutor() as pool:
-        cluster.start_brokers()
-        cluster.create(TOPIC, harness.SPREAD)
-        for group in clients:
-            cluster.alter(GROUP_RESOURCE, group, "share.auto.offset.reset", "earliest")
-            cluster.alter(GROUP_RESOURCE, group, "share.isolation.level", "read_committed")
-        for prefix in ("before", "after"):
-            expected = produce(cluster.bootstrap, prefix)
-            if prefix == "after":
-                cluster.crash()
-                cluster.start_brokers()
-                cluster.wait_in_sync(TOPIC)
-            for group, found in [(group, pool.submit(consume, cluster.bootstrap)) for group, consume in clients.items()]:
-                seen = sorted(found.result())
-                expect(seen == expected, f"{group} has {len(seen)} deliveries, and differs in {sorted(set(seen) ^ set(expected))[:20]}")
+    cluster, pool = new_cluster(settings), stack.enter_context(ThreadPoolExecutor())
+    cluster.start_brokers()
+    cluster.create(TOPIC, harness.SPREAD)
+    for group in clients:
+        cluster.alter(GROUP_RESOURCE, group, "share.auto.offset.reset", "earliest")
+        cluster.alter(GROUP_RESOURCE, group, "share.isolation.level", "read_committed")
+    for prefix in ("before", "after"):
+        expected = produce(cluster.bootstrap, prefix)
+        if prefix == "after":
+            cluster.crash()
+            cluster.start_brokers()
+            cluster.wait_in_sync(TOPIC)
+        for group, found in [(group, pool.submit(consume, cluster.bootstrap)) for group, consume in clients.items()]:
+            seen = sorted(found.result())
+            expect(seen == expected, f"{group} has {len(seen)} deliveries, and differs in {sorted(set(seen) ^ set(expected))[:20]}")
     print(f"{len(clients)} clients had {len(expected)} exact deliveries each, before and after a crash")
-
-
-if __name__ == "__main__":
-    main()

@@ -4,35 +4,37 @@ Each node is killed once, and the store is down for a while. The writer pauses w
 No sample of a node's disk usage may exceed the limit, and readers must get exactly the committed records at their offsets.
 """
 
-import argparse
 import contextlib
 import itertools
 import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 import harness
 import records
 import tiered_clients as clients
-from deploy_common import expect
+import tiers
+from cluster import Cluster
+from commands import expect
 from harness import Settings, require, retry
 from tiered_clients import PARTITIONS, TOPIC, Record, Writer, expect_records
-from tiered_cluster import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED, TieredCluster
-from tiered_stores import SECRET, STORES, WRONG_SECRET, S3Server, Seaweed, Store
+from tiered_stores import SECRET, STORES, WRONG_SECRET, S3Server, Store
+from tiers import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED
 
 MB = 10**6
 PREFIX, GROUP = "cluster", "readers"
 DELETED_TOPICS = 48
-STARTED = time.monotonic()
 
 
 def report(text: str) -> None:
-    print(f"{time.monotonic() - STARTED:5.1f} s  {text}", flush=True)
+    print(f"{time.strftime('%T')}  {text}", flush=True)
 
 
 def segment_bytes(disk: int) -> int:
@@ -55,13 +57,13 @@ def settings(store: Store, disk: int) -> Settings:
 
 
 @contextlib.contextmanager
-def sampling_disks(cluster: TieredCluster) -> Iterator[list[int]]:
+def sampling_disks(cluster: Cluster) -> Iterator[list[int]]:
     """Yields a growing list of the usage of the fullest disk."""
     samples, stop = [0], threading.Event()
 
     def sample() -> None:
         while not stop.wait(0.1):
-            samples.append(cluster.disk_usage())
+            samples.append(tiers.disk_usage(cluster))
 
     with ThreadPoolExecutor(1) as pool:
         sampler = pool.submit(sample)
@@ -72,11 +74,9 @@ def sampling_disks(cluster: TieredCluster) -> Iterator[list[int]]:
         sampler.result()
 
 
-def write_through_faults(cluster: TieredCluster, store: Store, writer: Writer, args: argparse.Namespace) -> None:
-    disk, total = args.disk_mb * MB, args.records_mb * MB
-
+def write_through_faults(cluster: Cluster, store: Store, writer: Writer, disk: int, total: int, kill_store: bool) -> None:
     def require_space() -> None:
-        used = cluster.disk_usage()
+        used = tiers.disk_usage(cluster)
         require(used < disk // 2, f"a node uses {used / MB:.0f} MB")
 
     def write(until: int) -> None:
@@ -101,15 +101,15 @@ def write_through_faults(cluster: TieredCluster, store: Store, writer: Writer, a
         while writer.bytes < before + disk // 4:
             writer.write()
         writer.finish()
-        if args.kill_store and isinstance(store, S3Server):
+        if kill_store and isinstance(store, S3Server):
             store.kill()
             store.start()
     report(f"wrote {(writer.bytes - before) / MB:.0f} MB while the store was down")
     write(total)
 
 
-def check_reads(cluster: TieredCluster, folder: Path, committed: list[Record]) -> None:
-    starts, local_starts, ends = (cluster.offsets(TOPIC, which) for which in (EARLIEST, EARLIEST_LOCAL, LATEST))
+def check_reads(cluster: Cluster, folder: Path, committed: list[Record]) -> None:
+    starts, local_starts, ends = (tiers.offsets(cluster, TOPIC, which) for which in (EARLIEST, EARLIEST_LOCAL, LATEST))
     expect(not any(starts), f"the log start offsets are {starts}")
     expect(2 * sum(local_starts) > sum(ends), f"most records are still local: from offsets {local_starts} to {ends}")
     with ThreadPoolExecutor(1) as pool:
@@ -119,24 +119,24 @@ def check_reads(cluster: TieredCluster, folder: Path, committed: list[Record]) -
     report(f"Java and librdkafka read {len(committed)} committed records; those below offsets {local_starts} came from the bucket")
 
 
-def check_move(cluster: TieredCluster) -> None:
+def check_move(cluster: Cluster) -> None:
     """Removes a follower of partition 0 and adds it again."""
     replicas = harness.SPREAD[0]
     node = next(node for node in replicas if node != retry("finding the leader", lambda: cluster.leader(TOPIC, 0)))
     log = cluster.data(node) / f"{TOPIC}-0"
-    cluster.reassign(TOPIC, 0, [other for other in replicas if other != node])
+    tiers.reassign(cluster, TOPIC, 0, [other for other in replicas if other != node])
     retry("waiting for the replica's deletion", lambda: require(not log.exists(), f"{log} exists"))
-    cluster.reassign(TOPIC, 0, replicas)
+    tiers.reassign(cluster, TOPIC, 0, replicas)
 
     def starts_at_local_start() -> int:
-        first, local_start = min(int(path.stem) for path in log.glob("*.log")), cluster.offset(TOPIC, 0, EARLIEST_LOCAL)
+        first, local_start = min(int(path.stem) for path in log.glob("*.log")), tiers.offset(cluster, TOPIC, 0, EARLIEST_LOCAL)
         require(0 < first == local_start, f"its first segment is at offset {first}, and the leader's at {local_start}")
         return first
 
     report(f"a new replica starts at offset {retry('checking the new replica', starts_at_local_start, 10)}")
 
 
-def commit_group(cluster: TieredCluster, store: Store, positions: list[int]) -> None:
+def commit_group(cluster: Cluster, store: Store, positions: list[int]) -> None:
     clients.commit(cluster.bootstrap, GROUP, positions)
 
     def uploaded() -> None:
@@ -146,7 +146,7 @@ def commit_group(cluster: TieredCluster, store: Store, positions: list[int]) -> 
     retry("waiting for the upload of the group's offsets", uploaded)
 
 
-def check_deletion(cluster: TieredCluster, store: Store) -> None:
+def check_deletion(cluster: Cluster, store: Store) -> None:
     """Some stores keep listing the folders of deleted topics, which must not delay the deletion of others."""
 
     def topic_folders(part: str = "") -> set[str]:
@@ -173,17 +173,17 @@ def check_deletion(cluster: TieredCluster, store: Store) -> None:
     report(f"the objects of {len(topics)} deleted topics have left the bucket")
 
 
-def restore(cluster: TieredCluster) -> subprocess.CompletedProcess[str]:
-    command = [cluster.klamm, "restore", f"{cluster.path(1)}/server.properties", "-b", cluster.bootstrap]
+def restore(cluster: Cluster) -> subprocess.CompletedProcess[str]:
+    command = [str(cluster.program), "restore", str(cluster.properties(1)), "-b", cluster.bootstrap]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=clients.READ_TIMEOUT_SECONDS)
 
 
-def check_restore(cluster: TieredCluster, committed: list[Record], ends: list[int], positions: list[int]) -> None:
+def check_restore(cluster: Cluster, committed: list[Record], ends: list[int], positions: list[int]) -> None:
     done = restore(cluster)
     expect(done.returncode == 0, f"klamm restore exited with code {done.returncode}: {done.stdout}")
     report("restored a new cluster")
     cluster.wait_in_sync(TOPIC)
-    expect((found := cluster.offsets(TOPIC, LATEST)) == ends, f"the restored partitions end at {found} instead of {ends}")
+    expect((found := tiers.offsets(cluster, TOPIC, LATEST)) == ends, f"the restored partitions end at {found} instead of {ends}")
 
     writer = Writer(cluster.bootstrap, 0, committed)
     for _ in range(clients.ABORT_EVERY + 1):
@@ -198,7 +198,7 @@ def check_restore(cluster: TieredCluster, committed: list[Record], ends: list[in
     report(f"read all records at their offsets, and the group resumed at {positions}")
 
 
-def wait_stable(cluster: TieredCluster) -> list[int]:
+def wait_stable(cluster: Cluster) -> list[int]:
     """A commit returns before its markers are written. Returns the end offsets when every partition has them."""
 
     def attempt() -> list[int]:
@@ -207,52 +207,54 @@ def wait_stable(cluster: TieredCluster) -> list[int]:
             response = cluster.ask(cluster.leader(TOPIC, partition), "DescribeProducers", 0, topics=topics)
             producers = harness.accepted(response["topics"][0]["partitions"][0])["activeProducers"]
             require(all(producer["currentTxnStartOffset"] < 0 for producer in producers), f"{TOPIC}-{partition} has an open transaction")
-        return cluster.wait_uploaded(TOPIC)
+        return tiers.wait_uploaded(cluster, TOPIC)
 
     return retry("waiting for the transaction markers", attempt)
 
 
-def check_refusals(args: argparse.Namespace, folder: Path, store: Store) -> None:
+def check_refusals(new_cluster: Callable[..., Cluster], folder: Path, store: Store) -> None:
     """A node with a bucket that it cannot use says why."""
     for name, (mistake, cause, advice) in store.mistakes().items():
-        with TieredCluster(args.klamm, folder / f"wrong-{name}", args.port, store.settings(PREFIX) | mistake, count=1) as cluster:
+        with new_cluster(store.settings(PREFIX) | mistake, folder=folder / f"wrong-{name}", count=1) as cluster:
             cluster.start_brokers()
             cluster.create(TOPIC, [[1]], TIERED)
             retry(f"waiting for the error about the {name}", partial(require_line, cluster, "ERROR cannot use the bucket", cause))
             retry("waiting for a failed upload", partial(require_line, cluster, "tiered storage:", "keeping local data"))
             done = restore(cluster)
             expect(done.returncode != 0 and advice in done.stdout, f"with the wrong {name}, klamm restore prints: {done.stdout}")
-            output = cluster.log(1) + done.stdout
+            output = cluster.output(1).read_text() + done.stdout
             expect(WRONG_SECRET not in output and SECRET not in output, f"the errors about the {name} show the secret")
     report(f"errors about the {' and the '.join(store.mistakes())} are reported")
 
 
-def require_line(cluster: TieredCluster, *parts: str) -> None:
-    require(any(all(part in line for part in parts) for line in cluster.log(1).splitlines()), f"no line of the log has {parts}")
+def require_line(cluster: Cluster, *parts: str) -> None:
+    require(
+        any(all(part in line for part in parts) for line in cluster.output(1).read_text().splitlines()), f"no line of the log has {parts}"
+    )
 
 
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("klamm", type=harness.binary, help="the binary to test")
-    parser.add_argument("--store", choices=STORES, default=Seaweed.name, help="the object store (default: %(default)s)")
-    parser.add_argument("--disk-mb", type=int, default=40, help="the limit of each node's disk usage, at least 40 (default: %(default)s)")
-    parser.add_argument("--records-mb", type=int, default=100, help="how much to write, including aborted records (default: %(default)s)")
-    parser.add_argument("--kill-store", action="store_true", help="end the outage with a kill and a restart, which takes 15 s more")
-    args = parser.parse_args()
-    disk = args.disk_mb * MB
-    if not 40 <= args.disk_mb <= args.records_mb // 2:
-        parser.error("--disk-mb must be at least 40, and at most half of --records-mb")
-    if args.kill_store and not issubclass(STORES[args.store], S3Server):
-        parser.error("--kill-store needs seaweedfs or minio: a folder has no process, and Azurite would lose its latest writes")
-
-    with harness.workspace() as folder, STORES[args.store](folder, args.port) as store:
-        check_refusals(args, folder, store)
-        with TieredCluster(args.klamm, folder / "lost", args.port, settings(store, disk)) as cluster, sampling_disks(cluster) as usage:
+@pytest.mark.parametrize(
+    ("kind", "disk_mb", "records_mb", "kill_store"),
+    [
+        pytest.param("seaweedfs", 40, 100, False, id="seaweedfs", marks=[pytest.mark.waiting, pytest.mark.limit(600)]),
+        *(
+            pytest.param(kind, 40, 100, False, id=kind, marks=[pytest.mark.full, pytest.mark.limit(900)])
+            for kind in ("folder", "minio", "azurite")
+        ),
+        pytest.param("seaweedfs", 1000, 10_000, True, id="10gb", marks=[pytest.mark.full, pytest.mark.limit(1800)]),
+    ],
+)
+def test_tiered(new_cluster, folder, port, kind, disk_mb, records_mb, kill_store):
+    """`kill_store` ends the outage with a kill and a restart. A folder has no process, and Azurite would lose its latest writes."""
+    disk = disk_mb * MB
+    with STORES[kind](folder, port) as store:
+        check_refusals(new_cluster, folder, store)
+        with new_cluster(settings(store, disk), folder=folder / "lost") as cluster, sampling_disks(cluster) as usage:
             cluster.start_brokers()
             size = segment_bytes(disk)
             cluster.create(TOPIC, harness.SPREAD, TIERED | {"segment.bytes": size, "local.retention.bytes": size})
             writer = Writer(cluster.bootstrap, disk // 40)
-            write_through_faults(cluster, store, writer, args)
+            write_through_faults(cluster, store, writer, disk, records_mb * MB, kill_store)
             committed = writer.finish()
             written, transactions = writer.bytes, writer.transactions
             del writer
@@ -268,12 +270,8 @@ def main() -> None:
 
         for node in cluster.ids:
             shutil.rmtree(cluster.data(node))
-        with TieredCluster(args.klamm, folder / "new", args.port, settings(store, disk)) as cluster:
+        with new_cluster(settings(store, disk), folder=folder / "new") as cluster:
             cluster.start_brokers()
             check_restore(cluster, committed, ends, positions)
             expect(not cluster.exited(), f"nodes exited: {cluster.exited()}")
     print(f"{written / MB:.0f} MB through at most {max(usage) / MB:.0f} MB of disk per node; exact reads before and after a restore")
-
-
-if __name__ == "__main__":
-    main()

@@ -8,25 +8,26 @@ version 2 once `transaction.version` is raised.
 """
 
 import signal
-import subprocess
-import sys
 import threading
 import time
 from collections import defaultdict
 from functools import partial
-from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 import acked
 import harness
+import releases
 import transactions
-from harness import CheckError, Cluster, require, retry
+from cluster import Cluster
+from harness import CheckError, require, retry
+from security import expect
 
-ROOT = Path(__file__).resolve().parents[3]
 TOPIC = "events"
 TOPICS = {TOPIC: len(harness.SPREAD)}
 COORDINATOR_NOT_AVAILABLE = 15
+LOAD_SECONDS = 5
 
 
 class Member(threading.Thread):
@@ -80,7 +81,7 @@ def elect_preferred(cluster: Cluster) -> None:
     require(leaders == [replicas[0] for replicas in harness.SPREAD], f"the leaders are {leaders}")
 
 
-def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], seconds: float) -> None:
+def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member]) -> None:
     """Lets the clients run for a while. Each of them must make progress in every partition."""
 
     def progress() -> list[int]:
@@ -88,7 +89,7 @@ def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], s
         return produced + [member.committed.get(partition, 0) for member in members for partition in range(TOPICS[TOPIC])]
 
     before = progress()
-    time.sleep(seconds)
+    time.sleep(LOAD_SECONDS)
     retry("client progress", lambda: require(all(now > then for now, then in zip(progress(), before, strict=True)), "a client is stuck"))
     if exited := cluster.exited():
         raise CheckError(f"nodes exited (node: exit code): {exited}")
@@ -97,7 +98,7 @@ def run_load(cluster: Cluster, loads: list[acked.Load], members: list[Member], s
 def check_no_transactions(cluster: Cluster, node: int) -> None:
     """An upgraded node must not start transactions while a broker that cannot write markers is registered."""
     response = cluster.ask(node, "FindCoordinator", 3, key="early", keyType=transactions.TRANSACTION_KEY)
-    transactions.expect(f"FindCoordinator on node {node} during the upgrade", response["errorCode"], COORDINATOR_NOT_AVAILABLE)
+    expect(f"FindCoordinator on node {node} during the upgrade", response["errorCode"], COORDINATOR_NOT_AVAILABLE)
 
 
 def check_transactions(cluster: Cluster) -> None:
@@ -108,89 +109,49 @@ def check_transactions(cluster: Cluster) -> None:
             transactions.check_client(cluster, client, level)
 
 
-def check_refuses_journal(cluster: Cluster, old: Path) -> None:
-    """The old release would overlook the journal of a node that has crashed, so it must neither start nor change a file."""
-    node = cluster.ids[0]
-    cluster.signal(node, signal.SIGKILL)
+@pytest.mark.limit(1500)
+@pytest.mark.parametrize("kill", [pytest.param(False, id="stop"), pytest.param(True, id="kill", marks=pytest.mark.manual)])
+def test_upgrade(new_cluster, klamm, pytestconfig, kill):
+    old = pytestconfig.option.old or releases.binary("945bcb1")
+    cluster = new_cluster({"offsets.topic.num.partitions": 3}, program=old)
+    cluster.start_brokers()
+    cluster.create(TOPIC, harness.SPREAD, {"segment.bytes": 1 << 20})
+    members = [join(cluster, protocol) for protocol in ("classic", "consumer")]
+    loads = [acked.Load(codec, cluster.bootstrap, TOPICS, 0.002, **{"compression.type": codec}) for codec in ("none", "zstd")]
+    for load in loads:
+        load.start()
+    run_load(cluster, loads, members)
 
-    def files() -> dict[Path, tuple[int, int]]:
-        paths = (path for path in cluster.data(node).rglob("*") if path.name != ".lock")
-        return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in paths}
+    cluster.program = klamm
+    for node in cluster.ids:
+        code = cluster.signal(node, signal.SIGKILL if kill else signal.SIGTERM)
+        if code and not kill:
+            raise CheckError(f"node {node} stopped with exit code {code}")
+        cluster.start_brokers(node)
+        cluster.wait_in_sync(TOPIC, "__consumer_offsets")
+        retry("electing preferred leaders", lambda: elect_preferred(cluster))
+        is_mixed = node != cluster.ids[-1]
+        if is_mixed:
+            check_no_transactions(cluster, node)
+        run_load(cluster, loads, members)
+        if is_mixed:
+            # The first request would only have started to create the state topic.
+            check_no_transactions(cluster, node)
+        print(f"node {node} upgraded; {sum(load.count() for load in loads)} records acknowledged", flush=True)
 
-    before = files()
-    require(any(path.suffix == ".wal" for path in before), "the crash has left no journal")
-    command = [str(old), "serve", str(Path(cluster.path(node)) / "server.properties")]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    require(result.returncode and "Is a directory" in result.stderr, f"the old release ended with: {result.stderr}")
-    require(files() == before, "the old release has changed the directory")
-
-
-def build(*command: str) -> str:
-    """Runs a command in the repository root and returns its output."""
-    result = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
-    if result.returncode:
-        sys.exit(f"FAILED: `{' '.join(command)}` exited with code {result.returncode}")
-    return result.stdout.strip()
-
-
-def current_binary() -> Path:
-    build("cargo", "build", "--bin", "klamm", "--target-dir", "target")
-    return ROOT / "target/debug/klamm"
-
-
-def main() -> None:
-    parser = harness.arguments(__doc__)
-    parser.add_argument("--old", type=harness.binary, help="the binary to upgrade from (default: release 945bcb1, built once and cached)")
-    parser.add_argument("new", type=harness.binary, nargs="?", help="the binary to upgrade to (default: a debug build of this tree)")
-    parser.add_argument("--seconds", type=float, default=5, help="of load between two restarts (default: %(default)s)")
-    parser.add_argument("--kill", action="store_true", help="stop the old nodes with SIGKILL instead of SIGTERM")
-    args = parser.parse_args()
-    old = args.old or Path(build("jepsen/system/baseline", "binary", "945bcb1"))
-    new = args.new or current_binary()
-
-    with harness.workspace() as folder, Cluster(old, folder, args.port, {"offsets.topic.num.partitions": 3}) as cluster:
-        cluster.start_brokers()
-        cluster.create(TOPIC, harness.SPREAD, {"segment.bytes": 1 << 20})
-        members = [join(cluster, protocol) for protocol in ("classic", "consumer")]
-        loads = [acked.Load(codec, cluster.bootstrap, TOPICS, 0.002, **{"compression.type": codec}) for codec in ("none", "zstd")]
-        for load in loads:
-            load.start()
-        run_load(cluster, loads, members, args.seconds)
-
-        cluster.klamm = str(new)
-        for node in cluster.ids:
-            code = cluster.signal(node, signal.SIGKILL if args.kill else signal.SIGTERM)
-            if code and not args.kill:
-                raise CheckError(f"node {node} stopped with exit code {code}")
-            cluster.start_brokers(node)
-            cluster.wait_in_sync(TOPIC, "__consumer_offsets")
-            retry("electing preferred leaders", lambda: elect_preferred(cluster))
-            is_mixed = node != cluster.ids[-1]
-            if is_mixed:
-                check_no_transactions(cluster, node)
-            run_load(cluster, loads, members, args.seconds)
-            if is_mixed:
-                # The first request would only have started to create the state topic.
-                check_no_transactions(cluster, node)
-            print(f"node {node} upgraded; {sum(load.count() for load in loads)} records acknowledged", flush=True)
-
-        for load in loads:
-            load.finish()
-        found = acked.read_back(cluster.bootstrap, TOPICS)
-        faults, total = acked.judge(loads, found)
-        if faults:
-            raise CheckError("; ".join(faults))
-        ends = {partition: len(values) for (_, partition), values in found.items()}
-        for member in members:
-            retry(f"group {member.group}", partial(member.require_caught_up, ends))
-            member.stop.set()
-            member.join(30)
-            if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
-                raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
-        check_transactions(cluster)
-        check_refuses_journal(cluster, old)
+    for load in loads:
+        load.finish()
+    found = acked.read_back(cluster.bootstrap, TOPICS)
+    faults, total = acked.judge(loads, found)
+    if faults:
+        raise CheckError("; ".join(faults))
+    ends = {partition: len(values) for (_, partition), values in found.items()}
+    for member in members:
+        retry(f"group {member.group}", partial(member.require_caught_up, ends))
+        member.stop.set()
+        member.join(30)
+        if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
+            raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
+    check_transactions(cluster)
+    releases.check_refuses_journal(cluster, old)
     print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, both groups read them, and transactions work")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,4 +1,4 @@
-"""The scenario of transactions.py with librdkafka. Usage: transactions_confluent.py BOOTSTRAP NAME"""
+"""The scenario of jepsen/system/lib/transactions.py with librdkafka. Usage: transactions_confluent.py BOOTSTRAP NAME"""
 
 import sys
 

@@ -6,9 +6,9 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from harness import CheckError
+from harness import SYSTEM, CheckError
 
-JVM = Path(__file__).resolve().parents[1] / "clients/jvm"
+JVM = SYSTEM / "clients/jvm"
 
 
 class Application:

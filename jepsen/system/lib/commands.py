@@ -1,4 +1,4 @@
-"""What the checks of node/deploy share."""
+"""Runs commands, and produces and consumes with klamm's own."""
 
 import contextlib
 import http.client
@@ -6,9 +6,9 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from harness import CheckError
+from harness import ROOT, CheckError
 
-DEPLOY = Path(__file__).resolve().parents[3] / "node" / "deploy"
+DEPLOY = ROOT / "node/deploy"
 Command = Sequence[str | Path]
 
 

@@ -1,28 +1,38 @@
-"""What the checks share: a cluster of real processes on loopback, raw Kafka requests to it, and a reader of its segment files."""
+"""What tests and benchmarks share: paths, free ports, retries, and a reader of segment files."""
 
 import argparse
 import contextlib
+import fcntl
 import functools
 import os
+import re
 import shutil
 import signal
 import struct
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import crc32c
 
-import nodes
 import records
 import wire
 
 # A request or response, with Kafka's field names.
 Body = dict[str, Any]
 Settings = Mapping[str, object]
+
+SYSTEM = Path(__file__).resolve().parents[1]
+ROOT = SYSTEM.parents[1]
+# Apache Kafka behind klamm's `format` and `serve` commands.
+KAFKA = SYSTEM / "kafka/node"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
+# Read before a test sets its own TMPDIR.
+PORT_LOCKS = Path(tempfile.gettempdir()) / f"klamm-ci-ports-{os.getuid()}"
+HOST = "127.0.0.1"
 
 METADATA_LOG = "__cluster_metadata-0"
 BATCH_HEADER_BYTES = 61
@@ -94,139 +104,67 @@ def values(data: bytes) -> dict[int, bytes]:
     return {offset: value for batch in batches(data) for offset, _, value in records.records_of(batch)}
 
 
-class Cluster(nodes.Cluster):
-    """Nodes 1..count at PORT+n and PORT+100+n. Leaving the `with` block kills them."""
-
-    def __init__(self, klamm: Path, folder: Path, port: int, settings: Settings | None = None, count: int = 3) -> None:
-        super().__init__(str(klamm), folder, port, count, **(settings or {}))
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.crash()
-
-    def crash(self) -> None:
-        """Sends SIGKILL to all nodes before waiting for any, so that none sees another die."""
-        for process in self.processes.values():
-            process.kill()
-        self.kill_all()
-
-    def data(self, node: int) -> Path:
-        return Path(self.path(node)) / "data"
-
-    def exited(self) -> dict[int, int]:
-        """Exit codes of the nodes that ended by themselves."""
-        return {node: process.returncode for node, process in self.processes.items() if process.poll() is not None}
-
-    def stored(self, node: int, log: str) -> dict[int, bytes]:
-        """Values by offset in one replica's segment files."""
-        return {offset: value for path in (self.data(node) / log).glob("*.log") for offset, value in values(path.read_bytes()).items()}
-
-    def connect(self, node: int) -> wire.Conn:
-        return wire.Conn(schemas(), "127.0.0.1", self.port + node, "check")
-
-    def ask(self, node: int | None, api: str, version: int, **body: Any) -> Body:
-        """Sends one request to `node`, or to the first node that runs."""
-        if node is None:
-            running = self.processes.keys() - self.exited().keys()
-            require(running, "no node runs")
-            node = min(running)
-        with contextlib.closing(self.connect(node)) as connection:
-            response: Body = connection.ask(api, version, **body)
-        return response
-
-    def partitions(self, topic: str, node: int | None = None) -> list[Body]:
-        response = self.ask(node, "Metadata", 9, topics=[{"name": topic}], allowAutoTopicCreation=False)
-        return sorted(accepted(response["topics"][0])["partitions"], key=lambda partition: partition["partitionIndex"])
-
-    def leader(self, topic: str, partition: int) -> int:
-        leader: int = self.partitions(topic)[partition]["leaderId"]
-        require(leader >= 0, f"{topic}-{partition} has no leader")
-        return leader
-
-    def coordinator(self, group: str) -> int:
-        node: int = accepted(self.ask(None, "FindCoordinator", 3, key=group))["nodeId"]
-        return node
-
-    def start_brokers(self, *which: int) -> None:
-        """Starts these nodes, or all, and waits until the cluster lists every running node as a broker."""
-        self.start(*(which or self.ids))
-
-        def listed() -> None:
-            brokers = {broker["nodeId"] for broker in self.ask(None, "Metadata", 9, topics=[])["brokers"]}
-            require(brokers >= self.processes.keys(), f"only brokers {sorted(brokers)} are listed")
-
-        retry("waiting for the brokers", listed)
-
-    def create(self, topic: str, replicas: Sequence[Sequence[int]], settings: Settings | None = None) -> None:
-        """Creates a topic with one partition for each list of `replicas`."""
-        assignments = [{"partitionIndex": index, "brokerIds": list(brokers)} for index, brokers in enumerate(replicas)]
-        configs = [{"name": name, "value": str(value)} for name, value in (settings or {}).items()]
-        request = {"name": topic, "numPartitions": -1, "replicationFactor": -1, "assignments": assignments, "configs": configs}
-
-        def attempt() -> None:
-            result = self.ask(None, "CreateTopics", 7, topics=[request], timeoutMs=5000)["topics"][0]
-            require(result["errorCode"] in (0, TOPIC_ALREADY_EXISTS), f"error code {result['errorCode']}: {result['errorMessage']}")
-
-        retry(f"creating {topic}", attempt)
-        self.wait_in_sync(topic)
-
-    def alter(self, resource: int, name: str, key: str, value: object) -> None:
-        request = {"resourceType": resource, "resourceName": name, "configs": [{"name": key, "configOperation": 0, "value": str(value)}]}
-        retry(f"setting {key}", lambda: accepted(self.ask(None, "IncrementalAlterConfigs", 1, resources=[request])["responses"][0]))
-
-    def produce(self, topic: str, partition: int, batch: bytes) -> int:
-        """Writes a batch with acks=all and returns its base offset."""
-
-        def attempt() -> int:
-            response = self.ask(self.leader(topic, partition), "Produce", 9, **produce_request(topic, partition, batch))
-            offset: int = accepted(response["responses"][0]["partitionResponses"][0])["baseOffset"]
-            return offset
-
-        return retry(f"producing to {topic}-{partition}", attempt)
-
-    def wait_in_sync(self, *topics: str, seconds: float = 60) -> None:
-        """Waits until every running node reports a full ISR for all partitions of these topics."""
-
-        def attempt() -> None:
-            for topic in topics:
-                for node in self.processes:
-                    for partition in self.partitions(topic, node):
-                        isr = partition["isrNodes"]
-                        is_full = len(isr) == len(partition["replicaNodes"])
-                        require(is_full, f"{topic}-{partition['partitionIndex']} has ISR {isr} on node {node}")
-
-        retry("waiting for a full ISR", attempt, seconds)
-
-
 # Three partitions on three brokers, each of which leads one.
 SPREAD = ((1, 2, 3), (2, 3, 1), (3, 1, 2))
 
 
+def write_properties(path: Path, settings: Settings) -> Path:
+    path.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+    return path
+
+
+def use_quick_jvms(*options: str) -> None:
+    """The optimizing compiler costs a short-lived JVM more than it gains."""
+    os.environ["JDK_JAVA_OPTIONS"] = " ".join(("-XX:TieredStopAtLevel=1", *options))
+
+
+@contextlib.contextmanager
+def reserved_ports() -> Iterator[int]:
+    """Yields the first of 256 unused ports. A lock keeps other tests and other runs away from them.
+
+    The search starts above the ports of the Rust tests, or at CI_PORT, and ends below Linux's ephemeral ports.
+    """
+    lowest = int(os.environ.get("CI_PORT") or 19200)
+    PORT_LOCKS.mkdir(exist_ok=True)
+    for first in range((lowest + 255) // 256 * 256, 32768, 256):
+        with (PORT_LOCKS / str(first)).open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                continue
+            sockets = "".join(path.read_text() for path in Path("/proc/net").glob("tcp*"))
+            if not re.search(rf"^ *\d+: [0-9A-F]+:{first // 256:02X}", sockets, re.MULTILINE):
+                yield first
+                return
+    raise CheckError(f"no 256 free ports between {lowest} and 32767")
+
+
+def is_executable(path: Path) -> bool:
+    return path.is_file() and os.access(path, os.X_OK)
+
+
 def binary(text: str) -> Path:
-    if not (os.access(text, os.X_OK) and Path(text).is_file()):
+    if not is_executable(Path(text)):
         raise argparse.ArgumentTypeError(f"{text} is not an executable file")
     return Path(text).resolve()
 
 
 def arguments(description: str | None) -> argparse.ArgumentParser:
-    name = Path(sys.argv[0]).stem
-    parser = argparse.ArgumentParser(
-        f"jepsen/system/checks/run {name}", None, description, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    """The parser of a benchmark or a tool."""
+    name = f"jepsen/bench/run {Path(sys.argv[0]).stem}"
+    parser = argparse.ArgumentParser(name, None, description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--port", type=int, default=21000, help="the nodes use loopback ports PORT+1 to PORT+199 (default: %(default)s)")
     return parser
 
 
 @contextlib.contextmanager
 def workspace() -> Iterator[Path]:
-    """A temporary folder for the nodes. A failure keeps it and ends the program with exit code 1."""
+    """The temporary folder of a benchmark or a tool. A failure keeps it and ends the program with exit code 1."""
     # Unwinding stops the nodes, which run in sessions of their own.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix=f"klamm-{Path(sys.argv[0]).stem}-"))
     try:
         yield folder
-    except (CheckError, SystemExit) as error:
+    except CheckError as error:
         sys.exit(f"FAILED: {error}; logs and data are in {folder}")
     shutil.rmtree(folder)

@@ -6,11 +6,12 @@ import time
 
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
-import streams
+import word_count
+from cluster import Cluster
 from harness import CheckError, accepted, require, retry
-from migration_workload import BACKOFFS, PRODUCER, java_security
-from takeover_cluster import SharedCluster
-from transactions import PARTITIONS, expect
+from migration_workload import BACKOFFS, PRODUCER
+from security import expect
+from transactions import PARTITIONS
 
 SHARE_GROUP = "share"
 # The first release that enables both by default.
@@ -20,7 +21,7 @@ FIRST_KAFKA_VERSION = (4, 2)
 class ShareReader(threading.Thread):
     """A librdkafka share consumer that accepts every record, and fails if it gets one whose acknowledgement was confirmed."""
 
-    def __init__(self, cluster: SharedCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         super().__init__(daemon=True)
         self.stop = threading.Event()
         self.failure: Exception | None = None
@@ -28,7 +29,7 @@ class ShareReader(threading.Thread):
         self.delivered: set[tuple[int, int]] = set()
         self.confirmed: set[tuple[int, int]] = set()
         self.deliveries = 0
-        cluster.alter(streams.GROUP_RESOURCE, SHARE_GROUP, "share.auto.offset.reset", "earliest")
+        cluster.alter(word_count.GROUP_RESOURCE, SHARE_GROUP, "share.auto.offset.reset", "earliest")
         self._config = cluster.librdkafka_config() | BACKOFFS | {"group.id": SHARE_GROUP, "share.acknowledgement.mode": "explicit"}
 
     def run(self) -> None:
@@ -62,13 +63,13 @@ class ShareReader(threading.Thread):
 
 
 class Groups:
-    def __init__(self, stack: contextlib.ExitStack, cluster: SharedCluster) -> None:
+    def __init__(self, stack: contextlib.ExitStack, cluster: Cluster) -> None:
         self._share = ShareReader(cluster)
         self._cluster, connection = cluster, cluster.librdkafka_config()
-        java = {"bootstrap.servers": connection["bootstrap.servers"], **BACKOFFS, **java_security(cluster)}
+        java = {"bootstrap.servers": connection["bootstrap.servers"], **BACKOFFS, **cluster.access.java()}
         # As for the other transactional producers. With the default of 10 s, a restart of Kafka itself fails Streams on a busy machine.
         java |= {"transaction.timeout.ms": 60_000, "commit.interval.ms": 1000}
-        self._counter = streams.WordCount(stack, cluster, "streams", connection | {"max.in.flight": PRODUCER["max.in.flight"]}, java)
+        self._counter = word_count.WordCount(stack, cluster, "streams", connection | {"max.in.flight": PRODUCER["max.in.flight"]}, java)
         self._share.start()
         stack.callback(self._share.join, 30)
         stack.callback(self._share.stop.set)
@@ -113,7 +114,7 @@ class Groups:
         self._share.stop.set()
         self._share.join()
         self._share.check()
-        produced, sink = self._counter.source.counts, streams.Sink(self._counter.connection)
+        produced, sink = self._counter.source.counts, word_count.Sink(self._counter.connection)
         with contextlib.closing(sink.consumer):
             self._counter.catch_up(sink)
         expect("the counts", sink.counts, produced)

@@ -1,6 +1,5 @@
 """Clients that keep working while the nodes of a cluster are replaced, and the verdict on what they wrote."""
 
-import atexit
 import itertools
 import json
 import math
@@ -15,10 +14,10 @@ from pathlib import Path
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 import harness
+from application import JVM
+from cluster import Cluster
 from harness import CheckError, require, retry
-from takeover_cluster import ADMIN, CLIENT, SharedCluster
 
-JVM = Path(__file__).resolve().parents[1] / "clients/jvm"
 PARTITIONS = 6
 KEYS = 50
 # With more, librdkafka can write a batch twice after a new Kafka leader has answered OUT_OF_ORDER_SEQUENCE_NUMBER.
@@ -34,15 +33,10 @@ TOPICS: dict[str, harness.Settings] = {
 TRANSACTIONAL = [(topic, partition) for topic in ("transactions-a", "transactions-b") for partition in range(PARTITIONS)]
 
 
-def java_security(cluster: SharedCluster) -> dict[str, object]:
-    login = {"security.protocol": CLIENT.protocol, "sasl.mechanism": ADMIN.mechanism, "sasl.jaas.config": ADMIN.jaas()}
-    return {**login, "ssl.truststore.type": "PEM", "ssl.truststore.location": cluster.authority.certificate}
-
-
 class JavaProducer(threading.Thread):
     """Kafka's verifiable producer, idempotent and with five requests in flight. Its keys spread the records over all partitions."""
 
-    def __init__(self, cluster: SharedCluster, failures: list[str]) -> None:
+    def __init__(self, cluster: Cluster, failures: list[str]) -> None:
         super().__init__(daemon=True)
         self._failures, self._is_stopping = failures, False
         # The offset of each value. Retries can make the acknowledgements arrive in another order than the records were sent in.
@@ -50,9 +44,8 @@ class JavaProducer(threading.Thread):
         self.successes: dict[int, list[float]] = {partition: [0] for partition in range(PARTITIONS)}
         settings: dict[str, object] = {"enable.idempotence": "true", "max.in.flight.requests.per.connection": 5, "retries": 2**31 - 1}
         # Small batches keep several in flight for one partition.
-        settings |= {"linger.ms": 0, "batch.size": 256, **BACKOFFS, **java_security(cluster)}
-        config = Path(cluster.folder) / "java.properties"
-        config.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
+        settings |= {"linger.ms": 0, "batch.size": 256, **BACKOFFS, **cluster.access.java()}
+        config = harness.write_properties(cluster.folder / "java.properties", settings)
         command: list[str | Path] = [JVM, "org.apache.kafka.tools.VerifiableProducer", "--topic", "pipelined", "--command-config", config]
         command += ["--bootstrap-server", cluster.librdkafka_config()["bootstrap.servers"]]
         command += ["--throughput", "200", "--repeating-keys", str(KEYS)]
@@ -60,7 +53,6 @@ class JavaProducer(threading.Thread):
         environment = os.environ | {"CI_KAFKA_VERSION": ""}
         with config.with_suffix(".log").open("ab") as log:
             self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=environment)
-        atexit.register(self._process.kill)
         self.start()
 
     def run(self) -> None:
@@ -81,7 +73,7 @@ class JavaProducer(threading.Thread):
 
 
 class Workload:
-    def __init__(self, cluster: SharedCluster, protocols: list[str]) -> None:
+    def __init__(self, cluster: Cluster, protocols: list[str]) -> None:
         for topic, settings in TOPICS.items():
             cluster.create(topic, harness.SPREAD * (PARTITIONS // 3), settings)
         self._config, self._stop = cluster.librdkafka_config() | BACKOFFS, threading.Event()

@@ -1,4 +1,4 @@
-"""The transactional clients of secure_upgrade.py, and what they must leave in the topics.
+"""The transactional clients of test_secure_upgrade.py, and what they must leave in the topics.
 
 In each round, a writer commits a new key and a hot key to every partition of both topics, then overwrites both and aborts.
 """
@@ -12,11 +12,11 @@ from typing import Any
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 import harness
-from harness import CheckError
+from harness import SYSTEM, CheckError
 
 PLAIN, COMPACTED = TOPICS = ("app-events", "app-state")
 PARTITIONS = [(topic, index) for topic in TOPICS for index in range(len(harness.SPREAD))]
-JAVA_WRITER = Path(__file__).resolve().parents[1] / "clients/java/Ledger.java"
+JAVA_WRITER = SYSTEM / "clients/java/Ledger.java"
 TIMEOUT_SECONDS = 120
 Records = list[tuple[str, str]]
 

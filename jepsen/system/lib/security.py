@@ -1,24 +1,19 @@
-"""What the security checks share: certificates, a Kafka connection with TLS and SASL, and a cluster with secured listeners."""
+"""What the security checks share: certificates, logins, listeners, and a Kafka connection with TLS and SASL."""
 
-import argparse
 import base64
-import contextlib
+import functools
 import hashlib
 import hmac
-import os
 import secrets
 import ssl
 import subprocess
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import harness
 import wire
-from harness import Body, CheckError, Cluster, Settings, accepted, retry
+from harness import HOST, Body, CheckError, Settings
 
-KAFKA = Path(__file__).resolve().parents[1] / "kafka/node"
-HOST = "127.0.0.1"
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 SCRAM_HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 SCRAM_ITERATIONS = 4096
@@ -188,89 +183,48 @@ def listener_settings(name: str, settings: Settings) -> dict[str, object]:
 
 @dataclass(frozen=True)
 class Listener:
-    """Node n listens at the cluster's port + offset + n."""
+    """Node n listens at the cluster's port + offset + n. Offsets from 100 on are for controllers."""
 
     name: str
     protocol: str
     offset: int
 
+    @property
+    def is_controller(self) -> bool:
+        return self.offset >= 100
 
-class SecureCluster(Cluster):
-    """A cluster whose subclass chooses the listeners. Raw requests go to the listener `entrance`, with `tls` and `login`."""
 
-    entrance: Listener
-    tls: ssl.SSLContext | None = None
+@dataclass(frozen=True)
+class Access:
+    """How a client connects: to which listener, which authorities it trusts, and how it authenticates."""
+
+    listener: Listener
+    authorities: Path | None = None
     login: Login | None = None
+    # Only raw requests present it.
+    identity: Identity | None = None
 
-    def listener_port(self, listener: Listener, node: int = 1) -> int:
-        port: int = self.port + listener.offset + node
-        return port
+    @functools.cached_property
+    def tls(self) -> ssl.SSLContext | None:
+        return tls_context(self.authorities, self.identity) if self.authorities else None
 
-    def address(self, listener: Listener, node: int = 1) -> str:
-        return f"{HOST}:{self.listener_port(listener, node)}"
+    def librdkafka(self) -> dict[str, object]:
+        config: dict[str, object] = {"security.protocol": self.listener.protocol}
+        if self.authorities:
+            config["ssl.ca.location"] = str(self.authorities)
+        if self.login:
+            config |= {"sasl.mechanism": self.login.mechanism, "sasl.username": self.login.user, "sasl.password": self.login.secret}
+        return config
 
-    def listeners(self, node: int, listeners: Sequence[Listener]) -> dict[str, object]:
-        addresses = ",".join(f"{listener.name}://{self.address(listener, node)}" for listener in listeners)
-        protocols = ",".join(f"{listener.name}:{listener.protocol}" for listener in listeners)
-        return {"listeners": addresses, "advertised.listeners": addresses, "listener.security.protocol.map": protocols}
-
-    def connect(self, node: int) -> Connection:
-        return Connection(self.listener_port(self.entrance, node), self.tls, self.login)
-
-    def create_topics(self, names: Iterable[str], partitions: int = 1) -> None:
-        topics = [{"name": name, "numPartitions": partitions, "replicationFactor": -1} for name in names]
-        for result in self.ask(None, "CreateTopics", 7, topics=topics, timeoutMs=5000)["topics"]:
-            expect(f"creating {result['name']}", result["errorCode"], 0)
-        self.wait_in_sync(str(topics[-1]["name"]))
-
-    def end_offset(self, topic: str) -> int:
-        """The high watermark of partition 0."""
-        request = [{"name": topic, "partitions": [{"partitionIndex": 0, "timestamp": -1}]}]
-        response = self.ask(self.leader(topic, 0), "ListOffsets", 6, replicaId=-1, topics=request)
-        offset: int = accepted(response["topics"][0]["partitions"][0])["offset"]
-        return offset
-
-    def create_acls(self, acls: Sequence[Body]) -> None:
-        """Returns when every running node lists the last of them."""
-        with contextlib.closing(self.connect(min(self.processes))) as connection:
-            for start in range(0, len(acls), 1000):
-                for result in connection.ask("CreateAcls", 3, creations=acls[start : start + 1000])["results"]:
-                    expect(f"CreateAcls ({result['errorMessage']})", result["errorCode"], 0)
-        last = acls[-1]
-        query = {"resourceTypeFilter": last["resourceType"], "resourceNameFilter": last["resourceName"]}
-        query |= {"patternTypeFilter": last["resourcePatternType"], "principalFilter": last["principal"], "hostFilter": last["host"]}
-        query |= {"operation": last["operation"], "permissionType": last["permissionType"]}
-
-        def listed() -> None:
-            for node in self.processes:
-                harness.require(accepted(self.ask(node, "DescribeAcls", 3, **query))["resources"], f"node {node} does not list the ACL")
-
-        retry("waiting for the ACLs", listed)
-
-    def create_user(self, login: Login) -> None:
-        salt = secrets.token_bytes(16)
-        salted = hashlib.pbkdf2_hmac(SCRAM_HASHES[login.mechanism], login.secret.encode(), salt, SCRAM_ITERATIONS)
-        self.alter_user(login, "upsertions", iterations=SCRAM_ITERATIONS, salt=salt, saltedPassword=salted)
-
-    def delete_user(self, login: Login) -> None:
-        self.alter_user(login, "deletions")
-
-    def alter_user(self, login: Login, change: str, **fields: object) -> None:
-        credential = {"name": login.user, "mechanism": 1 + list(SCRAM_HASHES).index(login.mechanism), **fields}
-        (result,) = self.ask(None, "AlterUserScramCredentials", 0, **{change: [credential]})["results"]
-        expect(f"altering user {login.user} ({result['errorMessage']})", result["errorCode"], 0)
+    def java(self) -> dict[str, object]:
+        config: dict[str, object] = {"security.protocol": self.listener.protocol}
+        if self.authorities:
+            config |= {"ssl.truststore.type": "PEM", "ssl.truststore.location": self.authorities}
+        if self.login:
+            config |= {"sasl.mechanism": self.login.mechanism, "sasl.jaas.config": self.login.jaas()}
+        return config
 
 
-def add_broker_arguments(parser: argparse.ArgumentParser) -> None:
-    broker = parser.add_mutually_exclusive_group(required=True)
-    broker.add_argument("klamm", type=harness.binary, nargs="?")
-    broker.add_argument("--kafka", action="store_true", help="run Apache Kafka instead of klamm, to validate this check")
-
-
-def broker_binary(args: argparse.Namespace, *java_options: str) -> Path:
-    """The binary chosen by `add_broker_arguments`. Kafka gets `java_options`."""
-    if not args.kafka:
-        return Path(args.klamm)
-    # The optimizing compiler costs a short-lived JVM more than it gains.
-    os.environ["JDK_JAVA_OPTIONS"] = " ".join(("-XX:TieredStopAtLevel=1", *java_options))
-    return KAFKA
+def pem_stores(keystore: Path, truststore: Path) -> dict[str, object]:
+    types = dict.fromkeys(("ssl.keystore.type", "ssl.truststore.type"), "PEM")
+    return {**types, "ssl.keystore.location": keystore, "ssl.truststore.location": truststore}

@@ -1,4 +1,4 @@
-"""The cases that security_clients gives to each client, and the client for librdkafka.
+"""The cases that test_security_clients gives to each client, and the client for librdkafka.
 
 A client program reads a JSON array of cases from a file, runs them concurrently, and prints a JSON object with the outcome of each:
 `ok`, or the error. The actions are:

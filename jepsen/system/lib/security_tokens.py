@@ -9,7 +9,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from security import HOST, new_key, run
+from harness import HOST
+from security import new_key, run
 
 ISSUER = "https://issuer.example"
 AUDIENCE = "kafka"

@@ -10,7 +10,8 @@ import harness
 import nodes
 import records
 import transactions
-from harness import Body, Cluster, accepted, require, retry
+from cluster import Cluster
+from harness import Body, accepted, require, retry
 from security import expect
 
 Partition = tuple[str, int]

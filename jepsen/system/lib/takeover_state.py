@@ -10,9 +10,10 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartiti
 
 import harness
 import transactions
+from cluster import Cluster
 from harness import Body, CheckError, accepted, require, retry
 from takeover_clients import Partition
-from takeover_cluster import BROKERS, SharedCluster
+from takeover_cluster import BROKERS
 
 # Values by a description of what was asked.
 State = dict[str, Any]
@@ -57,11 +58,11 @@ def pick(body: Body, *keys: str) -> Body:
     return {key: body[key] for key in keys}
 
 
-def topics(cluster: SharedCluster, node: int | None = None) -> list[Body]:
+def topics(cluster: Cluster, node: int | None = None) -> list[Body]:
     return [accepted(topic) for topic in cluster.ask(node, "Metadata", 12, topics=None)["topics"]]
 
 
-def leaders(cluster: SharedCluster) -> dict[Partition, int]:
+def leaders(cluster: Cluster) -> dict[Partition, int]:
     found = {(topic["name"], each["partitionIndex"]): each["leaderId"] for topic in topics(cluster) for each in topic["partitions"]}
     require(all(leader >= 0 for leader in found.values()), f"no leader for {[label(key) for key in found if found[key] < 0]}")
     return found
@@ -71,24 +72,24 @@ def is_internal(topic: str) -> bool:
     return topic.startswith("__")
 
 
-def list_offset(cluster: SharedCluster, leader: int, partition: Partition, timestamp: int, isolation: int = 0) -> int:
+def list_offset(cluster: Cluster, leader: int, partition: Partition, timestamp: int, isolation: int = 0) -> int:
     request = [{"name": partition[0], "partitions": [{"partitionIndex": partition[1], "timestamp": timestamp}]}]
     response = cluster.ask(leader, "ListOffsets", 7, replicaId=-1, isolationLevel=isolation, topics=request)["topics"][0]["partitions"][0]
     require(response["errorCode"] == 0, f"error code {response['errorCode']} for {label(partition)} from broker {leader}")
     return int(response["offset"])
 
 
-def end_offsets(cluster: SharedCluster) -> dict[Partition, int]:
+def end_offsets(cluster: Cluster) -> dict[Partition, int]:
     return {partition: list_offset(cluster, leader, partition, LATEST) for partition, leader in leaders(cluster).items()}
 
 
-def configs(cluster: SharedCluster, node: int, resource: int, name: str) -> dict[str, object]:
+def configs(cluster: Cluster, node: int, resource: int, name: str) -> dict[str, object]:
     request = [{"resourceType": resource, "resourceName": name, "configurationKeys": None}]
     entries = accepted(cluster.ask(node, "DescribeConfigs", 4, resources=request)["results"][0])["configs"]
     return {entry["name"]: (entry["value"], entry["configSource"]) for entry in entries if entry["configSource"] in DYNAMIC_SOURCES}
 
 
-def read_metadata(cluster: SharedCluster, node: int) -> Iterator[tuple[str, object]]:
+def read_metadata(cluster: Cluster, node: int) -> Iterator[tuple[str, object]]:
     description = accepted(cluster.ask(node, "DescribeCluster", 0))
     yield "cluster id", description["clusterId"]
     yield "brokers", sorted((broker["brokerId"], broker["host"], broker["port"]) for broker in description["brokers"])
@@ -113,12 +114,7 @@ def read_metadata(cluster: SharedCluster, node: int) -> Iterator[tuple[str, obje
         yield f"quotas of {','.join(entity)}", {each["key"]: each["value"] for each in entry["values"]}
 
 
-def quorum(cluster: SharedCluster) -> Body:
-    request = [{"topicName": "__cluster_metadata", "partitions": [{"partitionIndex": 0}]}]
-    return accepted(accepted(cluster.ask(None, "DescribeQuorum", 2, topics=request))["topics"][0]["partitions"][0])
-
-
-def read_partitions(cluster: SharedCluster) -> Iterator[tuple[str, object]]:
+def read_partitions(cluster: Cluster) -> Iterator[tuple[str, object]]:
     for partition, leader in leaders(cluster).items():
         if is_internal(partition[0]):
             continue
@@ -131,7 +127,7 @@ def read_partitions(cluster: SharedCluster) -> Iterator[tuple[str, object]]:
             yield f"producer {producer['producerId']} in {name}", pick(producer, "producerEpoch", "lastSequence", "currentTxnStartOffset")
 
 
-def committed_offsets(cluster: SharedCluster, node: int, group: str, require_stable: bool) -> dict[str, object]:
+def committed_offsets(cluster: Cluster, node: int, group: str, require_stable: bool) -> dict[str, object]:
     # A request for all partitions omits those that have only a pending offset.
     request = [{"name": PLAIN, "partitionIndexes": [0]}] if require_stable else None
     response = accepted(cluster.ask(node, "OffsetFetch", 7, groupId=group, topics=request, requireStable=require_stable))
@@ -144,7 +140,7 @@ def committed_offsets(cluster: SharedCluster, node: int, group: str, require_sta
     return offsets
 
 
-def read_share_group(cluster: SharedCluster, node: int, name: str) -> Iterator[tuple[str, object]]:
+def read_share_group(cluster: Cluster, node: int, name: str) -> Iterator[tuple[str, object]]:
     (group,) = cluster.ask(node, "DescribeShareGroupOffsets", 1, groups=[{"groupId": name, "topics": None}])["groups"]
     partitions = {(topic["topicName"], each["partitionIndex"]): each for topic in accepted(group)["topics"] for each in topic["partitions"]}
     yield f"start offsets of group {name}", {label(key): accepted(each)["startOffset"] for key, each in partitions.items()}
@@ -155,7 +151,7 @@ def read_share_group(cluster: SharedCluster, node: int, name: str) -> Iterator[t
     yield f"members of group {name}", [pick(member, *fields) for member in members]
 
 
-def read_coordinator(cluster: SharedCluster, node: int) -> Iterator[tuple[str, object]]:
+def read_coordinator(cluster: Cluster, node: int) -> Iterator[tuple[str, object]]:
     for group in accepted(cluster.ask(node, "ListGroups", 5))["groups"]:
         name, kind = group["groupId"], group["groupType"].lower()
         yield f"group {name}", (kind, group["protocolType"], group["groupState"])
@@ -177,7 +173,7 @@ def read_coordinator(cluster: SharedCluster, node: int) -> Iterator[tuple[str, o
         yield f"transaction {listed['transactionalId']}", description
 
 
-def read_records(cluster: SharedCluster, partitions: Iterable[Partition], level: str) -> State:
+def read_records(cluster: Cluster, partitions: Iterable[Partition], level: str) -> State:
     logs: dict[Partition, list[Record] | Digest] = {partition: Digest() if partition[0] == BULK else [] for partition in partitions}
     config = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True, "auto.offset.reset": "error"}
     config |= {"isolation.level": level, "check.crcs": True, "fetch.wait.max.ms": 50, "fetch.queue.backoff.ms": 10}
@@ -200,12 +196,12 @@ def read_records(cluster: SharedCluster, partitions: Iterable[Partition], level:
     return {f"records of {label(partition)} with {level}": log if isinstance(log, list) else str(log) for partition, log in logs.items()}
 
 
-def read(cluster: SharedCluster) -> State:
+def read(cluster: Cluster) -> State:
     """The state of the features that both Kafka and klamm serve."""
 
     def ask_brokers() -> State:
         state = {f"{key} on broker {node}": value for node in BROKERS for key, value in read_metadata(cluster, node)}
-        state["voters"] = {voter["replicaId"]: voter["replicaDirectoryId"] for voter in quorum(cluster)["currentVoters"]}
+        state["voters"] = {voter["replicaId"]: voter["replicaDirectoryId"] for voter in cluster.quorum()["currentVoters"]}
         return state | dict(itertools.chain(read_partitions(cluster), *(read_coordinator(cluster, node) for node in BROKERS)))
 
     state = retry("reading the state", ask_brokers)

@@ -14,10 +14,11 @@ import harness
 import records
 import security
 import takeover_state as state
+from cluster import Cluster
 from harness import BROKER_RESOURCE, SPREAD, TOPIC_RESOURCE, Body, CheckError, accepted, require, retry
 from security import AuthenticationError, Connection, Login, expect
 from takeover_clients import REJECT, RELEASE, ClassicMember, CommittingMember, ConsumerMember, Partition, Producer, ShareMember, now_ms
-from takeover_cluster import BROKERS, CLIENT, SharedCluster
+from takeover_cluster import BROKERS, CLIENT
 from takeover_state import BULK, PLAIN, SHARE_GROUP, SHARE_TOPIC, Digest, Record, State, label
 
 TRANSACTIONAL, COMPACTED, TRIMMED = "transactional", "compacted", "trimmed"
@@ -31,7 +32,7 @@ CLEAN_EAGERLY = {"segment.ms": ROLL_MS, "min.cleanable.dirty.ratio": 0}
 
 
 class Workload:
-    def __init__(self, cluster: SharedCluster, is_kafka_4: bool, bulk_bytes: int) -> None:
+    def __init__(self, cluster: Cluster, is_kafka_4: bool, bulk_bytes: int) -> None:
         """`bulk_bytes` counts all replicas."""
         self.cluster, self.is_kafka_4 = cluster, is_kafka_4
         self.bulk_partition_bytes = bulk_bytes // len(BROKERS) // len(PARTITIONS)
@@ -93,7 +94,7 @@ class Workload:
         if self.share_member:
             self.consume_shared(self.share_member)
         retry("waiting for compaction", self.require_compacted)
-        if self.cluster.runs_kafka():
+        if self.cluster.program == harness.KAFKA:
             retry("waiting for the log start offset checkpoints", self.require_start_checkpointed)
 
     def write_metadata(self, name: str) -> None:
@@ -132,7 +133,7 @@ class Workload:
     def force_snapshot(self) -> None:
         """Creates and deletes ACLs until every node has a snapshot that includes all earlier changes."""
         cluster = self.cluster
-        offset = retry("describing the quorum", lambda: state.quorum(cluster))["highWatermark"]
+        offset = retry("describing the quorum", cluster.quorum)["highWatermark"]
         query: Body = dict.fromkeys(("resourceTypeFilter", "patternTypeFilter", "operation", "permissionType"), state.ANY)
         query |= {"resourceNameFilter": None, "principalFilter": "User:filler", "hostFilter": None}
 
@@ -274,7 +275,7 @@ class Workload:
 
     def check_logins(self) -> None:
         def topic_errors(login: Login, node: int) -> dict[str, int]:
-            with contextlib.closing(Connection(self.cluster.listener_port(CLIENT, node), self.cluster.tls, login)) as connection:
+            with contextlib.closing(Connection(self.cluster.listener_port(CLIENT, node), self.cluster.access.tls, login)) as connection:
                 response = connection.ask("Metadata", 9, topics=[{"name": PLAIN}, {"name": BULK}], allowAutoTopicCreation=False)
             return {topic["name"]: topic["errorCode"] for topic in response["topics"]}
 

@@ -1,4 +1,4 @@
-"""The clients of tiered.py: a transactional writer that remembers what it committed, and two readers."""
+"""The clients of test_tiered.py: a transactional writer that remembers what it committed, and two readers."""
 
 import random
 import subprocess
@@ -15,7 +15,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Produ
 
 import harness
 from application import JVM
-from deploy_common import expect
+from commands import expect
 from harness import CheckError
 from secure_upgrade_clients import TIMEOUT_SECONDS
 from secure_upgrade_clients import Writer as Transactions

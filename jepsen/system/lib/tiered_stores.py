@@ -20,11 +20,10 @@ from pathlib import Path
 from typing import NamedTuple, Self
 from urllib.parse import quote, urlencode
 
-from deploy_common import expect
-from harness import CheckError, NotYetError, require, retry
+from commands import expect
+from harness import CACHE, SYSTEM, CheckError, NotYetError, require, retry
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "klamm-ci"
-INSTALL = Path(__file__).resolve().parents[1] / "clients/install"
+INSTALL = SYSTEM / "clients/install"
 HOST, BUCKET, REGION, USER = "127.0.0.1", "tiered", "us-east-1", "klamm"
 # Both are valid Base64, as Azure requires.
 SECRET, WRONG_SECRET = "SecretOfTheCheck", "NotTheRightOne00"

@@ -6,7 +6,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Ledger PROPERTIES STOP_FILE: the Java writer of checks/secure_upgrade_clients.py. Prints the number of each finished round. */
+/** Ledger PROPERTIES STOP_FILE: the Java writer of lib/secure_upgrade_clients.py. Prints the number of each finished round. */
 public class Ledger {
     public static void main(String[] args) throws Exception {
         Properties config = new Properties();

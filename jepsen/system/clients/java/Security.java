@@ -1,4 +1,4 @@
-// The cases of ../../checks/security_cases.py with Kafka's Java client.
+// The cases of ../../lib/security_cases.py with Kafka's Java client.
 // Usage: Security CASES
 
 import com.fasterxml.jackson.databind.ObjectMapper;

@@ -1,4 +1,4 @@
-// The scenario of ../transactions.py with Kafka's Java client.
+// The scenario of jepsen/system/lib/transactions.py with Kafka's Java client.
 // Usage: Transactions BOOTSTRAP NAME
 
 import java.time.Duration;

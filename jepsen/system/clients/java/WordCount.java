@@ -1,4 +1,4 @@
-// A Kafka Streams application with exactly_once_v2, for ../../checks/streams.py. It counts the values of the topic `words` through a
+// A Kafka Streams application with exactly_once_v2, for ../../lib/word_count.py. It counts the values of the topic `words` through a
 // repartition topic and a RocksDB store, and writes every new count to `counts`. It exits when Streams reports a fatal error.
 // Usage: WordCount [KEY=VALUE...]
 

@@ -1,4 +1,4 @@
-// The cases of ../../checks/security_cases.py with KafkaJS.
+// The cases of ../../lib/security_cases.py with KafkaJS.
 // Usage: node security.js CASES
 
 const fs = require("fs");

@@ -1,4 +1,4 @@
-// The scenario of ../transactions.py with KafkaJS.
+// The scenario of jepsen/system/lib/transactions.py with KafkaJS.
 // Usage: node transactions.js BOOTSTRAP NAME
 
 const { Kafka, Partitioners, logLevel } = require("kafkajs");

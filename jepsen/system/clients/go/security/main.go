@@ -1,4 +1,4 @@
-// The cases of ../../../checks/security_cases.py with franz-go.
+// The cases of ../../../lib/security_cases.py with franz-go.
 // Usage: security CASES
 package main
 

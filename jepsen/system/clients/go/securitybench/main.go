@@ -1,4 +1,4 @@
-// The load of ../../../checks/security_bench.py: one franz-go client that produces or consumes 1 KiB records over SASL_SSL with PLAIN.
+// The load of jepsen/bench/security_bench.py: one franz-go client that produces or consumes 1 KiB records over SASL_SSL with PLAIN.
 // Prints one line of JSON: the bytes of values that were acknowledged or read after the settling time, and the seconds that took.
 package main
 

@@ -1,4 +1,4 @@
-// The load of jepsen/bench/shares: share sessions that fetch partition 0 of a topic from its leader. As in the Java consumer, each fetch
+// The load of jepsen/bench/share_bench.py: share sessions that fetch partition 0 of a topic from its leader. As in the Java consumer, each fetch
 // asks for 500 records and accepts those of the previous one. The records are not decoded, so that the client needs little CPU time.
 // It prints `started` at the first confirmed acknowledgement, and a line of JSON after COUNT of them or after DURATION.
 // Usage: sharebench LEADER TOPIC_ID GROUP CONSUMERS COUNT DURATION

@@ -1,4 +1,4 @@
-// The scenario of ../../transactions.py with franz-go or sarama. Neither sends offsets in a transaction that it aborts.
+// The scenario of jepsen/system/lib/transactions.py with franz-go or sarama. Neither sends offsets in a transaction that it aborts.
 // Usage: transactions franz|sarama BOOTSTRAP NAME
 package main
 

@@ -1,4 +1,4 @@
-// The load of jepsen/bench/transactions: franz-go producers that each commit one transaction after another. Prints one line of JSON.
+// The load of jepsen/bench/transaction_bench.py: franz-go producers that each commit one transaction after another. Prints one line of JSON.
 // Usage: txnbench BOOTSTRAP TOPIC PARTITIONS PRODUCERS DURATION
 package main
 
