@@ -255,13 +255,12 @@ class Cluster:
 
     def ask(self, node: int | None, api: str, version: int, **body: Any) -> Body:
         """Sends one request to `node`, or to the first broker that runs."""
-        exited = self.exited() if node is None or self.fail_on_exit else {}
-        for each, code in exited.items() if self.fail_on_exit else ():
-            raise CheckError(f"node {each} exited with code {code}:\n{self.output(each).read_text()[-2000:]}")
+        if self.fail_on_exit and (exited := self.exited()):
+            raise CheckError(f"nodes exited (node: exit code): {exited}\n{self.output(min(exited)).read_text()[-2000:]}")
         if node is None:
-            running = [each for each in self.started_brokers() if each not in exited]
+            running = set(self.started_brokers()) - self.exited().keys()
             require(running, "no node runs")
-            node = running[0]
+            node = min(running)
         connection = self._connections.pop(node, None) or self.connect(node)
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(connection.close)

@@ -45,8 +45,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> bool:
     if all(report.passed for report in reports):
         shutil.rmtree(folder)
     for report in reports:
-        if report.failed:
-            report.sections.append(("Logs and data", str(folder)))
+        report.user_properties.append(("folder", str(folder)))
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
     return True
@@ -57,8 +56,8 @@ def supervise(item: pytest.Item) -> list[pytest.TestReport]:
     limit = mark.args[0] if mark else DEFAULT_LIMIT_SECONDS
     with tempfile.TemporaryFile() as results:
         if (pid := os.fork()) == 0:
-            run_test(item, results)
-        code = None
+            run_test(item, limit, results)
+        code, started = None, time.monotonic()
         try:
             code = wait(pid, limit)
         finally:
@@ -68,26 +67,25 @@ def supervise(item: pytest.Item) -> list[pytest.TestReport]:
                     wait(pid, GRACE_SECONDS)
             finally:
                 kill_descendants()
+        seconds = time.monotonic() - started
         results.seek(0)
         serialized = pickle.loads(data) if (data := results.read()) else []
     reports = [item.config.hook.pytest_report_from_serializable(config=item.config, data=each) for each in serialized]
     problem = f"exceeded its time limit of {limit} s" if code is None else f"exited with code {code}"
-    if code != 0 and (failed := [report for report in reports if report.failed]):
-        failed[0].sections.append(("Cause", f"the test {problem}"))
-    elif code != 0:
+    if code != 0 and all(report.passed for report in reports):
         # The test shared pytest's capture files.
         capture = item.config.pluginmanager.getplugin("capturemanager")
         output = [("Captured output", "".join(capture.read_global_capture()))] if capture else []
-        reports = [pytest.TestReport(item.nodeid, item.location, {}, "failed", f"the test {problem}", "call", output)]
+        reports = [pytest.TestReport(item.nodeid, item.location, {}, "failed", f"the test {problem}", "call", output, seconds)]
     return reports
 
 
-def run_test(item: pytest.Item, results: IO[bytes]) -> NoReturn:
+def run_test(item: pytest.Item, limit: float, results: IO[bytes]) -> NoReturn:
     code = 1
     try:
         # Signals to pytest's process group must not interrupt the unwinding.
         os.setpgid(0, 0)
-        signal.signal(signal.SIGTERM, lambda *_: pytest.fail("stopped by SIGTERM"))
+        signal.signal(signal.SIGTERM, lambda *_: pytest.fail(f"exceeded its time limit of {limit} s, or was interrupted"))
         os.environ["TMPDIR"] = tempfile.tempdir = str(item.stash[FOLDER])
         reports = runtestprotocol(item, log=False)
         pickle.dump([item.config.hook.pytest_report_to_serializable(config=item.config, report=each) for each in reports], results)

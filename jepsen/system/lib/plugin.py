@@ -58,7 +58,10 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] | None:
-    """Shows a test's duration, and the last line that it printed."""
+    """Shows a test's duration, and the last line that it printed or why it failed. A run that is cut off shows nothing else."""
+    if report.failed:
+        cause = getattr(getattr(report.longrepr, "reprcrash", None), "message", str(report.longrepr)).partition("\n")[0]
+        return "failed", "F", f"FAILED after {report.duration:.0f} s: {cause[:300]}; logs and data are in {dict(report.user_properties)['folder']}"
     if report.when != "call" or not report.passed:
         return None
     summary = report.capstdout.strip().rpartition("\n")[2]
