@@ -61,7 +61,8 @@ def pytest_report_teststatus(report: pytest.TestReport) -> tuple[str, str, str] 
     """Shows a test's duration, and the last line that it printed or why it failed. A run that is cut off shows nothing else."""
     if report.failed:
         cause = getattr(getattr(report.longrepr, "reprcrash", None), "message", str(report.longrepr)).partition("\n")[0]
-        return "failed", "F", f"FAILED after {report.duration:.0f} s: {cause[:300]}; logs and data are in {dict(report.user_properties)['folder']}"
+        folder = dict(report.user_properties)["folder"]
+        return "failed", "F", f"FAILED after {report.duration:.0f} s: {cause[:300]}; logs and data are in {folder}"
     if report.when != "call" or not report.passed:
         return None
     summary = report.capstdout.strip().rpartition("\n")[2]
