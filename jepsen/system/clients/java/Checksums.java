@@ -6,7 +6,7 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteBufferDeserializer;
 
-/** Checksums BOOTSTRAP TOPIC: prints the partition, offset, timestamp and CRC-32C of each committed record, for checks/tiered_clients.py. */
+/** Checksums BOOTSTRAP TOPIC: prints the partition, offset, timestamp and CRC-32C of each committed record, for lib/tiered_clients.py. */
 public class Checksums {
     public static void main(String[] args) {
         Map<String, Object> config = Map.of("bootstrap.servers", args[0], "isolation.level", "read_committed", "auto.offset.reset", "none");
