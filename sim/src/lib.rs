@@ -1,8 +1,8 @@
 //! Deterministic simulation of whole klamm nodes, from a seed.
 //!
-//! A seed becomes a `plan`. A runner (`run`) builds its `cluster` in a simulated `world`, and starts
-//! its `workload`. The oracle (`check`) compares what the nodes do with a `model`, and a `report`
-//! shows the result.
+//! A seed becomes a `plan`. A runner (`run`) builds its `cluster` in a simulated `world`, and
+//! starts its `workload`. The oracle (`check`) compares what the nodes do with a `model`, and a
+//! `report` shows the result.
 //!
 //! Applications use only [`app`]. The other modules are public for this crate's binary and tests.
 #![warn(missing_docs)]

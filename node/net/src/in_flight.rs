@@ -107,9 +107,9 @@ impl<'a> Requests<'a> {
         Self { writer, client_id, opens, chunks: VecDeque::new() }
     }
 
-    /// Writes requests until `outgoing` is closed, logging in first whenever that is due. `prepare` may
-    /// change a request, or withhold it by returning `false`. Calls `left` when a request without a
-    /// response has been sent.
+    /// Writes requests until `outgoing` is closed, logging in first whenever that is due. `prepare`
+    /// may change a request, or withhold it by returning `false`. Calls `left` when a request
+    /// without a response has been sent.
     pub async fn write_all(
         mut self,
         mut session: Session,

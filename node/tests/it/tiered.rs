@@ -1,5 +1,5 @@
-//! Tiered storage in a real process, with a folder as its bucket. `jepsen/system/checks/test_tiered.py`
-//! has a real S3 server.
+//! Tiered storage in a real process, with a folder as its bucket.
+//! `jepsen/system/checks/test_tiered.py` has a real S3 server.
 
 mod brokers;
 mod commands;

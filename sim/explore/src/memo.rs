@@ -141,8 +141,8 @@ impl<M: Machine> Memo<M> {
         &self.snapshot.form
     }
 
-    /// Takes one step, and returns its result and its other outputs. `function` is not a closure, so it
-    /// can depend only on `input`.
+    /// Takes one step, and returns its result and its other outputs. `function` is not a closure,
+    /// so it can depend only on `input`.
     pub(super) fn step<A: Hash, T: Copy + 'static>(
         &mut self,
         now: Instant,

@@ -35,10 +35,10 @@ impl Epochs {
         &self.0
     }
 
-    /// The largest known epoch at or below `requested`, and its end offset (`OffsetForLeaderEpoch`). An
-    /// epoch older than all known ones ends where the first known one starts: a follower's later
-    /// records of that epoch were never committed, or have been deleted here (Kafka's
-    /// `LeaderEpochFileCache.endOffsetFor`).
+    /// The largest known epoch at or below `requested`, and its end offset
+    /// (`OffsetForLeaderEpoch`). An epoch older than all known ones ends where the first known one
+    /// starts: a follower's later records of that epoch were never committed, or have been deleted
+    /// here (Kafka's `LeaderEpochFileCache.endOffsetFor`).
     #[must_use]
     pub fn end_of(&self, requested: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
         let next = self.0.partition_point(|(epoch, _)| *epoch <= requested);

@@ -59,8 +59,8 @@ pub enum PositionCheck {
     Behind(SnapshotId),
 }
 
-/// Validates a replica's position against the leader's log. `snapshots` are the leader's snapshots, in
-/// order. An epoch of −1 means a log without records.
+/// Validates a replica's position against the leader's log. `snapshots` are the leader's snapshots,
+/// in order. An epoch of −1 means a log without records.
 pub fn check_position(
     (start, end): (Offset, Offset),
     epochs: &Epochs,

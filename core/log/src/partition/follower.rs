@@ -1,8 +1,8 @@
 //! The follower state of a partition: its leader and its high watermark. The broker's fetcher
 //! decides what to fetch, for all of a leader's partitions together.
 //!
-//! Invariants: `high_watermark` ≤ the log end offset, and a diverging tail is truncated before the leader's
-//! high watermark is adopted (KAFKA-14704).
+//! Invariants: `high_watermark` ≤ the log end offset, and a diverging tail is truncated before the
+//! leader's high watermark is adopted (KAFKA-14704).
 
 use crate::log::Log;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
@@ -39,8 +39,8 @@ pub enum OutOfRangeAction {
 }
 
 impl Follower {
-    /// Creates the follower state for `log`, in which everything below `high_watermark` is known to be
-    /// committed.
+    /// Creates the follower state for `log`, in which everything below `high_watermark` is known to
+    /// be committed.
     #[must_use]
     pub fn new(
         epoch: LeaderEpoch,

@@ -188,9 +188,9 @@ impl Isr {
     }
 
     /// The lowest durable end offset in the maximal ISR; `own` is the leader's. `None` if a member
-    /// has not fetched yet, the leader's [directory is not assigned](Self::set_dir_assigned), or the ISR
-    /// is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records committed then
-    /// could be lost in an election from the ELR).
+    /// has not fetched yet, the leader's [directory is not assigned](Self::set_dir_assigned), or
+    /// the ISR is [unconfirmed](Self::is_unconfirmed) or below the minimum (KIP-966: records
+    /// committed then could be lost in an election from the ELR).
     #[must_use]
     pub fn committed(&self, own: Offset) -> Option<Offset> {
         if !self.is_dir_assigned
@@ -231,9 +231,9 @@ impl Isr {
         })
     }
 
-    /// Selects a read replica among the confirmed members that satisfy `is_eligible` and whose log contains
-    /// `offset` or ends there: the highest end offset wins, then the latest caught-up time.
-    /// Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
+    /// Selects a read replica among the confirmed members that satisfy `is_eligible` and whose log
+    /// contains `offset` or ends there: the highest end offset wins, then the latest caught-up
+    /// time. Replicas outside the ISR are excluded because their lag is unbounded (KAFKA-14372).
     #[must_use]
     pub fn preferred_read_replica(
         &self,
@@ -332,9 +332,9 @@ impl Isr {
         })
     }
 
-    /// The expanded ISR to propose, if any. Adds the followers that satisfy `is_eligible` and have fetched
-    /// up to `reached`: both the high watermark and the start of the leader epoch (KAFKA-7128: the
-    /// high watermark may lag right after an election).
+    /// The expanded ISR to propose, if any. Adds the followers that satisfy `is_eligible` and have
+    /// fetched up to `reached`: both the high watermark and the start of the leader epoch
+    /// (KAFKA-7128: the high watermark may lag right after an election).
     #[must_use]
     pub fn expanded(
         &self,

@@ -1,8 +1,8 @@
 //! The leader state of a partition, which decides when an append is committed. It reads no records
 //! and does no I/O.
 //!
-//! Invariants: `high_watermark` ≤ the durable end offset of every member of the maximal ISR that has fetched,
-//! and `high_watermark` never decreases.
+//! Invariants: `high_watermark` ≤ the durable end offset of every member of the maximal ISR that
+//! has fetched, and `high_watermark` never decreases.
 
 use crate::log::Log;
 use crate::partition::handover::Handover;
@@ -36,8 +36,8 @@ pub enum Commit {
 pub struct Leader {
     /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// The log end offset at the start of this epoch. Until `high_watermark` reaches it, `high_watermark` may be below
-    /// the previous leader's (KIP-207).
+    /// The log end offset at the start of this epoch. Until `high_watermark` reaches it,
+    /// `high_watermark` may be below the previous leader's (KIP-207).
     pub epoch_start: Offset,
     /// Its log.
     pub log: Log,
@@ -70,8 +70,8 @@ pub struct Advanced {
 }
 
 impl Leader {
-    /// Creates the leader state for `log`, in which everything below `high_watermark` is known to be
-    /// committed.
+    /// Creates the leader state for `log`, in which everything below `high_watermark` is known to
+    /// be committed.
     #[must_use]
     pub fn new(epoch: LeaderEpoch, log: Log, high_watermark: Offset, commit: Commit) -> Self {
         // A majority of the quorum may have records that are not yet durable locally.

@@ -164,8 +164,8 @@ impl Reader {
         Ok(length.map(|n| usize::try_from(n).expect("32 bits fit")))
     }
 
-    /// Room for `count` values of `T`, each at least `min_size` bytes on the wire, if the rest of the
-    /// frame and the budget justify it.
+    /// Room for `count` values of `T`, each at least `min_size` bytes on the wire, if the rest of
+    /// the frame and the budget justify it.
     pub fn reserve<T>(&mut self, count: usize, min_size: usize) -> Result<Vec<T>, Malformed> {
         let min_size = min_size.max(1);
         debug_assert!(

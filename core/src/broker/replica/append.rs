@@ -167,7 +167,7 @@ impl ReplicaManager {
     /// its acks.
     fn submit(&mut self, cx: &mut Context, id: PartitionId, mut ops: Ops) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        let (dir, log, life) = (partition.dir, partition.log, partition.incarnation);
+        let (dir, log, incarnation) = (partition.dir, partition.log, partition.incarnation);
         self.storage.count_appends(cx, dir, &ops.writes);
         let high = partition.high_watermark();
         let has_appends = matches!(ops.writes.last(), Some(StoreOp::Append { .. }));
@@ -180,7 +180,7 @@ impl ReplicaManager {
             }
         }
         for op in ops.writes {
-            self.operations.submit_write(cx, dir, op, Operation::Write { id, life });
+            self.operations.submit_write(cx, dir, op, Operation::Write { id, incarnation });
         }
         for (base, bytes) in
             partition.open_log_mut().map(Log::take_sealed_indexes).unwrap_or_default()
@@ -189,7 +189,7 @@ impl ReplicaManager {
             self.operations.submit(
                 cx,
                 StoreOp::Save { dir, name, bytes },
-                Operation::SaveIndex { id, life, base },
+                Operation::SaveIndex { id, incarnation, base },
             );
         }
         if let Some(log) = partition.open_log_mut() {
@@ -197,8 +197,8 @@ impl ReplicaManager {
         }
         for SmallFile { name, bytes, kind: holds } in ops.saves {
             let operation = match holds {
-                FileKind::Epochs => Operation::SaveEpochs { id, dir, life },
-                FileKind::Producers(at) => Operation::SaveProducers { id, life, at },
+                FileKind::Epochs => Operation::SaveEpochs { id, dir, incarnation },
+                FileKind::Producers(at) => Operation::SaveProducers { id, incarnation, at },
             };
             self.operations.submit(cx, StoreOp::Save { dir, name, bytes }, operation);
         }
@@ -207,7 +207,7 @@ impl ReplicaManager {
                 cx,
                 dir,
                 StoreOp::Sync { log },
-                Operation::Sync { id, life },
+                Operation::Sync { id, incarnation },
             );
         }
     }

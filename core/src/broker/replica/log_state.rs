@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Only an `Online` replica is leader or follower. Leaving that state ends the role, fails the
-//! requests that wait for it, and increments `Partition::life`, so that store operations still in
-//! flight are ignored.
+//! requests that wait for it, and increments `Partition::incarnation`, so that store operations
+//! still in flight are ignored.
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::provision::ReplicaSpec;
@@ -320,16 +320,21 @@ impl ReplicaManager {
         })
     }
 
-    /// Asks the store to create, recover, truncate or replace a log. `on_shaped` follows.
-    pub(super) fn submit_shape(&mut self, cx: &mut Context, id: PartitionId, shape: LogOperation) {
+    /// Asks the store to create, recover, truncate or replace a log. `on_log_operation` follows.
+    pub(super) fn submit_shape(
+        &mut self,
+        cx: &mut Context,
+        id: PartitionId,
+        operation: LogOperation,
+    ) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        partition.corruption = partition.corruption.filter(|damage| match shape {
+        partition.corruption = partition.corruption.filter(|damage| match operation {
             LogOperation::Truncate { to } => damage.at < to,
             LogOperation::Create | LogOperation::Restart { .. } => false,
             LogOperation::Reopen => true,
         });
         let (log, dir) = (partition.log, partition.dir);
-        let op = match shape {
+        let op = match operation {
             LogOperation::Create => {
                 StoreOp::Create { log, dir, name: partition.folder(), topic: id.topic }
             }
@@ -337,25 +342,25 @@ impl ReplicaManager {
             LogOperation::Truncate { to } => StoreOp::Truncate { log, to },
             LogOperation::Restart { at } => StoreOp::Restart { log, at },
         };
-        self.operations.submit(cx, op, Operation::Log { id, shape });
+        self.operations.submit(cx, op, Operation::Log { id, operation });
     }
 
-    pub(super) fn on_shaped(
+    pub(super) fn on_log_operation(
         &mut self,
         cx: &mut Context,
         image: &Image,
         id: PartitionId,
-        shape: LogOperation,
+        operation: LogOperation,
         outcome: StoreOutcome,
     ) {
-        if matches!(shape, LogOperation::Restart { .. }) && outcome.is_ok() {
+        if matches!(operation, LogOperation::Restart { .. }) && outcome.is_ok() {
             self.remove_repair_marker(cx, id);
         }
-        match (shape, outcome) {
+        match (operation, outcome) {
             (LogOperation::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
             (LogOperation::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {
-                self.submit_shape(cx, id, shape)
+                self.submit_shape(cx, id, operation)
             }
             (LogOperation::Restart { at }, Ok(Stored::Reopened(found)))
                 if found.producers.is_empty() && self.restarts.has_producers(id, at) =>
@@ -365,7 +370,7 @@ impl ReplicaManager {
             (_, Ok(Stored::Reopened(found))) => {
                 self.on_opened(cx, image, id, *found);
                 if let (LogOperation::Restart { .. }, Some(dir)) =
-                    (shape, self.get(id).map(|partition| partition.dir))
+                    (operation, self.get(id).map(|partition| partition.dir))
                 {
                     // The new log may lie below the checkpointed offsets of the old one, and a
                     // restart would treat its records as deleted.
@@ -373,13 +378,13 @@ impl ReplicaManager {
                     self.write_checkpoint(cx, dir, CheckpointFile::HighWatermarks);
                 }
             }
-            (_, Ok(other)) => unreachable!("the store completed {shape:?} with {other:?}"),
+            (_, Ok(other)) => unreachable!("the store completed {operation:?} with {other:?}"),
             (_, Err(fault)) if id == METADATA => {
                 cx.halt_on_metadata(format!("cannot create or truncate the metadata log: {fault}"))
             }
-            (_, Err(fault)) => self.on_open_failed(cx, image, id, shape, &fault),
+            (_, Err(fault)) => self.on_open_failed(cx, image, id, operation, &fault),
         }
-        if shape == LogOperation::Create {
+        if operation == LogOperation::Create {
             self.events.push_back(ReplicaEvent::CreationFinished(id));
         }
     }
@@ -432,12 +437,12 @@ impl ReplicaManager {
         cx: &mut Context,
         image: &Image,
         id: PartitionId,
-        shape: LogOperation,
+        operation: LogOperation,
         fault: &StoreFault,
     ) {
         let Some(partition) = self.get(id) else { return };
         let (why, loss) = match fault {
-            StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, shape),
+            StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, operation),
             StoreFault::Offline { why, .. } => {
                 (format!("its log directory is offline: {why}"), Loss::Directory)
             }
@@ -464,16 +469,16 @@ impl ReplicaManager {
         self.check_assignment(cx, image, id);
     }
 
-    /// A full disk refused `shape`. To other brokers this looks like a slow disk, and no record is
-    /// lost.
-    fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, shape: LogOperation) {
+    /// A full disk refused `operation`. To other brokers this looks like a slow disk, and no record
+    /// is lost.
+    fn wait_for_space(&mut self, cx: &mut Context, id: PartitionId, operation: LogOperation) {
         if id == METADATA {
             return cx.halt_on_metadata("cannot open the metadata log: the disk is full");
         }
         probe!("a full disk refuses to create, open or truncate a log");
         self.take_offline(id, "the disk is full".to_owned(), Loss::DiskFull);
         let Some(partition) = self.table.get_mut(id) else { return };
-        if partition.failed_operation.replace(shape).is_none() {
+        if partition.failed_operation.replace(operation).is_none() {
             let (name, path) = (partition.folder(), &cx.dir(partition.dir).path);
             cx.error(format!(
                 "{name} is offline: no space left in log directory {path}. It comes back online \
@@ -497,15 +502,15 @@ impl ReplicaManager {
             .filter(|p| p.dir == dir)
             .filter_map(|p| Some((p.id, p.failed_operation?)))
             .collect();
-        for (id, shape) in refused {
-            match shape {
+        for (id, operation) in refused {
+            match operation {
                 LogOperation::Create | LogOperation::Reopen => {
                     self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                    if shape == LogOperation::Create {
+                    if operation == LogOperation::Create {
                         // The store has discarded the handle of a log that it could not create.
                         self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
                     }
-                    self.submit_shape(cx, id, shape);
+                    self.submit_shape(cx, id, operation);
                 }
                 LogOperation::Truncate { .. } => {
                     // The store has closed a log that it could not truncate.
@@ -518,7 +523,7 @@ impl ReplicaManager {
                     self.operations.submit(
                         cx,
                         StoreOp::Reopen { log: self.table[&id].log },
-                        Operation::Log { id, shape },
+                        Operation::Log { id, operation },
                     );
                 }
                 LogOperation::Restart { at } => self.replace_log(cx, id, at),

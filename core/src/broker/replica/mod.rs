@@ -79,46 +79,47 @@ pub(crate) const METADATA: PartitionId = PartitionId {
     index: PartitionIndex(0),
 };
 
-/// The purpose of a store operation. `life` is `Partition::incarnation` at the time it was submitted.
+/// The purpose of a store operation. `incarnation` is `Partition::incarnation` at the time it was
+/// submitted.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     /// The log is created, recovered, truncated or replaced.
     Log {
         id: PartitionId,
-        shape: LogOperation,
+        operation: LogOperation,
     },
     Write {
         id: PartitionId,
-        life: u32,
+        incarnation: u32,
     },
     Sync {
         id: PartitionId,
-        life: u32,
+        incarnation: u32,
     },
     SyncWrittenOff {
         id: PartitionId,
-        life: u32,
+        incarnation: u32,
     },
     SaveProducers {
         id: PartitionId,
-        life: u32,
+        incarnation: u32,
         at: Offset,
     },
     /// The producer snapshot of a log that has restarted at `at`.
     SaveRestartProducers {
         id: PartitionId,
         log: LogId,
-        life: u32,
+        incarnation: u32,
         at: Offset,
     },
     SaveEpochs {
         id: PartitionId,
         dir: DirId,
-        life: u32,
+        incarnation: u32,
     },
     SaveIndex {
         id: PartitionId,
-        life: u32,
+        incarnation: u32,
         base: Offset,
     },
     Move {
@@ -441,19 +442,21 @@ impl ReplicaManager {
             return;
         };
         match operation {
-            Operation::Log { id, shape } => self.on_shaped(cx, image, id, shape, outcome),
+            Operation::Log { id, operation } => {
+                self.on_log_operation(cx, image, id, operation, outcome)
+            }
             Operation::Move { id, number, step } => {
                 self.on_move_step(cx, image, id, number, step, outcome)
             }
-            Operation::SyncWrittenOff { id, life } => {
-                self.on_written_off_synced(cx, image, (id, life), &outcome)
+            Operation::SyncWrittenOff { id, incarnation } => {
+                self.on_written_off_synced(cx, image, (id, incarnation), &outcome)
             }
-            Operation::Write { id, life }
-            | Operation::Sync { id, life }
-            | Operation::SaveProducers { id, life, .. }
-            | Operation::SaveRestartProducers { id, life, .. }
-            | Operation::SaveIndex { id, life, .. }
-                if !self.is_current(id, life) => {}
+            Operation::Write { id, incarnation }
+            | Operation::Sync { id, incarnation }
+            | Operation::SaveProducers { id, incarnation, .. }
+            | Operation::SaveRestartProducers { id, incarnation, .. }
+            | Operation::SaveIndex { id, incarnation, .. }
+                if !self.is_current(id, incarnation) => {}
             Operation::Write { id, .. } | Operation::Sync { id, .. } => match outcome {
                 Ok(Stored::Appended { end }) => self.on_written(cx, image, id, end),
                 Ok(Stored::Synced { end }) => self.on_synced(cx, image, id, end),
@@ -472,8 +475,8 @@ impl ReplicaManager {
                     log.on_index_save_failed(base);
                 }
             }
-            Operation::SaveEpochs { id, dir, life } => {
-                if self.is_current(id, life)
+            Operation::SaveEpochs { id, dir, incarnation } => {
+                if self.is_current(id, incarnation)
                     && let Some(log) = self.table.log_mut(id)
                 {
                     log.on_epochs_saved(outcome.is_ok());
@@ -483,10 +486,10 @@ impl ReplicaManager {
         }
     }
 
-    /// Whether an operation submitted in that `life` still applies, because the log has not been
-    /// closed since.
-    pub(crate) fn is_current(&self, id: PartitionId, life: u32) -> bool {
-        self.get(id).is_some_and(|partition| partition.incarnation == life)
+    /// Whether an operation submitted in that `incarnation` still applies, because the log has not
+    /// been closed since.
+    pub(crate) fn is_current(&self, id: PartitionId, incarnation: u32) -> bool {
+        self.get(id).is_some_and(|partition| partition.incarnation == incarnation)
     }
 
     fn on_storage_event(&mut self, cx: &mut Context, image: &Image, event: StorageEvent) {

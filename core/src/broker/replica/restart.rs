@@ -113,7 +113,7 @@ impl ReplicaManager {
             Operation::SaveRestartProducers {
                 id,
                 log: partition.log,
-                life: partition.incarnation,
+                incarnation: partition.incarnation,
                 at,
             },
         );
@@ -135,18 +135,18 @@ impl ReplicaManager {
         else {
             return;
         };
-        let shape = LogOperation::Restart { at };
+        let operation = LogOperation::Restart { at };
         let Err(fault) = outcome else {
             return self.operations.submit(
                 cx,
                 StoreOp::Reopen { log },
-                Operation::Log { id, shape },
+                Operation::Log { id, operation },
             );
         };
         if *fault == StoreFault::Full {
             self.storage.mark_full(cx, dir);
         }
-        self.on_open_failed(cx, image, id, shape, fault);
+        self.on_open_failed(cx, image, id, operation, fault);
     }
 
     /// Appends the straddling batch, if there is one, to a log that has just come online. If the

@@ -23,14 +23,14 @@ impl ReplicaManager {
             return;
         }
         let Some(partition) = self.table.get_mut(id) else { return };
-        let (dir, log, life) = (partition.dir, partition.log, partition.incarnation);
+        let (dir, log, incarnation) = (partition.dir, partition.log, partition.incarnation);
         if partition.open_log_mut().is_some_and(|log| log.begin_sync()) {
             probe!("a page-cache leader below min.insync.replicas syncs its log");
             self.operations.submit_write(
                 cx,
                 dir,
                 StoreOp::Sync { log },
-                Operation::Sync { id, life },
+                Operation::Sync { id, incarnation },
             );
         }
     }

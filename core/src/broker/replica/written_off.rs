@@ -20,8 +20,8 @@ pub(super) struct WrittenOff(SortedMap<PartitionId, KeptLog>);
 #[derive(Clone, Debug)]
 struct KeptLog {
     log: Log,
-    /// `Partition::life` after the write-off.
-    life: u32,
+    /// `Partition::incarnation` after the write-off.
+    incarnation: u32,
     is_synced: bool,
 }
 
@@ -35,15 +35,15 @@ impl ReplicaManager {
     /// Takes the log of a replica that has just gone offline. A running compaction would change its
     /// segments unnoticed.
     pub(super) fn keep_written_off_log(&mut self, cx: &mut Context, id: PartitionId, log: Log) {
-        let (dir, life) = (self.table[&id].dir, self.table[&id].incarnation);
+        let (dir, incarnation) = (self.table[&id].dir, self.table[&id].incarnation);
         self.operations.submit_write(
             cx,
             dir,
             StoreOp::Sync { log: log.id() },
-            Operation::SyncWrittenOff { id, life },
+            Operation::SyncWrittenOff { id, incarnation },
         );
         if guard!(WrittenOffForGood, !self.is_compacting(id)) {
-            self.written_off.0.insert(id, KeptLog { log, life, is_synced: false });
+            self.written_off.0.insert(id, KeptLog { log, incarnation, is_synced: false });
         }
     }
 
@@ -52,10 +52,12 @@ impl ReplicaManager {
         &mut self,
         cx: &mut Context,
         image: &Image,
-        (id, life): (PartitionId, u32),
+        (id, incarnation): (PartitionId, u32),
         outcome: &StoreOutcome,
     ) {
-        let Some(kept) = self.written_off.0.get_mut(&id).filter(|kept| kept.life == life) else {
+        let Some(kept) =
+            self.written_off.0.get_mut(&id).filter(|kept| kept.incarnation == incarnation)
+        else {
             return;
         };
         let end = kept.log.end();

@@ -139,7 +139,8 @@ impl Script {
         }
     }
 
-    /// Elects another ISR member. `keeps_former_leader` is whether the former leader stays in the ISR.
+    /// Elects another ISR member. `keeps_former_leader` is whether the former leader stays in the
+    /// ISR.
     pub(super) fn elect(&mut self, leader: BrokerId, keeps_former_leader: bool) {
         if !keeps_former_leader {
             self.isr.remove(&self.leader);

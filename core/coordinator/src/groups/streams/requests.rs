@@ -30,8 +30,8 @@ const SHUTDOWN_APPLICATION: i8 = 4;
 type CreationCheck<'a> = &'a dyn Fn(&[CreatableTopic]) -> Option<String>;
 
 impl Coordinator {
-    /// Returns the internal topics that the broker should create. `check_creation` says what prevents
-    /// that.
+    /// Returns the internal topics that the broker should create. `check_creation` says what
+    /// prevents that.
     pub fn streams_heartbeat(
         &mut self,
         now: Now,
