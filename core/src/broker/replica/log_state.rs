@@ -254,7 +254,7 @@ impl ReplicaManager {
             partition.high_watermark = to;
             self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         }
-        self.submit_shape(cx, id, LogOperation::Truncate { to });
+        self.submit_log_operation(cx, id, LogOperation::Truncate { to });
     }
 
     /// Drops a follower's whole log, which restarts at `at`. Everything below that was committed,
@@ -285,7 +285,7 @@ impl ReplicaManager {
             probe!("a log restarts below its checkpointed start offset");
             self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
         } else {
-            self.submit_shape(cx, id, LogOperation::Restart { at });
+            self.submit_log_operation(cx, id, LogOperation::Restart { at });
         }
     }
 
@@ -306,7 +306,7 @@ impl ReplicaManager {
             if !self.may_start_above(partition, at) {
                 self.states
                     .transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
-                self.submit_shape(cx, id, LogOperation::Restart { at });
+                self.submit_log_operation(cx, id, LogOperation::Restart { at });
             }
         }
     }
@@ -321,7 +321,7 @@ impl ReplicaManager {
     }
 
     /// Asks the store to create, recover, truncate or replace a log. `on_log_operation` follows.
-    pub(super) fn submit_shape(
+    pub(super) fn submit_log_operation(
         &mut self,
         cx: &mut Context,
         id: PartitionId,
@@ -360,7 +360,7 @@ impl ReplicaManager {
             (LogOperation::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
             (LogOperation::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {
-                self.submit_shape(cx, id, operation)
+                self.submit_log_operation(cx, id, operation)
             }
             (LogOperation::Restart { at }, Ok(Stored::Reopened(found)))
                 if found.producers.is_empty() && self.restarts.has_producers(id, at) =>
@@ -488,7 +488,7 @@ impl ReplicaManager {
     }
 
     /// Repeats the operations that a full disk refused in this directory.
-    pub(super) fn retry_refused_shapes(&mut self, cx: &mut Context, dir: DirId) {
+    pub(super) fn retry_failed_log_operations(&mut self, cx: &mut Context, dir: DirId) {
         if cx.phase() != Phase::Running {
             return;
         }
@@ -510,7 +510,7 @@ impl ReplicaManager {
                         // The store has discarded the handle of a log that it could not create.
                         self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
                     }
-                    self.submit_shape(cx, id, operation);
+                    self.submit_log_operation(cx, id, operation);
                 }
                 LogOperation::Truncate { .. } => {
                     // The store has closed a log that it could not truncate.
@@ -545,7 +545,7 @@ impl ReplicaManager {
                 probe!("an append finds the disk full");
                 self.storage.mark_full(cx, partition.dir);
                 self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                self.submit_shape(cx, id, LogOperation::Reopen);
+                self.submit_log_operation(cx, id, LogOperation::Reopen);
             }
             StoreFault::Damaged { at, why } => {
                 let why = format!("{} is corrupt at offset {at}: {why}", partition.folder());

@@ -55,7 +55,7 @@ impl ReplicaManager {
             partition.folder()
         ));
         self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-        self.submit_shape(cx, id, LogOperation::Reopen);
+        self.submit_log_operation(cx, id, LogOperation::Reopen);
     }
 }
 

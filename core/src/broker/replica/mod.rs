@@ -518,7 +518,7 @@ impl ReplicaManager {
             StorageEvent::SpaceMeasured { dir, free, has_recovered } => {
                 // Creating or truncating a log takes little space, and may use the reserve.
                 if free > 0 {
-                    self.retry_refused_shapes(cx, dir);
+                    self.retry_failed_log_operations(cx, dir);
                 }
                 if has_recovered {
                     self.events.push_back(ReplicaEvent::DiskSpaceRecovered);

@@ -473,7 +473,7 @@ impl ReplicaManager {
         };
         let log = self.storage.new_log();
         self.add_replica(spec, dir, log);
-        self.submit_shape(cx, spec.id, LogOperation::Create);
+        self.submit_log_operation(cx, spec.id, LogOperation::Create);
     }
 
     fn least_used_dir(&self, cx: &Context) -> Option<DirId> {
