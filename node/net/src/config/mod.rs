@@ -53,7 +53,7 @@ pub struct Config {
     pub durability: Durability,
     /// `socket.request.max.bytes`: a longer frame closes its connection.
     pub frame_bytes_max: usize,
-    /// `queued.max.request.bytes`: the memory for long requests; see `conn/budget.rs`.
+    /// `queued.max.request.bytes`: the memory for long requests; see the server's memory budget.
     pub held_bytes_max: usize,
     /// `socket.send.buffer.bytes`, `socket.receive.buffer.bytes`, `socket.listen.backlog.size`
     pub sockets: Sockets,

@@ -1,4 +1,4 @@
-//! Handles a node's inputs as the broker does around its quorum (`core/src/broker/quorum.rs`).
+//! Handles a node's inputs as the broker does around its quorum (`core/src/broker/metadata`).
 
 use super::State;
 use super::net::{Body, Caller, Message, Outcome};
