@@ -2,7 +2,7 @@
 //! frames.
 
 use super::{Endpoint, SharedTrace, observe};
-use crate::model::reference::Question;
+use crate::model::reference::PendingRequest;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, FromClient, ToClient};
 use klamm_client::{Effect, Input};
@@ -69,7 +69,7 @@ struct ActorAdapter {
     /// The node at the other end of each connection.
     nodes: SortedMap<ConnId, u32>,
     /// For the reference model: the unanswered requests, with their connections.
-    questions: SortedMap<CallId, (ConnId, Question)>,
+    questions: SortedMap<CallId, (ConnId, PendingRequest)>,
 }
 
 impl ActorAdapter {
@@ -101,14 +101,14 @@ impl Machine for ActorAdapter {
                 self.forget(conn);
                 ToClient::Closed { conn }
             }
-            Input::Answer { call, response } => {
+            Input::Response { call, response } => {
                 self.note("answer", &*response);
                 if let Some((node, question)) = self
                     .questions
                     .remove(&call)
                     .and_then(|(conn, it)| Some((*self.nodes.get(&conn)?, it)))
                 {
-                    observe::oracle(|oracle| oracle.answered(node, &question, &response));
+                    observe::oracle(|oracle| oracle.on_client_response(node, &question, &response));
                 }
                 ToClient::Answer { call, response }
             }
@@ -134,9 +134,9 @@ impl Machine for ActorAdapter {
                 self.note("send", &*request);
                 self.log.lock().expect("the lock is not poisoned").counts.inputs += 1;
                 let question =
-                    answered.then(|| observe::oracle(|oracle| oracle.asked(&request))).flatten();
+                    answered.then(|| observe::oracle(|oracle| oracle.on_client_request(&request))).flatten();
                 self.questions.extend(question.map(|question| (call, (conn, question))));
-                Effect::Send { conn, call, version, request, answered }
+                Effect::Send { conn, call, version, request, expects_response: answered }
             }
             FromClient::Close { conn } => {
                 self.forget(conn);

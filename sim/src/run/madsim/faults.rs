@@ -443,7 +443,7 @@ impl Runner {
         spare.retain(|node| {
             !is_uncertain
                 && snapshots.can_spare(nodes::owner(*node).node)
-                && observe::oracle(|oracle| oracle.can_spare(*node))
+                && observe::oracle(|oracle| oracle.can_lose_disk(*node))
         });
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
         self.state(node).down = down;
@@ -469,14 +469,14 @@ impl Runner {
         let directories = nodes::directories(&self.plan, node, formats, seconds);
         if keeps_first {
             observe::oracle(|oracle| {
-                oracle.lost(
+                oracle.on_disk_lost(
                     node,
                     nodes::directories(&self.plan, node, formats, seconds - 1)[1],
                     lost,
                 )
             });
         } else {
-            observe::oracle(|oracle| oracle.formatted(node, directories[0]));
+            observe::oracle(|oracle| oracle.on_formatted(node, directories[0]));
             let (mut book, id) = (self.book.borrow_mut(), nodes::owner(node).node);
             book.disks.insert(id, directories[0]);
             book.replaced.insert(id);

@@ -26,7 +26,7 @@ use crate::report::outcome::{Outcome, RunEnd};
 use crate::report::{Recorder, Recording, State};
 use crate::run::injection::{self, Ledger};
 use crate::run::phases::Phases;
-use crate::workload::Book;
+use crate::workload::SharedState;
 use crate::workload::clients;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
@@ -156,9 +156,9 @@ struct Runner {
     /// By node.
     states: SortedMap<u32, NodeState>,
     clients: SortedMap<ClientId, Endpoint>,
-    book: Book,
+    book: SharedState,
     /// The history of the non-idempotent producers, which only the broker's own invariants check.
-    side: Book,
+    side: SharedState,
     alarms: BTreeMap<(u64, u64), Alarm>,
     next_alarm: u64,
     /// The files to corrupt on the next node that starts.
@@ -203,8 +203,8 @@ impl Runner {
             events,
             states: SortedMap::new(),
             clients: SortedMap::new(),
-            book: Book::default(),
-            side: Book::default(),
+            book: SharedState::default(),
+            side: SharedState::default(),
             alarms: BTreeMap::new(),
             next_alarm: 0,
             at_start: Vec::new(),
@@ -220,12 +220,12 @@ impl Runner {
         };
         runner.recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
-        oracle.follow(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.enable_rules(&runner.plan, runner.book.borrow().operations.clone());
         oracle.enable_time_checks(&runner.plan, runner.clock.now().wall);
         oracle.enable_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         oracle
             .enable_coordinator_checks(&runner.plan, runner.book.borrow().group_deletions.clone());
-        runner.plan.nodes().for_each(|node| oracle.formatted(node, nodes::directory(node)));
+        runner.plan.nodes().for_each(|node| oracle.on_formatted(node, nodes::directory(node)));
         observe::start(
             oracle,
             runner.clock.clone(),
@@ -411,7 +411,7 @@ impl Runner {
         for state in self.states.values_mut() {
             state.ledger.count_io_errors(state.host.fault_counts());
         }
-        self.violations.extend(observe::oracle(Oracle::found));
+        self.violations.extend(observe::oracle(Oracle::take_violations));
         for book in [&self.book, &self.side] {
             self.violations.append(&mut book.borrow_mut().violations);
         }

@@ -136,7 +136,7 @@ impl Observed {
         let incarnation = known.host.incarnations();
         oracle.advance(self.clock.now().at.0);
         if std::mem::replace(&mut known.incarnation, incarnation) != incarnation {
-            oracle.opened(node, &known.host.disks()[0]);
+            oracle.on_disk_opened(node, &known.host.disks()[0]);
         }
         match step {
             Activity::Recovered(recovered) => {
@@ -144,12 +144,12 @@ impl Observed {
             }
             Activity::Input(Input::Stored { ticket, outcome }) => {
                 oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
-                oracle.stored(node, *ticket, outcome.is_ok());
+                oracle.on_store_completed(node, *ticket, outcome.is_ok());
                 let disks = known.host.disks();
                 oracle.check_epoch_checkpoint(node, *ticket, outcome.is_ok(), &disks);
-                known.compacted = oracle.cleaned(node, *ticket);
+                known.compacted = oracle.take_cleaned_log(node, *ticket);
             }
-            Activity::Input(input) => oracle.input(node, input),
+            Activity::Input(input) => oracle.on_input(node, input),
             Activity::Effect(effect) => {
                 oracle.on_effect(node, incarnation, view, effect);
                 if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
@@ -167,7 +167,7 @@ impl Observed {
             Activity::Settled { connections } => {
                 known.connections = connections;
                 known.broker_epoch = view.broker_epoch();
-                oracle.look(node, incarnation, view);
+                oracle.check_node(node, incarnation, view);
                 if let Some(log) = known.compacted.take() {
                     oracle.compare_files(node, view, &known.host.disks(), Some(log));
                 }
