@@ -11,6 +11,7 @@ import pickle
 import re
 import shutil
 import signal
+import sys
 import tempfile
 import time
 import traceback
@@ -63,8 +64,10 @@ def supervise(item: pytest.Item) -> list[pytest.TestReport]:
         finally:
             try:
                 if code is None:
-                    os.kill(pid, signal.SIGTERM)
-                    wait(pid, GRACE_SECONDS)
+                    # Waits for its programs too: klamm-jepsen must thaw its disks, or its nodes cannot be killed.
+                    with contextlib.suppress(ProcessLookupError, ChildProcessError):
+                        os.killpg(pid, signal.SIGTERM)
+                        wait(None, GRACE_SECONDS)
             finally:
                 kill_descendants()
         seconds = time.monotonic() - started
@@ -90,6 +93,7 @@ def run_test(item: pytest.Item, limit: float, results: IO[bytes]) -> NoReturn:
         reports = runtestprotocol(item, log=False)
         pickle.dump([item.config.hook.pytest_report_to_serializable(config=item.config, report=each) for each in reports], results)
         results.flush()
+        sys.stdout.flush()
         code = 0
     except BaseException:
         traceback.print_exc()
@@ -97,8 +101,11 @@ def run_test(item: pytest.Item, limit: float, results: IO[bytes]) -> NoReturn:
         os._exit(code)
 
 
-def wait(pid: int, seconds: float) -> int | None:
-    """The exit code of `pid`, or None after `seconds`. Also reaps orphans, because scripts take a zombie for a running process."""
+def wait(pid: int | None, seconds: float) -> int | None:
+    """The exit code of `pid`, or None after `seconds`. Raises ChildProcessError when no child is left.
+
+    Also reaps orphans, because scripts take a zombie for a running process.
+    """
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         ended, status = os.waitpid(-1, os.WNOHANG)
