@@ -133,8 +133,9 @@ impl Machine for ActorAdapter {
             FromClient::Send { conn, call, version, request, answered } => {
                 self.note("send", &*request);
                 self.log.lock().expect("the lock is not poisoned").counts.inputs += 1;
-                let question =
-                    answered.then(|| observe::oracle(|oracle| oracle.on_client_request(&request))).flatten();
+                let question = answered
+                    .then(|| observe::oracle(|oracle| oracle.on_client_request(&request)))
+                    .flatten();
                 self.questions.extend(question.map(|question| (call, (conn, question))));
                 Effect::Send { conn, call, version, request, expects_response: answered }
             }
