@@ -178,8 +178,7 @@ impl Node {
         let options = store_options(config, &world)?;
         let limiter = Arc::new(Limiter::new(config.listeners.protected()));
         let limits = DynamicLimits::start(Limits::of(config), Arc::clone(&limiter)).await;
-        let (mut store, mut recovered) =
-            open(config, &world.cluster, &world.disks, options).await?;
+        let (store, mut recovered) = open(config, &world.cluster, &world.disks, options).await?;
         recovered.write_times = store::write_times(&world.disks, &recovered.dirs).await;
         let (listeners, addresses) = bind(config).await?;
         let broker_config = broker::Config {
@@ -191,7 +190,6 @@ impl Node {
             ..broker_config(config, &world.cluster, &recovered, &listeners)?
         };
         let remedy = metadata_remedy(config, &world.cluster, broker_config.quorum.dir);
-        store.set_salt(random_salt());
         let journals = journals(config, &store);
         let broker = new_broker(broker_config, world.seed, recovered);
         let dynamic = DynamicSecurity::start(config, &security);
@@ -366,6 +364,7 @@ fn store_options(config: &Config, world: &World) -> Result<store::Options, Strin
     let delete_delay_ms = broker.topic_defaults().file_delete_delay_ms;
     Ok(store::Options {
         journal_bytes: broker.journal_bytes(),
+        salt: random_salt(),
         space_policy: SpacePolicy::new(world.sizes.reserve_bytes, delete_delay_ms),
         ..world.sizes.store
     })

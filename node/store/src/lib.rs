@@ -102,11 +102,6 @@ pub struct Store {
 }
 
 impl Store {
-    /// Replaces [`Options::salt`]. Call it before the first operation.
-    pub fn set_salt(&mut self, salt: u64) {
-        self.workers.values().for_each(|worker| worker.set_salt(salt));
-    }
-
     /// Begins an operation. Its outcome comes from `completion`, once, whatever happens.
     pub fn start(&mut self, ticket: Ticket, op: StoreOp) {
         match self.router.route(&op) {

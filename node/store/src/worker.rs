@@ -56,10 +56,6 @@ impl Worker {
         self.logs.insert(&log);
     }
 
-    pub(super) fn set_salt(&self, salt: u64) {
-        self.cx.set_salt(salt);
-    }
-
     pub(super) fn journal_counters(&self) -> Arc<JournalCounters> {
         self.committer.journal_counters()
     }

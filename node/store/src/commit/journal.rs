@@ -162,7 +162,7 @@ impl Committer {
             let room = state.file_bytes.saturating_sub(state.position + frame::HEADER_BYTES as u64);
             // The salt is secret, so that no record's content can pass for a frame when a file is
             // reused.
-            (state.generation, self.cx.salt().wrapping_add(state.generation), room)
+            (state.generation, self.cx.options.salt.wrapping_add(state.generation), room)
         };
         let (mut entries, mut syncs) =
             (Vec::with_capacity(logs.len()), Vec::with_capacity(logs.len()));

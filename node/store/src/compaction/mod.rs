@@ -104,7 +104,8 @@ impl Cleaner<'_> {
 
     /// Compacts as far as there is memory for keys, and returns that offset.
     async fn clean(&mut self, segments: Vec<(Segment, Offset)>) -> Result<Offset, StoreFault> {
-        let mut newest = CleanerState::with_salt(self.order.terms.key_bytes, self.log.cx.salt());
+        let mut newest =
+            CleanerState::with_salt(self.order.terms.key_bytes, self.log.cx.options.salt);
         newest.set_peers_cleaned(self.order.peers_cleaned);
         let dirty = self.read_keys(&segments, &mut newest).await?;
         let newest = Arc::new(newest);

@@ -12,7 +12,6 @@ use crate::segment::decode::Decoding;
 use crate::tasks::Spawner;
 use klamm_log::store::Outcome;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) struct DirContext {
     pub(crate) dir: Arc<Dir>,
@@ -24,7 +23,6 @@ pub(crate) struct DirContext {
     pub(crate) decoding: Decoding,
     pub(crate) staging: StagingLimits,
     pub(crate) completions: Completions,
-    salt: AtomicU64,
 }
 
 impl DirContext {
@@ -41,21 +39,11 @@ impl DirContext {
             completions: Completions::default(),
             permits: permits.paced(&dir.fs),
             metadata_permits: Permits::new(0),
-            salt: AtomicU64::new(options.salt),
             dir,
             options,
             files,
             spawner,
         })
-    }
-
-    pub(crate) fn set_salt(&self, salt: u64) {
-        self.salt.store(salt, Ordering::Relaxed);
-    }
-
-    /// A number that clients cannot predict.
-    pub(crate) fn salt(&self) -> u64 {
-        self.salt.load(Ordering::Relaxed)
     }
 
     /// The pacer of the data logs.
