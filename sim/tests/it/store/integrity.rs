@@ -255,10 +255,10 @@ fn assert_header_flips_are_reported(offsets: Offsets, flips: &[(usize, u8)]) {
             let mut node = Node::filled(offsets, stop);
             let segment = path(offsets[n / 5 * 5], "log");
             node.flip(&segment, n % 5 * size + at, mask);
-            if stop != Stop::Never {
-                if let Ok(log) = &node.start() {
-                    assert_eq!(summary(log), summary(&intact), "{what}");
-                }
+            if stop != Stop::Never
+                && let Ok(log) = &node.start()
+            {
+                assert_eq!(summary(log), summary(&intact), "{what}");
             }
             assert!(node.finds_corruption(offsets, &what), "{what}");
             assert_eq!(
