@@ -1,10 +1,6 @@
-//! The simulator's integration tests, in one binary.
+//! The simulator's unoptimized integration tests. The others are in `tests/optimized`.
 
-mod app;
 mod compat;
-mod model;
 mod nested;
-mod report;
 mod seeds;
-mod store;
 mod tidy;

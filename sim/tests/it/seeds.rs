@@ -63,12 +63,13 @@ fn assert_clean_and_reproducible(outcomes: &[Outcome], nodes: u32) {
     let traces: BTreeSet<u64> = outcomes.iter().map(|outcome| outcome.trace).collect();
     assert_eq!(traces.len(), outcomes.len(), "different seeds give different runs");
     // Compare with another process, built with a different profile.
-    let binary = nested::build();
     for outcome in outcomes {
-        let (output, _) = nested::sim(
-            &binary,
-            &["run", "--nodes", &nodes.to_string(), "--seed", &outcome.seed.to_string()],
-        );
+        let run = nested::cargo("sim")
+            .args(["run", "--nodes", &nodes.to_string(), "--seed", &outcome.seed.to_string()])
+            .output()
+            .expect("cargo starts");
+        let output = [run.stdout, run.stderr].concat();
+        let output = String::from_utf8_lossy(&output);
         let same = format!("trace {:016x} events {} ", outcome.trace, outcome.events);
         assert!(
             output.contains(&same),

@@ -57,7 +57,6 @@ fn the_contract_holds_on_the_faulty_disk() {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn acknowledged_writes_survive_crashes() {
     let mut total = crash::Stats::default();
     // `KLAMM_STORE_SEEDS=5000` runs more of them.
@@ -84,7 +83,6 @@ fn acknowledged_writes_survive_crashes() {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn compaction_keeps_the_newest_record_of_each_key_across_crashes() {
     let mut total = clean::Stats::default();
     let seeds = std::env::var("KLAMM_STORE_SEEDS")
@@ -106,7 +104,6 @@ fn compaction_keeps_the_newest_record_of_each_key_across_crashes() {
 
 /// The removal of each compaction guard is detected.
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn compaction_mutants_are_detected() {
     use klamm_protocol::probe::{Mutation, activate};
     for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {

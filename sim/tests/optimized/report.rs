@@ -1,7 +1,7 @@
 //! The report of a run. It must not affect the run, and must contain the violations and the replay
 //! command. `jepsen/system/browser` tests its appearance.
 
-use crate::nested;
+use crate::commands;
 use klamm_sim::plan::Plan;
 use klamm_sim::report::outcome::Outcome;
 use klamm_sim::report::{self, Recorder, Report, RunInfo};
@@ -50,10 +50,9 @@ fn data(page: &str) -> Value {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn a_report_keeps_the_trace_and_shows_the_violation() {
     let (recorded, report) = recorded(1, &[FOUND]);
-    let (plain, _) = nested::sim(&nested::build(), &["run", "--nodes", "3", "--seed", "1"]);
+    let (plain, _) = commands::sim(&["run", "--nodes", "3", "--seed", "1"]);
     let same = format!("trace {:016x} events {} ", recorded.trace, recorded.events);
     assert!(
         plain.contains(&same),
@@ -118,7 +117,6 @@ fn a_report_keeps_the_trace_and_shows_the_violation() {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn a_liveness_report_shows_candidates_and_election_winners() {
     let (_, report) = recorded(2, &["liveness: __cluster_metadata-0 is not served"]);
     let data = data(&report::page(&report));

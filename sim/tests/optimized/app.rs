@@ -74,7 +74,6 @@ fn ships_all<F: Future<Output = ()> + 'static>(
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn committing_before_processing_skips_records() {
     for seed in seeds(0..3) {
         ships_all(seed, ship_and_commit).unwrap();
@@ -107,7 +106,6 @@ async fn ship_shared(process: Process, shipped: Table<BTreeSet<String>>, accepts
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn accepting_before_processing_skips_records() {
     let ships_all = |seed, accepts_first| {
         let next = Rc::new(Cell::new(0));
@@ -200,7 +198,6 @@ fn charges(seed: u64, is_durable: bool) -> u32 {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn outbox_duplicates_need_durable_deduplication() {
     let twice = (1..21)
         .find(|seed| charges(*seed, false) > 1)
@@ -322,7 +319,6 @@ fn invoices(seed: u64, is_atomic: bool) -> usize {
 }
 
 #[test]
-#[ignore = "slow unless optimized; a test in nested.rs runs it that way"]
 fn output_is_exactly_once_only_if_the_offsets_are_in_its_transaction() {
     let twice = (1..21)
         .find(|seed| invoices(*seed, false) > 1)
