@@ -194,7 +194,7 @@ pub fn timeouts(own: &Properties, broker: Timeouts, min: Timeouts, max: Timeouts
 mod tests {
     use super::*;
 
-    fn judge(set: &[(&str, &str)]) -> Result<(), String> {
+    fn verdict(set: &[(&str, &str)]) -> Result<(), String> {
         let own =
             set.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         validate(&own, &ConsumerGroups::new(&Properties::new()).expect("defaults"))
@@ -202,17 +202,17 @@ mod tests {
 
     #[test]
     fn group_settings_are_bounded_by_the_broker() {
-        assert_eq!(judge(&[(SESSION, "50000"), (HEARTBEAT, "15000")]), Ok(()));
+        assert_eq!(verdict(&[(SESSION, "50000"), (HEARTBEAT, "15000")]), Ok(()));
         assert_eq!(
-            judge(&[(SESSION, "44999")]),
+            verdict(&[(SESSION, "44999")]),
             Err(format!("{SESSION} must be in the range 45000 to 60000 inclusive."))
         );
         assert_eq!(
-            judge(&[(HEARTBEAT, "1")]),
+            verdict(&[(HEARTBEAT, "1")]),
             Err(format!("{HEARTBEAT} must be in the range 5000 to 15000 inclusive."))
         );
-        assert_eq!(judge(&[("nope", "1")]), Err("Unknown group config name: nope".to_owned()));
-        assert!(judge(&[(SESSION, "soon")]).is_err());
+        assert_eq!(verdict(&[("nope", "1")]), Err("Unknown group config name: nope".to_owned()));
+        assert!(verdict(&[(SESSION, "soon")]).is_err());
     }
 
     #[test]

@@ -2,10 +2,10 @@
 //! go, heals it, reads everything to its end, and judges what the clients saw.
 
 mod args;
-mod book;
 mod client;
 mod cluster;
 mod nemesis;
+mod operations;
 mod page;
 mod share;
 mod store;
@@ -13,12 +13,12 @@ mod tiered;
 mod worker;
 mod world;
 
-use book::Book;
 use cluster::{Cluster, START_MAX, Shape};
 use indicatif::{ProgressBar, ProgressStyle};
 use klamm_checker::check::{self, Verdict};
 use klamm_checker::workload::Workload;
 use nemesis::Faults;
+use operations::Operations;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -108,27 +108,27 @@ impl Run {
         let tiering = self.tiered.then(|| tiered::Tiering::start(cluster.world(), self.nodes));
 
         let clients = Arc::new(self.clients(cluster.bootstrap())?);
-        let book = Arc::new(Book::new(
+        let operations = Arc::new(Operations::new(
             Workload::new(self.workload()),
             self.shares(),
             clients.clock.clone(),
             self.seed(),
         ));
         let workers = (0..self.concurrency)
-            .map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&book)))
+            .map(|thread| Worker::new(thread, Arc::clone(&clients), Arc::clone(&operations)))
             .collect();
         let (mut cluster, brought, workers) =
-            self.main_phase(cluster, workers, &book, &bar, stopped).await?;
+            self.main_phase(cluster, workers, &operations, &bar, stopped).await?;
         bar.set_message("final reads");
         let readers = workers.len();
-        let unread = self.last_phase(workers, &book).await;
+        let unread = self.last_phase(workers, &operations).await;
         let is_read = unread < readers;
         let bucket_bytes_read =
             if let Some(tiering) = tiering { Some(tiering.finish().await) } else { None };
         bar.finish_and_clear();
 
         cluster.reap_exited();
-        let history = book.take_history();
+        let history = operations.take_history();
         let report = check::check(&history, &self.check_options());
         let deaths = cluster.deaths().to_vec();
         let outcome = Outcome {
@@ -155,7 +155,7 @@ impl Run {
         &self,
         cluster: Cluster,
         workers: Vec<Worker>,
-        book: &Arc<Book>,
+        operations: &Arc<Operations>,
         bar: &ProgressBar,
         mut stopped: watch::Receiver<bool>,
     ) -> Result<(Cluster, BTreeMap<String, usize>, Vec<Worker>), String> {
@@ -172,7 +172,7 @@ impl Run {
             });
         }
         let faults =
-            Faults::new(cluster, self.nemesis.clone(), Arc::clone(book), self.seed(), wrong)
+            Faults::new(cluster, self.nemesis.clone(), Arc::clone(operations), self.seed(), wrong)
                 .run(stops);
         let timing = async {
             for _ in 0..self.time.as_secs().max(1) {
@@ -183,7 +183,7 @@ impl Run {
                     break;
                 }
                 bar.inc(1);
-                let book::Ended { ok, fail, info } = book.ended();
+                let operations::Ended { ok, fail, info } = operations.ended();
                 bar.set_message(format!(
                     "{ok} ok, {fail} failed, {info} unknown; {}",
                     *active_faults.borrow_and_update()
@@ -198,9 +198,9 @@ impl Run {
     }
 
     /// Answers how many threads had not read everything when the time was over.
-    async fn last_phase(&self, workers: Vec<Worker>, book: &Book) -> usize {
-        book.nemesis(page::LAST_PHASE, "");
-        book.begin_last_phase();
+    async fn last_phase(&self, workers: Vec<Worker>, operations: &Operations) -> usize {
+        operations.nemesis(page::LAST_PHASE, "");
+        operations.begin_last_phase();
         let (stop, stops) = watch::channel(false);
         let mut reading: JoinSet<bool> =
             workers.into_iter().map(|worker| worker.last_phase(stops.clone())).collect();

@@ -1,8 +1,8 @@
 //! One thread of the workload: asks what is next, lets its client do it, writes down what came of
 //! it. A client whose operation ended as unknown is thrown away.
 
-use super::book::Book;
 use super::client::{Client, Clients};
+use super::operations::Operations;
 use klamm_checker::history::{Action, Completion, Process};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ pub(super) struct Worker {
     process: Process,
     client: Option<Client>,
     clients: Arc<Clients>,
-    book: Arc<Book>,
+    operations: Arc<Operations>,
 }
 
 impl Worker {
-    pub(super) fn new(thread: u32, clients: Arc<Clients>, book: Arc<Book>) -> Self {
-        Self { process: Process::Client(thread), client: None, clients, book }
+    pub(super) fn new(thread: u32, clients: Arc<Clients>, operations: Arc<Operations>) -> Self {
+        Self { process: Process::Client(thread), client: None, clients, operations }
     }
 
     /// Runs one operation each `period`, or back to back, until `stop` is set.
@@ -73,9 +73,9 @@ impl Worker {
 
     /// Answers whether there was anything left to do.
     async fn step(&mut self) -> bool {
-        let Some(action) = self.book.begin(self.process) else { return false };
+        let Some(action) = self.operations.begin(self.process) else { return false };
         let completion = self.act(action).await;
-        let next = self.book.end(self.process, completion);
+        let next = self.operations.end(self.process, completion);
         if next != self.process {
             (self.process, self.client) = (next, None);
         }
@@ -85,7 +85,7 @@ impl Worker {
     async fn act(&mut self, action: Action) -> Completion {
         if action == Action::Crash {
             let client = self.client.take();
-            if !self.book.is_deploying(self.process) {
+            if !self.operations.is_deploying(self.process) {
                 return Completion::info("the client crashed");
             }
             if let Some(client) = client {

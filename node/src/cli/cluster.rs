@@ -203,7 +203,7 @@ impl Config {
         );
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
-            let is_known = |key: &str| self.force || klamm_net::config::judge::is_known(key);
+            let is_known = |key: &str| self.force || klamm_net::config::validate::is_known(key);
             configs::check_keys(admin, at.as_ref(), (BROKER, &name), &changes, is_known).await?;
             return Target { kind: BROKER, name: &name, at: at.as_ref() }
                 .configure(admin, &changes, self.confirm)

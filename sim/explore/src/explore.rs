@@ -28,7 +28,7 @@ pub trait Model: Sync {
     fn key(&self, state: &Self::State) -> u128;
 
     /// Describes a choice.
-    fn tell(&self, state: &Self::State, choice: &Self::Choice) -> String;
+    fn describe_choice(&self, state: &Self::State, choice: &Self::Choice) -> String;
 
     /// Describes a state.
     fn show(&self, state: &Self::State) -> String;
@@ -315,7 +315,7 @@ fn steps<M: Model>(model: &M, path: &[usize]) -> Vec<String> {
     let mut steps = Vec::new();
     for at in path {
         let choice = &model.choices(&state)[*at];
-        let description = model.tell(&state, choice);
+        let description = model.describe_choice(&state, choice);
         let Transition::To(next) = model.apply(&state, choice) else {
             return [steps, vec![description]].concat();
         };
@@ -364,7 +364,7 @@ mod tests {
             u128::from(a * 16 + b)
         }
 
-        fn tell(&self, _: &(u32, u32), choice: &bool) -> String {
+        fn describe_choice(&self, _: &(u32, u32), choice: &bool) -> String {
             if *choice { "a".to_owned() } else { "b".to_owned() }
         }
 
@@ -418,7 +418,7 @@ mod tests {
             crate::canon::digest(state)
         }
 
-        fn tell(&self, _: &u32, choice: &u32) -> String {
+        fn describe_choice(&self, _: &u32, choice: &u32) -> String {
             choice.to_string()
         }
 

@@ -172,7 +172,7 @@ impl World {
     pub fn run_until(self, is_done: impl Fn() -> bool) -> Result<Ended, String> {
         let plan = self.plan();
         let addresses: Vec<_> = plan.brokers().map(Mesh::address).collect();
-        let book = SharedState::default();
+        let workload = SharedState::default();
         let topic = |(name, partitions): &(String, u32)| NewTopic {
             name: name.clone(),
             partitions: *partitions,
@@ -182,20 +182,20 @@ impl World {
         let admin: BoxedActor = Box::new(AdminActor::new(
             addresses.clone(),
             self.topics.iter().map(topic).collect(),
-            book.clone(),
+            workload.clone(),
         ));
         let mut clients = vec![(ClientId(FIRST_CLIENT_ID - 1), admin)];
         let is_configured = Rc::new(Cell::new(self.group_configs.is_empty()));
         if !is_configured.get() {
             let (brokers, done) = (plan.brokers().collect(), is_configured.clone());
-            let script = ScriptActor::new(&book, Duration::from_secs(3), |script| {
+            let script = ScriptActor::new(&workload, Duration::from_secs(3), |script| {
                 configure_groups(script, brokers, self.group_configs, done)
             });
             clients.push((ClientId(FIRST_CLIENT_ID - 2), Box::new(script)));
         }
         let crashes_until = if self.has_random_faults { plan.load } else { 0 };
         for (id, (name, main)) in (FIRST_CLIENT_ID..).zip(self.processes) {
-            let has_topics = topics_created(&book);
+            let has_topics = topics_created(&workload);
             let is_configured = is_configured.clone();
             let can_start = Box::new(move || has_topics() && is_configured.get());
             let supervisor = Supervisor::new(
@@ -208,7 +208,7 @@ impl World {
             clients.push((ClientId(id), Box::new(supervisor)));
         }
         let ended = run_apps(plan, Apps { clients, is_done: &is_done })?;
-        let violation = book.borrow().violations.first().cloned();
+        let violation = workload.borrow().violations.first().cloned();
         violation.map_or(Ok(ended), Err)
     }
 

@@ -5,7 +5,7 @@ use crate::report::Witness;
 use crate::workload::WorkloadState;
 use crate::workload::deleted_records::DeletedRecords;
 use crate::world::trace::Trace;
-use klamm_checker::check::{self, Report, Verdict as Judgement};
+use klamm_checker::check::{self, Report, Verdict as CheckVerdict};
 use klamm_checker::history::{Action, History, Mop, Op, Process, Stage};
 use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SortedMap;
@@ -71,7 +71,7 @@ pub(crate) struct RunEnd {
     /// The violations that the runner found.
     pub(crate) violations: Vec<String>,
     /// The violations that the clients found, and their history.
-    pub(crate) book: WorkloadState,
+    pub(crate) workload: WorkloadState,
     /// The same for clients whose sends may be lost or duplicated.
     pub(crate) side: WorkloadState,
     /// Whether records acknowledged without acks=all may be lost, in a leader change or in a power
@@ -93,7 +93,7 @@ impl Outcome {
         let RunEnd {
             seed,
             mut violations,
-            book,
+            workload,
             side,
             may_lose_unsynced,
             is_unread,
@@ -104,23 +104,24 @@ impl Outcome {
             faults,
             notes,
         } = ending;
-        let history = book.recorder.finish();
-        violations.extend(book.violations);
+        let history = workload.recorder.finish();
+        violations.extend(workload.violations);
         violations.extend(side.violations);
         let mut witness = None;
         if violations.is_empty() {
             let mut allow: BTreeSet<check::Kind> =
                 is_unread.then_some(check::Kind::Unseen).into_iter().collect();
             // Without the final read, the log start offsets are unknown too.
-            allow
-                .extend((is_unread && book.deleted.may_delete()).then_some(check::Kind::LostWrite));
-            let judged = without_deleted(&history, &book.deleted);
-            let mut found = check_history(&judged, &book.group_processes, allow);
+            allow.extend(
+                (is_unread && workload.deleted.may_delete()).then_some(check::Kind::LostWrite),
+            );
+            let retained = without_deleted(&history, &workload.deleted);
+            let mut found = check_history(&retained, &workload.group_processes, allow);
             found.extend(check_reads(&side.recorder.finish(), may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());
             violations.extend(found.into_iter().map(|(what, _)| what));
         }
-        let (acknowledged, trace, events) = (book.acknowledged, trace.digest(), trace.events());
+        let (acknowledged, trace, events) = (workload.acknowledged, trace.digest(), trace.events());
         let probes = probes();
         violations.extend(crate::check::corruption::unexplained(&probes, &faults));
         Self {
@@ -305,7 +306,7 @@ fn first_of(history: &History, report: &Report, kind: check::Kind) -> Found {
 }
 
 fn anomalies(history: &History, report: &Report) -> Vec<Found> {
-    if report.verdict == Judgement::Undecided {
+    if report.verdict == CheckVerdict::Undecided {
         return vec![("undecided: no send or poll succeeded".to_owned(), Witness::default())];
     }
     let found = report.bad().map(|kind| (kind, first_of(history, report, kind)));

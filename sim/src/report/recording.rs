@@ -123,7 +123,7 @@ pub(crate) struct Recording {
     pub(super) messages: Messages,
     /// The shared state of the idempotent clients, and of those whose sends may be lost or
     /// duplicated.
-    books: Vec<SharedState>,
+    workloads: Vec<SharedState>,
     pub(super) histories: Vec<History>,
     /// The first violation that a client found, and its time. It does not end the run.
     pub(super) client_violation: Option<(u64, String)>,
@@ -134,24 +134,29 @@ pub(crate) struct Recording {
 
 impl Recording {
     /// Registers the state in which the clients record their history.
-    pub(crate) fn register_books(&mut self, books: [&SharedState; 2]) {
-        self.books = books.into_iter().cloned().collect();
+    pub(crate) fn register_workloads(&mut self, workloads: [&SharedState; 2]) {
+        self.workloads = workloads.into_iter().cloned().collect();
     }
 
     /// Called after each event, to record when a client first reports a violation.
     pub(crate) fn check_client_violations(&mut self, at: u64) {
         if self.client_violation.is_none() {
-            let first =
-                self.books.iter().find_map(|book| book.borrow().violations.first().cloned());
+            let first = self
+                .workloads
+                .iter()
+                .find_map(|workload| workload.borrow().violations.first().cloned());
             self.client_violation = first.map(|what| (at, what));
         }
     }
 
     /// Copies the clients' current histories.
     pub(crate) fn copy_histories(&mut self) {
-        let books = std::mem::take(&mut self.books);
-        self.histories.extend(books.iter().map(|book| book.borrow().recorder.history().clone()));
-        self.members.extend(books.iter().flat_map(|book| book.borrow().group_processes.clone()));
+        let workloads = std::mem::take(&mut self.workloads);
+        self.histories
+            .extend(workloads.iter().map(|workload| workload.borrow().recorder.history().clone()));
+        self.members.extend(
+            workloads.iter().flat_map(|workload| workload.borrow().group_processes.clone()),
+        );
     }
 
     /// Records a change of a node's state.

@@ -247,7 +247,7 @@ mod tests {
     const DIR: DirId = DirId(0);
 
     /// Writes of `bytes` each, as start and end in ms. Returns the verdict at `until`.
-    fn judge(writes: impl IntoIterator<Item = (u64, u64)>, bytes: u64, until: u64) -> Verdict {
+    fn verdict(writes: impl IntoIterator<Item = (u64, u64)>, bytes: u64, until: u64) -> Verdict {
         let (mut disks, writes) = (Disks::new(1), writes.into_iter().collect::<Vec<_>>());
         for ms in 0..=until {
             for (ticket, (start, end)) in (0..).map(Ticket).zip(&writes) {
@@ -267,10 +267,10 @@ mod tests {
     #[test]
     fn only_a_queue_without_progress_is_stalled() {
         assert_eq!(
-            [1_750, 2_000].map(|until| judge([(0, u64::MAX)], 1, until).is_stalled),
+            [1_750, 2_000].map(|until| verdict([(0, u64::MAX)], 1, until).is_stalled),
             [false, true]
         );
-        let busy = judge((1..100).map(|n| (0, n * 50)), 1, 4_000);
+        let busy = verdict((1..100).map(|n| (0, n * 50)), 1, 4_000);
         assert_eq!(
             busy,
             Verdict { wait: Duration::from_millis(50), is_idle: true, ..Verdict::default() }
@@ -280,14 +280,14 @@ mod tests {
     #[test]
     fn repeated_waits_are_slow_unless_the_load_explains_them() {
         let pauses = |count| (0..count).map(|n| (n * 1_000, n * 1_000 + 500));
-        assert_eq!([4, 5].map(|count| judge(pauses(count), 1, 9_000).is_slow), [false, true]);
+        assert_eq!([4, 5].map(|count| verdict(pauses(count), 1, 9_000).is_slow), [false, true]);
         assert_eq!(
-            judge(pauses(4), 1, 9_000).wait,
+            verdict(pauses(4), 1, 9_000).wait,
             Duration::from_millis(500),
             "peers can be compared before one is slow"
         );
-        assert!(!judge(pauses(9), 50 << 20, 9_000).is_slow);
-        assert_eq!(judge(pauses(5), 1, 15_000), Verdict { is_idle: true, ..Verdict::default() });
+        assert!(!verdict(pauses(9), 50 << 20, 9_000).is_slow);
+        assert_eq!(verdict(pauses(5), 1, 15_000), Verdict { is_idle: true, ..Verdict::default() });
     }
 
     #[test]

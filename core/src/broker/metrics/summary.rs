@@ -8,7 +8,7 @@ use std::fmt::Display;
 
 /// The phase, the quorum, each replica's role and offsets, and what the fetchers wait for.
 pub(crate) fn summary(view: View<'_>) -> String {
-    let Broker { cx, metadata, fetchers, .. } = view.broker();
+    let Broker { cx, metadata, fetchers, replicas, .. } = view.broker();
     let quorum = metadata.quorum().map_or_else(
         || "not started".to_owned(),
         |quorum| {
@@ -24,8 +24,9 @@ pub(crate) fn summary(view: View<'_>) -> String {
     let (applied, end, epoch) = (metadata.applied(), metadata.end(), or_none(view.broker_epoch()));
     let head = format!(
         "{:?}; quorum: {quorum}; metadata applied up to {applied} of {end}; broker epoch \
-         {epoch}{active}\n",
-        cx.phase()
+         {epoch}{active}; remote searches: {}\n",
+        cx.phase(),
+        replicas.remote_searches()
     );
     let lines = view
         .partitions()

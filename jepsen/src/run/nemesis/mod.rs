@@ -6,8 +6,8 @@ mod look;
 mod members;
 mod moves;
 
-use super::book::Book;
 use super::cluster::{Cluster, START_MAX, Stall};
+use super::operations::Operations;
 use super::world::Ways;
 use choose::Fault;
 use clap::ValueEnum;
@@ -128,7 +128,7 @@ impl Nemesis {
 pub(super) struct Faults {
     cluster: Cluster,
     asked: Vec<Nemesis>,
-    book: Arc<Book>,
+    operations: Arc<Operations>,
     rng: Rng,
     now: watch::Sender<String>,
     /// What is cut now, by the fault that cut it.
@@ -144,14 +144,14 @@ impl Faults {
     pub(super) fn new(
         cluster: Cluster,
         asked: Vec<Nemesis>,
-        book: Arc<Book>,
+        operations: Arc<Operations>,
         seed: u64,
         now: watch::Sender<String>,
     ) -> Self {
         Self {
             cluster,
             asked,
-            book,
+            operations,
             rng: rng::stream(seed, "nemesis"),
             now,
             cut: BTreeMap::new(),
@@ -177,12 +177,12 @@ impl Faults {
                 }
                 self.begin(fault).await?;
             }
-            self.tell(&faults);
+            self.publish_faults(&faults);
             self.sleep(FAULT_MS, &mut stop).await;
             for fault in faults.iter().rev() {
                 self.end(fault).await?;
             }
-            self.tell(&[]);
+            self.publish_faults(&[]);
             if !mixed {
                 self.sleep(REST_MS, &mut stop).await;
             }
@@ -191,7 +191,7 @@ impl Faults {
         let all = self.cluster.ids();
         all.iter().try_for_each(|node| self.cluster.start(*node))?;
         if let Err(why) = self.cluster.listening(&all, START_MAX).await {
-            // What clients saw is worth a judgement all the same.
+            // The history is still worth checking.
             self.cluster.record_failure(why);
         }
         Ok((self.cluster, self.brought))
@@ -212,7 +212,7 @@ impl Faults {
         faults
     }
 
-    fn tell(&self, faults: &[Fault]) {
+    fn publish_faults(&self, faults: &[Fault]) {
         let description: Vec<String> =
             faults.iter().map(|fault| format!("{} {fault}", fault.kind.name())).collect();
         self.now.send_replace(description.join(", "));
@@ -226,7 +226,7 @@ impl Faults {
 
     async fn begin(&mut self, fault: &Fault) -> Result<(), String> {
         let (name, world) = (fault.kind.name(), self.cluster.world());
-        self.book.nemesis(&format!("start-{name}"), &fault.to_string());
+        self.operations.nemesis(&format!("start-{name}"), &fault.to_string());
         *self.brought.entry(name).or_default() += 1;
         match fault.kind {
             Nemesis::Kill => fault.nodes.iter().for_each(|node| self.cluster.kill(*node)),
@@ -254,7 +254,7 @@ impl Faults {
             }
             Nemesis::Reassign => self.move_partitions(false).await,
             Nemesis::Membership => self.join().await?,
-            Nemesis::Deploy => self.book.deploy(),
+            Nemesis::Deploy => self.operations.deploy(),
             Nemesis::DiskFull => {
                 fault.nodes.iter().try_for_each(|node| self.cluster.fill_disk(*node))?
             }
@@ -297,7 +297,7 @@ impl Faults {
             Nemesis::Restart | Nemesis::Swap | Nemesis::Deploy | Nemesis::Mixed | Nemesis::None => {
             }
         }
-        self.book.nemesis(&format!("stop-{}", fault.kind.name()), &fault.to_string());
+        self.operations.nemesis(&format!("stop-{}", fault.kind.name()), &fault.to_string());
         Ok(())
     }
 
@@ -318,7 +318,7 @@ impl Faults {
             Ok(Err(why)) => why,
             Err(_) => "no response".to_owned(),
         };
-        self.book.nemesis("move", &description);
+        self.operations.nemesis("move", &description);
     }
 
     /// Takes in a node more; if it is here already, it leaves when this fault ends.
@@ -334,7 +334,7 @@ impl Faults {
         let joined = tokio::time::timeout(MEMBER_MAX, async {
             // Retries until the active faults let a controller respond.
             while let Err(why) = members::join(&mut admin, node, controller.clone()).await {
-                self.book.nemesis("join", &why);
+                self.operations.nemesis("join", &why);
                 tokio::time::sleep(REFUSED).await;
             }
             Ok(())
@@ -363,7 +363,7 @@ impl Faults {
             let missed =
                 tokio::time::timeout(MOVE_MAX, members::is_missed(&mut admin, broker(guest))).await;
             if !matches!(missed, Ok(Ok(false))) {
-                self.book.nemesis("leave", "cancelled: the node has replicas again");
+                self.operations.nemesis("leave", "cancelled: the node has replicas again");
                 return self.cluster.start(guest);
             }
             self.cluster.dismiss()?;
@@ -382,7 +382,7 @@ impl Faults {
             Ok(Err(why)) => why,
             Err(_) => "timed out".to_owned(),
         };
-        self.book.nemesis(what, &description);
+        self.operations.nemesis(what, &description);
     }
 
     /// One after the other, each only when the one before it listens again.

@@ -3,7 +3,7 @@
 
 use super::given::{CLIENT_VARIABLES, Given, Origin, key_of_variable};
 use super::jvm::SystemProperties;
-use super::{encoding, jaas, judge, properties};
+use super::{encoding, jaas, properties, validate};
 use klamm_config::known;
 use klamm_protocol::collections::SharedSort as _;
 use std::path::Path;
@@ -47,7 +47,7 @@ pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<(), String>
         let entries = match secret_key(&name) {
             None if key == "listeners" && value.is_empty() => continue,
             Some(_) if value.is_empty() => continue,
-            None if !judge::is_known(&key) => Ok(vec![(key, value.trim().to_owned())]),
+            None if !validate::is_known(&key) => Ok(vec![(key, value.trim().to_owned())]),
             None => as_properties(&key, &value),
             Some(key) if key.ends_with(".location") => {
                 Ok(vec![(key.to_owned(), secrets.join(value.trim()).display().to_string())])
@@ -75,7 +75,7 @@ pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<(), String>
 fn as_properties(key: &str, value: &str) -> Result<Vec<(String, String)>, &'static str> {
     let entries =
         properties::parse(&format!("{key}={value}")).map_err(|_| properties::MALFORMED_ESCAPE)?;
-    if entries.iter().all(|entry| judge::is_known(&entry.key)) {
+    if entries.iter().all(|entry| validate::is_known(&entry.key)) {
         return Ok(entries.into_iter().map(|entry| (entry.key, entry.value)).collect());
     }
     // Kafka would drop the other lines. They are kept where the first one is of no use without
@@ -104,7 +104,7 @@ fn variables(prefix: &str) -> Result<Vec<Variable>, String> {
         let (name, value) =
             (name.to_string_lossy().into_owned(), raw.to_string_lossy().into_owned());
         let Some(key) = name.strip_prefix(prefix).map(key_of_variable) else { continue };
-        let is_known = judge::is_known(&key);
+        let is_known = validate::is_known(&key);
         if is_known && raw.to_str().is_none() {
             return Err(format!(
                 "the value of the environment variable {} is not valid UTF-8",

@@ -65,7 +65,7 @@ impl fmt::Debug for Given {
         f.debug_list()
             .entries(
                 self.iter()
-                    .filter(|(key, _)| super::judge::is_known(key))
+                    .filter(|(key, _)| super::validate::is_known(key))
                     .map(|(key, _)| self.cite(key)),
             )
             .finish()
@@ -92,7 +92,7 @@ impl Given {
         for entry in properties::parse(text).map_err(|line| {
             format!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE)
         })? {
-            if super::judge::is_known(&entry.key) {
+            if super::validate::is_known(&entry.key) {
                 follows_secret = secrets::is_secret(&entry.key, &entry.value);
             } else if follows_secret {
                 self.after_secret.insert(entry.key.clone());
@@ -161,7 +161,7 @@ impl Given {
             let key = text
                 .split([':', ' '])
                 .next()
-                .filter(|key| super::judge::is_known(key))
+                .filter(|key| super::validate::is_known(key))
                 .unwrap_or("KEY");
             return Err(format!("option -o has no `=`; expected `-o {key}=VALUE`"));
         };
@@ -228,7 +228,7 @@ impl Given {
     pub(super) fn redact(&self, message: &str) -> String {
         let hidden = self
             .iter()
-            .filter(|(key, value)| super::judge::is_needed(key) && self.is_hidden(key, value));
+            .filter(|(key, value)| super::validate::is_needed(key) && self.is_hidden(key, value));
         let redacted = hidden.fold(message.to_owned(), |message, (key, value)| {
             let cited = self.cite(key);
             let Some((before, after)) = message.split_once(&cited) else { return message };

@@ -10,7 +10,6 @@ pub mod encoding;
 pub mod environment;
 pub mod given;
 pub mod jaas;
-pub mod judge;
 mod jvm;
 pub mod listeners;
 pub mod properties;
@@ -19,6 +18,7 @@ mod providers;
 pub mod scope;
 pub mod secrets;
 mod take;
+pub mod validate;
 
 use given::Given;
 pub use klamm_config::broker::Durability;
@@ -147,7 +147,7 @@ impl Config {
             let set = self
                 .given
                 .iter()
-                .filter(|(key, value)| !judge::is_inactive(&self.given, key, value));
+                .filter(|(key, value)| !validate::is_inactive(&self.given, key, value));
             set.filter(|(key, _)| {
                 known::class(key).is_some_and(|class| class != known::Class::Refused)
             })
@@ -225,7 +225,7 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
     let mut problems = Vec::new();
     let mut warnings = providers::resolve(&mut given, &mut problems);
     respell(&mut given);
-    let findings = judge::check(&given);
+    let findings = validate::check(&given);
     problems.extend(findings.errors);
     warnings.extend(findings.unknown.into_iter().chain(given.system().warnings()));
     if is_strict {
@@ -254,7 +254,7 @@ fn respell(given: &mut Given) {
 /// Every key that klamm acts upon has a type and a range in core's table.
 fn check_values(given: &Given, problems: &mut Vec<String>) {
     for (name, value) in given.iter() {
-        let Some(key) = broker::key(name).filter(|_| !judge::is_inactive(given, name, value))
+        let Some(key) = broker::key(name).filter(|_| !validate::is_inactive(given, name, value))
         else {
             continue;
         };

@@ -5,7 +5,7 @@
 //! values that klamm needs are resolved, so a password that it has no use for is never read.
 
 use super::given::Given;
-use super::{encoding, judge, properties, secrets};
+use super::{encoding, properties, secrets, validate};
 use klamm_config::known;
 use regex::Regex;
 use std::env::VarError;
@@ -22,12 +22,14 @@ pub(super) fn resolve(given: &mut Given, problems: &mut Vec<String>) -> Vec<Stri
     // The listeners decide which TLS and SASL settings are needed.
     let mut warnings = resolve_keys(
         given,
-        |_, key| judge::is_needed(key) && !known::is_tls_or_sasl(key),
+        |_, key| validate::is_needed(key) && !known::is_tls_or_sasl(key),
         false,
         problems,
     );
     let is_active = |given: &Given, key: &str| {
-        judge::is_needed(key) && known::is_tls_or_sasl(key) && judge::has_listener_for(given, key)
+        validate::is_needed(key)
+            && known::is_tls_or_sasl(key)
+            && validate::has_listener_for(given, key)
     };
     warnings.extend(resolve_keys(given, is_active, false, problems));
     warnings

@@ -51,7 +51,7 @@ pub fn is_secret(key: &str, value: &str) -> bool {
             }
             Some(Class::Ignored) => false,
             Some(Class::Refused) => {
-                !key.ends_with(".class") && !super::judge::asks_for_protection(key)
+                !key.ends_with(".class") && !super::validate::asks_for_protection(key)
             }
             None => !(key.starts_with("config.providers.") && key.ends_with(".class")),
         }

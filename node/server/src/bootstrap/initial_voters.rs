@@ -132,7 +132,7 @@ pub fn is_alone(config: &Config) -> bool {
 #[must_use]
 pub fn servers(config: &Config) -> Vec<Address> {
     quorum::addresses(config.given.get("controller.quorum.bootstrap.servers").unwrap_or_default())
-        .expect("judged with the configuration")
+        .expect("validated with the configuration")
 }
 
 /// The controllers that the configuration names, as bootstrap servers or as voters, without this
@@ -140,7 +140,7 @@ pub fn servers(config: &Config) -> Vec<Address> {
 #[must_use]
 pub fn other_controllers(config: &Config) -> Vec<Address> {
     let voters = quorum::voters(config.given.get("controller.quorum.voters").unwrap_or_default())
-        .expect("judged with the configuration");
+        .expect("validated with the configuration");
     let voters =
         voters.into_iter().filter(|(id, _)| *id != config.node).map(|(_, address)| address);
     let servers = if is_alone(config) { Vec::new() } else { servers(config) };

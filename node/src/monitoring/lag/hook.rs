@@ -112,7 +112,7 @@ impl Alerter {
         let began = Instant::now();
         let mut queue = VecDeque::from(self.due());
         while let Some(due) = queue.pop_front() {
-            let outcome = self.tell(&due).await;
+            let outcome = self.deliver_notice(&due).await;
             self.turns.on_sent(&due.group, &due.notice, outcome.is_ok());
             let (name, (cluster, group)) = (&self.hook.name, &due.group);
             match outcome {
@@ -177,7 +177,7 @@ impl Alerter {
         all
     }
 
-    async fn tell(&self, Due { notice, values, .. }: &Due) -> Result<(), Failure> {
+    async fn deliver_notice(&self, Due { notice, values, .. }: &Due) -> Result<(), Failure> {
         let template = if notice.is_close { &self.close } else { &self.open };
         let text = template.as_ref().map(|template| template.render(values)).transpose()?;
         match &self.sender.0 {

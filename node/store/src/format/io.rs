@@ -46,7 +46,7 @@ pub(crate) async fn read_at_most(fs: &AnyFs, path: &str, most: u64) -> io::Resul
             format!("{path} is too large ({size} bytes)"),
         ));
     }
-    Ok(Some(file.read_at(0, usize::try_from(size).expect("judged above")).await?))
+    Ok(Some(file.read_at(0, usize::try_from(size).expect("checked above")).await?))
 }
 
 /// A small text file; `None` if it is not there or is no text.

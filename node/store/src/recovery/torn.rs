@@ -85,7 +85,7 @@ mod tests {
         )
     }
 
-    fn judge(bytes: &[u8]) -> bool {
+    fn corrupt(bytes: &[u8]) -> bool {
         is_corrupt(&Bytes::copy_from_slice(bytes), POSITION as u64, NEXT)
     }
 
@@ -97,7 +97,7 @@ mod tests {
         {
             let mut bytes = whole[..kept].to_vec();
             bytes[at] ^= 0x84;
-            assert!(judge(&bytes), "byte {at} of {kept}");
+            assert!(corrupt(&bytes), "byte {at} of {kept}");
         }
     }
 
@@ -124,13 +124,13 @@ mod tests {
     fn a_destroyed_header_is_corruption_if_a_valid_batch_follows() {
         let (mut bytes, size) = batches(2);
         bytes[..40].fill(0x55);
-        assert!(judge(&bytes) && !judge(&bytes[..size]));
+        assert!(corrupt(&bytes) && !corrupt(&bytes[..size]));
     }
 
     #[test]
     fn a_short_file_or_a_sector_of_zeros_is_a_torn_write() {
         let (whole, size) = batches(2);
-        assert!((0..size).all(|kept| !judge(&whole[..kept])));
+        assert!((0..size).all(|kept| !corrupt(&whole[..kept])));
         for position in 0..SECTOR {
             for sector in (0..position + size - 1).step_by(SECTOR) {
                 let mut bytes = whole.clone();

@@ -28,19 +28,19 @@ pub use real::encrypted;
 use std::io;
 use std::net::SocketAddr;
 pub(crate) use system::canonical_name;
-use system::{Door, split};
+use system::{OpenPort, split};
 pub use system::{Reader, Writer};
 use tokio::net::TcpListener;
 pub use vectored::write_memory;
 
 #[cfg(madsim)]
-pub use simulated::weather;
+pub use simulated::conditions;
 
 /// A bound, listening socket.
 #[derive(Debug)]
 pub struct Listener {
     listener: TcpListener,
-    _door: Door,
+    _open_port: OpenPort,
 }
 
 /// What an operator may set of sockets. The simulator has none.
@@ -62,15 +62,15 @@ pub struct Sockets {
 /// As the system reports: address in use, not ours, not permitted.
 pub async fn bind(addr: SocketAddr, sockets: Sockets) -> io::Result<Listener> {
     let listener = system::listen(addr, sockets).await?;
-    let door = Door::open(listener.local_addr()?);
-    Ok(Listener { listener, _door: door })
+    let door = OpenPort::open(listener.local_addr()?);
+    Ok(Listener { listener, _open_port: door })
 }
 
 /// Listens on every address of IPv4 and, where the system has it, IPv6.
 pub async fn bind_all(port: u16, sockets: Sockets) -> io::Result<Listener> {
     let listener = system::listen_all(port, sockets).await?;
-    let door = Door::open(listener.local_addr()?);
-    Ok(Listener { listener, _door: door })
+    let door = OpenPort::open(listener.local_addr()?);
+    Ok(Listener { listener, _open_port: door })
 }
 
 /// Resolves `host:port` to its addresses.

@@ -44,9 +44,9 @@ enum Writing {
 
 /// The system itself knows who listens.
 #[derive(Debug)]
-pub(super) struct Door;
+pub(super) struct OpenPort;
 
-impl Door {
+impl OpenPort {
     pub(super) fn open(_: SocketAddr) -> Self {
         Self
     }

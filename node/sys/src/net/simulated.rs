@@ -1,12 +1,13 @@
 //! madsim sockets, extended with the network faults that madsim does not model.
 
+pub mod conditions;
 mod messages;
-pub mod weather;
 mod window;
 
 use super::Sockets;
 use crate::fs::AnyFile;
 use bytes::BufMut;
+use conditions::Barrier;
 use klamm_protocol::ApiKey;
 use madsim::plugin;
 use madsim::rand::{Rng as _, thread_rng};
@@ -22,7 +23,6 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use weather::Barrier;
 use window::Window;
 
 /// The receiving half of a connection.
@@ -54,26 +54,26 @@ const DIALS_MAX: u32 = 7;
 /// How often one looks whether word can get through again.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// A listener's place. madsim keeps a port for as long as a connection stands that came in there; a
-/// system refuses from the listener's end on.
+/// A listener's port. madsim keeps a port open while a connection that it accepted exists, but a
+/// real system refuses connections as soon as the listener closes.
 #[derive(Debug)]
-pub(super) struct Door(SocketAddr);
+pub(super) struct OpenPort(SocketAddr);
 
-impl Door {
+impl OpenPort {
     pub(super) fn open(at: SocketAddr) -> Self {
-        weather::open(at);
+        conditions::open(at);
         window::clear_backlog(at);
         Self(at)
     }
 }
 
-impl Drop for Door {
+impl Drop for OpenPort {
     fn drop(&mut self) {
-        weather::shut(self.0);
+        conditions::close(self.0);
     }
 }
 
-/// What a connection's ends know of what lies between them.
+/// The state of the link under a connection.
 #[derive(Debug)]
 struct Wire {
     here: NodeId,
@@ -95,7 +95,7 @@ impl Wire {
         let peer = stream.peer_addr().expect("it is connected");
         let local = stream.local_addr().expect("it is connected");
         let (incoming, outgoing) = window::windows(local, peer);
-        let (losses, owed) = (weather::losses(peer.ip()), AtomicBool::new(false));
+        let (losses, owed) = (conditions::losses(peer.ip()), AtomicBool::new(false));
         Self {
             here: plugin::node(),
             local: local.ip(),
@@ -108,14 +108,15 @@ impl Wire {
         }
     }
 
-    /// No word of the peer's comes through.
+    /// Nothing from the peer arrives.
     fn is_silent(&self) -> bool {
-        weather::barrier(self.here, self.peer.ip()).is_some() || weather::is_dark(self.peer.ip())
+        conditions::barrier(self.here, self.peer.ip()).is_some()
+            || conditions::is_powered_off(self.peer.ip())
     }
 
-    /// The peer's machine went dark without a word, and has forgotten this connection.
+    /// The peer's machine lost power, and with it this connection.
     fn is_forgotten(&self) -> bool {
-        weather::losses(self.peer.ip()) > self.losses
+        conditions::losses(self.peer.ip()) > self.losses
     }
 
     /// The peer is gone. Returns when that would be noticed: never, if its machine lost power and
@@ -162,11 +163,15 @@ pub(crate) fn canonical_name(_: &str) -> Option<String> {
 pub(super) async fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
     let mut wait = DIAL_AGAIN;
     for _ in 0..DIALS_MAX {
-        match weather::barrier(plugin::node(), addr.ip()) {
+        match conditions::barrier(plugin::node(), addr.ip()) {
             Some(Barrier::Refuses) => return Err(io::ErrorKind::ConnectionRefused.into()),
-            None if weather::is_shut(addr) => return Err(io::ErrorKind::ConnectionRefused.into()),
-            None if !weather::is_dark(addr.ip()) => return TcpStream::connect(addr).await,
-            Some(Barrier::Swallows) | None => tokio::time::sleep(wait).await,
+            None if conditions::is_closed(addr) => {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            None if !conditions::is_powered_off(addr.ip()) => {
+                return TcpStream::connect(addr).await;
+            }
+            Some(Barrier::Drops) | None => tokio::time::sleep(wait).await,
         }
         wait *= 2;
     }
@@ -220,10 +225,10 @@ impl Reader {
             }
         };
         self.wire.incoming.on_read(got);
-        self.held_until = weather::held_until(self.wire.here, self.wire.peer.ip());
+        self.held_until = conditions::held_until(self.wire.here, self.wire.peer.ip());
         if self.wire.fetches.get() == Some(&true) {
             self.held_until =
-                self.held_until.max(weather::fetches_held_until(self.wire.here, self.wire.peer));
+                self.held_until.max(conditions::fetches_held_until(self.wire.here, self.wire.peer));
         }
         if got == 0 {
             self.wire.end().await?;
@@ -308,7 +313,7 @@ impl Writer {
     /// Writes the first `len` bytes of `pieces`, unless the connection breaks within them: then
     /// what is before the break still arrives.
     async fn send(&mut self, pieces: &[IoSlice<'_>], len: usize) -> io::Result<()> {
-        let torn = weather::torn_within(len);
+        let torn = conditions::reset_within(len);
         let mut left = torn.unwrap_or(len);
         self.wire.outgoing.on_written(left);
         self.has_unflushed = true;

@@ -8,15 +8,16 @@
 //! Each broker has its own clock, which advances only by a choice, one timer at a time, except for
 //! retries.
 
+mod history;
 mod net;
 mod node;
 mod script;
 mod step;
-mod truth;
 
 use super::canon::Digest;
 use super::explore::{Model, Transition};
 use crate::show;
+use history::History;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::BrokerId;
 use net::Message;
@@ -26,7 +27,6 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use truth::Truth;
 
 const BROKERS: usize = 3;
 /// The controller's node index.
@@ -96,7 +96,7 @@ pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
     script: Rc<Script>,
-    truth: Rc<Truth>,
+    history: Rc<History>,
     budget: Left,
     /// A bit set of the brokers that the current step has touched.
     touched: u32,
@@ -208,7 +208,7 @@ impl State {
             nodes: (0..BROKERS).map(|i| Rc::new(Node::new(i))).collect(),
             net: Vec::new(),
             script: Rc::new(Script::new()),
-            truth: Rc::new(Truth::new()),
+            history: Rc::new(History::new()),
             budget: Left { retries: u8::MAX, ..budget },
             touched: 0,
             acknowledged: Vec::new(),
@@ -303,11 +303,11 @@ impl Model for PartitionModel {
         for batch in &state.script.log {
             digest.word(batch.header().crc.into());
         }
-        (&*state.truth, state.budget).hash(&mut digest);
+        (&*state.history, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn tell(&self, state: &State, choice: &Choice) -> String {
+    fn describe_choice(&self, state: &State, choice: &Choice) -> String {
         match *choice {
             Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
             Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),

@@ -316,7 +316,7 @@ impl State {
         builder
             .push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
         let batch = builder.finish(Identity::NONE);
-        Rc::make_mut(&mut self.truth).sent(number, &batch);
+        Rc::make_mut(&mut self.history).sent(number, &batch);
         let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
         let data = TopicProduceData {
             name: NAME.to_owned(),

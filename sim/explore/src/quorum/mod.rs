@@ -9,14 +9,15 @@
 //! produce. Randomness decides only the spacing of a node's own timers, and is the same in each
 //! step.
 
+mod history;
 mod net;
 mod node;
 mod step;
-mod truth;
 
 use super::canon::{Digest, Word};
 use super::explore::{Model, Transition};
 use crate::show;
+use history::History;
 use klamm_metadata::invariant::Verdict;
 use net::{Caller, Message};
 use node::{Entry, Node, TOKEN, Value, offset};
@@ -24,7 +25,6 @@ use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use truth::Truth;
 
 /// The bounds of the exploration. States outside them are not explored.
 #[derive(Clone, Copy, Debug)]
@@ -90,7 +90,7 @@ struct Left {
 pub struct State {
     nodes: Vec<Rc<Node>>,
     net: Vec<Rc<Message>>,
-    truth: Rc<Truth>,
+    history: Rc<History>,
     budget: Left,
     voters: usize,
 }
@@ -181,7 +181,7 @@ impl Model for QuorumModel {
         let mut state = State {
             nodes: (0..count).map(|i| Rc::new(Node::new(i, voters))).collect(),
             net: Vec::new(),
-            truth: Rc::new(Truth::new()),
+            history: Rc::new(History::new()),
             budget: Left { timers, crashes, losses, writes },
             voters,
         };
@@ -272,11 +272,11 @@ impl Model for QuorumModel {
             state.net.iter().map(|message| message.key(&state.nodes)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
-        (&*state.truth, state.budget).hash(&mut digest);
+        (&*state.history, state.budget).hash(&mut digest);
         digest.end()
     }
 
-    fn tell(&self, state: &State, choice: &Choice) -> String {
+    fn describe_choice(&self, state: &State, choice: &Choice) -> String {
         match *choice {
             Choice::Deliver(at) => format!("deliver   {}", state.net[at].describe()),
             Choice::Lose(at) => format!("drop      {}", state.net[at].describe()),

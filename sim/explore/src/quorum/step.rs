@@ -62,7 +62,7 @@ impl State {
                 let who = node.replica;
                 let voters = (0..self.voters).map(replica).collect();
                 let node = Rc::clone(&self.nodes[i]);
-                Rc::make_mut(&mut self.truth).on_elected(who, epoch, &node.disk, &voters)?;
+                Rc::make_mut(&mut self.history).on_elected(who, epoch, &node.disk, &voters)?;
                 self.append(i, &[Entry { epoch, value: Value::LeaderChange(who.0) }]);
             }
             Action::Follow { .. } => self.abandon_fetch(i),
@@ -92,7 +92,7 @@ impl State {
             && caller.votes
             && response.vote_granted
         {
-            Rc::make_mut(&mut self.truth).on_vote(
+            Rc::make_mut(&mut self.history).on_vote(
                 replica(i),
                 response.leader_epoch,
                 replica(caller.node),
@@ -215,7 +215,7 @@ impl State {
         let Some(election) = node.disk.saving.pop_front() else { return Ok(()) };
         node.disk.election = election;
         if let Some(voted) = election.voted {
-            Rc::make_mut(&mut self.truth).on_vote(replica(i), election.epoch, voted)?;
+            Rc::make_mut(&mut self.history).on_vote(replica(i), election.epoch, voted)?;
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 
 // madsim requires a node's init function to be `Send`, although everything runs on this thread.
-// Actors share their book without locks.
+// Actors share their workload without locks.
 thread_local! {
     static PENDING_ACTORS: RefCell<SortedMap<ClientId, BoxedActor>> = const { RefCell::new(SortedMap::new()) };
 }

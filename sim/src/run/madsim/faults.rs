@@ -11,7 +11,7 @@ use crate::run::injection::{
 use crate::workload::clients;
 use crate::world::disk::{Disk, Stall};
 use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE};
-use klamm_sys::net::weather::{self, Barrier};
+use klamm_sys::net::conditions::{self, Barrier};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
 use rand::seq::IndexedRandom as _;
@@ -92,7 +92,7 @@ impl Runner {
             self.state(NODE).ledger.count_effective("delay-message");
         }
         self.at_start.clear();
-        self.resets = weather::stop_tearing();
+        self.resets = conditions::cancel_resets();
         (0..self.resets).for_each(|_| self.state(NODE).ledger.count_effective("reset"));
         let held = std::mem::take(&mut self.alarms);
         for (at, alarm) in held {
@@ -313,7 +313,7 @@ impl Runner {
             Fault::Cut(lasts) => return self.cut(node, client, now + lasts),
             Fault::Reset(count) => {
                 for _ in 0..count {
-                    weather::tear_after(self.rng.random_range(0..RESET_WITHIN));
+                    conditions::reset_after(self.rng.random_range(0..RESET_WITHIN));
                 }
                 return false;
             }
@@ -321,35 +321,25 @@ impl Runner {
                 observe::delays(|delays| delays.arm(fault, self.plan.load));
                 return false;
             }
-            Fault::Stall(lasts) => weather::stall(machine, Duration::from_nanos(lasts)),
+            Fault::Stall(lasts) => conditions::stall(machine, Duration::from_nanos(lasts)),
             Fault::SlowLink { by, lasts } => {
                 let other = self.other_node(node);
                 self.slow_link([(other, node), (node, other)], by, lasts);
             }
             Fault::OneWay(lasts) => {
                 let other = self.other_node(node);
-                self.hold(
-                    self.endpoint(node),
-                    self.endpoint(other),
-                    Barrier::Swallows,
-                    now + lasts,
-                );
+                self.hold(self.endpoint(node), self.endpoint(other), Barrier::Drops, now + lasts);
             }
             Fault::Ring(lasts) => {
                 for (from, to) in injection::partitioned_in_ring(&self.plan, node)
                     .flat_map(|(one, other)| [(one, other), (other, one)])
                 {
-                    self.hold(
-                        self.endpoint(from),
-                        self.endpoint(to),
-                        Barrier::Swallows,
-                        now + lasts,
-                    );
+                    self.hold(self.endpoint(from), self.endpoint(to), Barrier::Drops, now + lasts);
                 }
             }
             Fault::Refuse(lasts) => {
                 for other in self.plan.nodes().filter(|other| *other != node) {
-                    weather::bar(
+                    conditions::set_barrier(
                         self.endpoint(other).machine,
                         host::ip(node),
                         Some(Barrier::Refuses),
@@ -399,7 +389,7 @@ impl Runner {
     pub(super) fn slow_link(&self, ways: [(u32, u32); 2], by: u64, lasts: u64) {
         let [by, lasts] = [by, lasts].map(Duration::from_nanos);
         for (from, to) in ways {
-            weather::slow_down(self.endpoint(to).machine, host::ip(from), by, lasts);
+            conditions::slow_down(self.endpoint(to).machine, host::ip(from), by, lasts);
         }
     }
 
@@ -434,7 +424,8 @@ impl Runner {
             self.plan
                 .voters()
                 .filter(|node| {
-                    snapshots.can_spare_voter(nodes::owner(*node).node, &self.book.borrow().disks)
+                    snapshots
+                        .can_spare_voter(nodes::owner(*node).node, &self.workload.borrow().disks)
                 })
                 .collect()
         } else {
@@ -477,9 +468,9 @@ impl Runner {
             });
         } else {
             observe::oracle(|oracle| oracle.on_formatted(node, directories[0]));
-            let (mut book, id) = (self.book.borrow_mut(), nodes::owner(node).node);
-            book.disks.insert(id, directories[0]);
-            book.replaced.insert(id);
+            let (mut workload, id) = (self.workload.borrow_mut(), nodes::owner(node).node);
+            workload.disks.insert(id, directories[0]);
+            workload.replaced.insert(id);
         }
         host.replace_disks(
             self.formatted(
@@ -502,7 +493,11 @@ impl Runner {
 
     fn hold_fetches(&self, node: u32, (from, port): (u32, u16), during: Range<u64>) {
         let during = Duration::from_nanos(during.start)..Duration::from_nanos(during.end);
-        weather::hold_fetches(self.endpoint(node).machine, (host::ip(from), port).into(), during);
+        conditions::hold_fetches(
+            self.endpoint(node).machine,
+            (host::ip(from), port).into(),
+            during,
+        );
     }
 
     pub(super) fn pause(&mut self, machine: NodeId, until: u64) {
@@ -525,7 +520,7 @@ impl Runner {
         let node = self.endpoint(node);
         let is_one_way = self.cuts.random_ratio(1, 3);
         let is_refusing = self.cuts.random_bool(0.5);
-        let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Swallows };
+        let barrier = if is_refusing && !is_one_way { Barrier::Refuses } else { Barrier::Drops };
         let (from, to) = if self.cuts.random_bool(0.5) { (node, other) } else { (other, node) };
         self.hold(from, to, barrier, until);
         if !is_one_way {
@@ -536,15 +531,15 @@ impl Runner {
 
     /// Holds the messages from one endpoint to the other, and prevents connections between them.
     pub(super) fn hold(&mut self, from: Endpoint, to: Endpoint, barrier: Barrier, until: u64) {
-        weather::bar(from.machine, to.ip, Some(barrier));
-        weather::bar(to.machine, from.ip, Some(barrier));
+        conditions::set_barrier(from.machine, to.ip, Some(barrier));
+        conditions::set_barrier(to.machine, from.ip, Some(barrier));
         NetSim::current().clog_link(from.machine, to.machine);
         self.alarm(until, Alarm::HealLink(from, to));
     }
 
     pub(super) fn heal_link(one: Endpoint, other: Endpoint) {
         for (from, to) in [(one, other), (other, one)] {
-            weather::bar(from.machine, to.ip, None);
+            conditions::set_barrier(from.machine, to.ip, None);
             NetSim::current().unclog_link(from.machine, to.machine);
         }
     }

@@ -6,7 +6,7 @@ use crate::cluster::latency::LatencyModel;
 use crate::world::decisions::Decider;
 use crate::world::disk::{self, Cost};
 use klamm_sys::clock::Clock;
-use klamm_sys::net::weather;
+use klamm_sys::net::conditions;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use std::future::Future;
@@ -99,7 +99,7 @@ impl disk::Latency for Latency {
         self.note(cost);
         if let Some(Crash { machine, power, .. }) = self.due() {
             if power {
-                weather::darken(host::ip(self.number));
+                conditions::power_off(host::ip(self.number));
             }
             // None of its tasks is polled again, including this one once it yields.
             Handle::current().kill(machine);

@@ -42,7 +42,7 @@ use klamm_protocol::time::Instant;
 use klamm_store::MetaProperties;
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::AnyFs;
-use klamm_sys::net::weather;
+use klamm_sys::net::conditions;
 use latency::Latency;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
@@ -87,7 +87,7 @@ pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Fe
     config.net.packet_loss_rate = PACKET_LOSS;
     let runtime = Runtime::with_seed_and_config(plan.seed, config);
     // With high latency, a small window would limit the bandwidth so that followers fall behind.
-    weather::set_window(if plan.delay.1 > 1_000_000 { 256 << 10 } else { 4 << 10 });
+    conditions::set_window(if plan.delay.1 > 1_000_000 { 256 << 10 } else { 4 << 10 });
     let notes = notes::Notes::default();
     let _guard = tracing::subscriber::set_default(notes.clone());
     let outcome = runtime.block_on(async move {
@@ -99,7 +99,7 @@ pub(crate) fn run_with_features(plan: Plan, recorder: &Recorder) -> (Outcome, Fe
         (outcome, observe::oracle(Oracle::take_features))
     });
     observe::stop();
-    weather::stop_tearing();
+    conditions::cancel_resets();
     outcome
 }
 
@@ -156,7 +156,7 @@ struct Runner {
     /// By node.
     states: SortedMap<u32, NodeState>,
     clients: SortedMap<ClientId, Endpoint>,
-    book: SharedState,
+    workload: SharedState,
     /// The history of the non-idempotent producers, which only the broker's own invariants check.
     side: SharedState,
     alarms: BTreeMap<(u64, u64), Alarm>,
@@ -203,7 +203,7 @@ impl Runner {
             events,
             states: SortedMap::new(),
             clients: SortedMap::new(),
-            book: SharedState::default(),
+            workload: SharedState::default(),
             side: SharedState::default(),
             alarms: BTreeMap::new(),
             next_alarm: 0,
@@ -218,13 +218,17 @@ impl Runner {
             recorder,
             plan,
         };
-        runner.recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
+        runner
+            .recorder
+            .record(|recording| recording.register_workloads([&runner.workload, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
-        oracle.enable_rules(&runner.plan, runner.book.borrow().operations.clone());
+        oracle.enable_rules(&runner.plan, runner.workload.borrow().operations.clone());
         oracle.enable_time_checks(&runner.plan, runner.clock.now().wall);
-        oracle.enable_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
-        oracle
-            .enable_coordinator_checks(&runner.plan, runner.book.borrow().group_deletions.clone());
+        oracle.enable_bucket(&runner.plan, runner.workload.borrow().uploaded.clone());
+        oracle.enable_coordinator_checks(
+            &runner.plan,
+            runner.workload.borrow().group_deletions.clone(),
+        );
         runner.plan.nodes().for_each(|node| oracle.on_formatted(node, nodes::directory(node)));
         observe::start(
             oracle,
@@ -241,7 +245,7 @@ impl Runner {
         let initial = clients::initial(
             &runner.plan,
             &runner.addresses(),
-            &runner.book,
+            &runner.workload,
             &runner.side,
             &Decider::of_seed(runner.plan.seed),
         );
@@ -269,7 +273,7 @@ impl Runner {
             .formatted(node, &latency, (0..).zip(nodes::directories(&self.plan, node, 0, 0)))
             .await;
         observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
-        self.book.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
+        self.workload.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
         let bucket = observe::oracle(|oracle| oracle.bucket().cloned())
             .map(|bucket| bucket::Client::of(bucket, &self.clock));
         let host = Arc::new(
@@ -379,11 +383,18 @@ impl Runner {
     async fn run_phases(&mut self) {
         while self.step(self.plan.load).await {}
         let plan = self.plan.clone();
-        let book = self.book.clone();
+        let workload = self.workload.clone();
         let side = self.side.clone();
-        Phases { plan, book, side, addresses: self.addresses(), is_stranded: false, tier: self }
-            .run()
-            .await;
+        Phases {
+            plan,
+            workload,
+            side,
+            addresses: self.addresses(),
+            is_stranded: false,
+            tier: self,
+        }
+        .run()
+        .await;
         if self.violations.is_empty() {
             let verdict = self.restore().await;
             self.violations.extend(verdict.err().map(|what| format!("restore: {what}")));
@@ -412,8 +423,8 @@ impl Runner {
             state.ledger.count_io_errors(state.host.fault_counts());
         }
         self.violations.extend(observe::oracle(Oracle::take_violations));
-        for book in [&self.book, &self.side] {
-            self.violations.append(&mut book.borrow_mut().violations);
+        for workload in [&self.workload, &self.side] {
+            self.violations.append(&mut workload.borrow_mut().violations);
         }
         self.violations.is_empty() && now < limit
     }
@@ -466,7 +477,7 @@ impl Runner {
         state.alive = Some(incarnation);
         self.note(node, "start", incarnation);
         self.record_state(node, State::Up, "starts");
-        weather::lighten(host::ip(node));
+        conditions::power_on(host::ip(node));
         self.madsim.restart(machine);
         if !self.is_healed {
             self.inject_after_restart(node);
@@ -485,7 +496,7 @@ impl Runner {
         }
         state.host.latency().disarm();
         if power {
-            weather::darken(host::ip(node));
+            conditions::power_off(host::ip(node));
         }
         let (machine, down) = (state.machine, state.down.max(RESTART_DELAY));
         // This also closes its sockets, however it ended.
@@ -542,12 +553,12 @@ impl Runner {
             || self.states.values().any(|state| state.host.fault_counts().has_lost());
         let counts = Counts { resets: self.resets, crashes, ..log.counts };
         self.recorder.record(Recording::copy_histories);
-        let book = std::mem::take(&mut *self.book.borrow_mut());
+        let workload = std::mem::take(&mut *self.workload.borrow_mut());
         let side = std::mem::take(&mut *self.side.borrow_mut());
         Outcome::of(RunEnd {
             seed: self.plan.seed,
             violations: self.violations,
-            book,
+            workload,
             side,
             may_lose_unsynced,
             is_unread: false,

@@ -12,7 +12,7 @@ use klamm_protocol::id::LogId;
 use klamm_server::observer::{self, Activity};
 use klamm_store::CLEAN_FILE;
 use klamm_sys::clock::Clock;
-use klamm_sys::net::weather::{self, Message};
+use klamm_sys::net::conditions::{self, Message};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) fn start(oracle: Oracle, clock: Clock, swaps: Option<Swaps>) {
         swapped: 0,
         delays: Delays::default(),
     }));
-    weather::set_message_delay(|message| {
+    conditions::set_message_delay(|message| {
         OBSERVED.with_borrow_mut(|observed| observed.as_mut()?.delay(message))
     });
     observer::install(Some(Box::new(|view, step| {

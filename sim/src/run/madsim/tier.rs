@@ -10,7 +10,7 @@ use crate::world::disk::{Disk, Stall};
 use crate::world::health::Outage;
 use klamm_core::broker::View;
 use klamm_protocol::id::BrokerId;
-use klamm_sys::net::weather::Barrier;
+use klamm_sys::net::conditions::Barrier;
 
 /// The victim stays down for longer than the run lasts.
 const PERMANENT: u64 = 1_000 * SECOND;
@@ -84,7 +84,7 @@ impl Tier for Runner {
                     self.hold(
                         self.endpoint(from),
                         self.endpoint(to),
-                        if refuses { Barrier::Refuses } else { Barrier::Swallows },
+                        if refuses { Barrier::Refuses } else { Barrier::Drops },
                         until,
                     );
                 }
@@ -178,7 +178,7 @@ impl Tier for Runner {
             }
         };
         for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {
-            self.hold(self.endpoint(from), self.endpoint(to), Barrier::Swallows, until);
+            self.hold(self.endpoint(from), self.endpoint(to), Barrier::Drops, until);
         }
     }
 }

@@ -110,9 +110,9 @@ impl Large<'_> {
         self.clients += 1;
         self.runner.mesh.add_actor(
             ClientId(SCENARIOS + self.clients),
-            many_topics::client(&self.runner.book, entry, new),
+            many_topics::client(&self.runner.workload, entry, new),
         );
-        self.wait(phase, |runner| runner.book.borrow().scenarios == 0)
+        self.wait(phase, |runner| runner.workload.borrow().scenarios == 0)
     }
 
     fn wait(&mut self, phase: &str, mut is_done: impl FnMut(&mut Runner) -> bool) -> Option<()> {

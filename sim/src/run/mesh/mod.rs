@@ -61,7 +61,7 @@ enum Alarm {
 struct Runner {
     mesh: Mesh,
     plan: Plan,
-    book: SharedState,
+    workload: SharedState,
     /// The history of the non-idempotent producers, which only the broker's own invariants check.
     side: SharedState,
     alarms: SortedMap<u64, Alarm>,
@@ -159,7 +159,7 @@ impl Runner {
         }
         let mut runner = Self {
             mesh,
-            book: SharedState::default(),
+            workload: SharedState::default(),
             side: SharedState::default(),
             alarms: SortedMap::new(),
             next_alarm: 0,
@@ -181,19 +181,22 @@ impl Runner {
             plan,
             decider,
         };
-        runner.mesh.oracle().enable_rules(&runner.plan, runner.book.borrow().operations.clone());
-        let origin = runner.mesh.client_now().wall;
-        runner.mesh.oracle().enable_time_checks(&runner.plan, origin);
-        runner.mesh.oracle().enable_bucket(&runner.plan, runner.book.borrow().uploaded.clone());
         runner
             .mesh
             .oracle()
-            .enable_coordinator_checks(&runner.plan, runner.book.borrow().group_deletions.clone());
+            .enable_rules(&runner.plan, runner.workload.borrow().operations.clone());
+        let origin = runner.mesh.client_now().wall;
+        runner.mesh.oracle().enable_time_checks(&runner.plan, origin);
+        runner.mesh.oracle().enable_bucket(&runner.plan, runner.workload.borrow().uploaded.clone());
+        runner.mesh.oracle().enable_coordinator_checks(
+            &runner.plan,
+            runner.workload.borrow().group_deletions.clone(),
+        );
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
             runner.mesh.use_kafka_dialect(dialect);
         }
         runner.mesh.record(recorder.clone());
-        recorder.record(|recording| recording.register_books([&runner.book, &runner.side]));
+        recorder.record(|recording| recording.register_workloads([&runner.workload, &runner.side]));
         runner.mesh.set_swaps(Swaps::of_plan(&runner.plan, runner.decider.clone()));
         runner.plan.nodes().for_each(|node| runner.publish_directory_id(node, 0));
         if runner.plan.faults.iter().any(|(_, fault)| *fault == Fault::Relocate) {
@@ -212,17 +215,22 @@ impl Runner {
     }
 
     fn add_clients(&mut self) {
-        let initial =
-            clients::initial(&self.plan, &self.addresses(), &self.book, &self.side, &self.decider);
+        let initial = clients::initial(
+            &self.plan,
+            &self.addresses(),
+            &self.workload,
+            &self.side,
+            &self.decider,
+        );
         initial.into_iter().for_each(|(id, actor)| self.mesh.add_actor(id, actor));
     }
 
     /// Gives the operators the node's directory id after `formats` reformats.
     fn publish_directory_id(&mut self, node: u32, formats: u32) {
-        let (mut book, id) = (self.book.borrow_mut(), BrokerId(node as i32));
-        book.disks.insert(id, nodes::metadata_directory(node, formats));
+        let (mut workload, id) = (self.workload.borrow_mut(), BrokerId(node as i32));
+        workload.disks.insert(id, nodes::metadata_directory(node, formats));
         if formats > 0 {
-            book.replaced.insert(id);
+            workload.replaced.insert(id);
         }
     }
 
@@ -284,8 +292,8 @@ impl Runner {
         self.check_for_joiner();
         self.update_ledgers_and_restarts();
         self.violations.extend(self.mesh.oracle().take_violations());
-        for book in [&self.book, &self.side] {
-            self.violations.append(&mut book.borrow_mut().violations);
+        for workload in [&self.workload, &self.side] {
+            self.violations.append(&mut workload.borrow_mut().violations);
         }
         self.violations.is_empty()
     }
@@ -421,12 +429,12 @@ impl Runner {
             }
         }
         self.recorder.record(crate::report::Recording::copy_histories);
-        let book = std::mem::take(&mut *self.book.borrow_mut());
+        let workload = std::mem::take(&mut *self.workload.borrow_mut());
         let side = std::mem::take(&mut *self.side.borrow_mut());
         Outcome::of(RunEnd {
             seed: self.plan.seed,
             violations: self.violations,
-            book,
+            workload,
             side,
             may_lose_unsynced: self.plan.nodes > 1
                 || self.plan.nodes().any(|node| self.mesh.node(node).fault_counts().has_lost()),

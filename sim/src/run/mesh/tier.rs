@@ -17,11 +17,11 @@ impl Runner {
         which: impl AsyncFnOnce(&mut Phases<'_, Self>) -> Option<()>,
     ) {
         let plan = self.plan.clone();
-        let book = self.book.clone();
+        let workload = self.workload.clone();
         let side = self.side.clone();
         let mut phases = Phases {
             plan,
-            book,
+            workload,
             side,
             addresses: self.addresses(),
             is_stranded: self.is_stranded,

@@ -188,7 +188,7 @@ impl<T: Tier> Phases<'_, T> {
                 && (self.plan.fetchers.is_some() || rolls_always)
                 && until > began + FULL_SPEED;
             let rest = if is_slowed { Duration::from_secs(1) } else { Duration::ZERO };
-            self.books().for_each(|book| book.borrow_mut().extra_pause = rest);
+            self.workloads().for_each(|workload| workload.borrow_mut().extra_pause = rest);
             if is_done {
                 return Some(());
             }

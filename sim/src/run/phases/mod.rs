@@ -24,7 +24,7 @@ const REPLICAS_LIMIT: u64 = 60 * SECOND;
 pub(super) struct Phases<'a, T> {
     pub(super) tier: &'a mut T,
     pub(super) plan: Plan,
-    pub(super) book: SharedState,
+    pub(super) workload: SharedState,
     /// The history of the producers that are not idempotent.
     pub(super) side: SharedState,
     pub(super) addresses: Vec<Address>,
@@ -46,18 +46,18 @@ impl<T: Tier> Phases<'_, T> {
         self.compare_files().await?;
         // Scenarios would miss the records that the operator has given up.
         if !self.is_stranded {
-            idle::run(self.tier, &self.plan, &self.book).await;
+            idle::run(self.tier, &self.plan, &self.workload).await;
         }
         self.report([])
     }
 
     /// Every send that starts at `from` or later must succeed.
     pub(super) fn require_success(&self, from: u64) {
-        self.books().for_each(|book| book.borrow_mut().healed_since = Some(from));
+        self.workloads().for_each(|workload| workload.borrow_mut().healed_since = Some(from));
     }
 
-    fn books(&self) -> impl Iterator<Item = &SharedState> {
-        [&self.book, &self.side].into_iter()
+    fn workloads(&self) -> impl Iterator<Item = &SharedState> {
+        [&self.workload, &self.side].into_iter()
     }
 
     /// Reports nothing after an earlier violation, of which these would only be consequences.

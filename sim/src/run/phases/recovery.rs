@@ -27,10 +27,10 @@ type NodeCheck = fn(&mut Oracle, View<'_>, &[Disk]) -> Vec<String>;
 
 impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn drain(&mut self) -> Option<()> {
-        for mut book in self.books().map(|book| book.borrow_mut()) {
-            book.draining = true;
+        for mut workload in self.workloads().map(|workload| workload.borrow_mut()) {
+            workload.draining = true;
             // Every deposed coordinator knows that by now.
-            book.groups.values_mut().for_each(|ledger| ledger.may_be_stale = false);
+            workload.groups.values_mut().for_each(|ledger| ledger.may_be_stale = false);
         }
         let limit = self.tier.now() + DRAIN_LIMIT;
         while self.pending_sends() > 0 && self.tier.step(limit).await {}
@@ -43,23 +43,21 @@ impl<T: Tier> Phases<'_, T> {
 
     pub(crate) async fn read_all(&mut self) -> Option<()> {
         let readers =
-            final_clients::last_readers(&self.plan, &self.addresses, &self.book, &self.side);
+            final_clients::last_readers(&self.plan, &self.addresses, &self.workload, &self.side);
         let all = self.finished_readers() + readers.len() as u32;
         readers.into_iter().for_each(|(id, actor)| self.tier.add_client(id, actor));
         let mut deadline = ProgressDeadline::new(self.tier.now(), READ_LIMIT);
         while self.finished_readers() < all {
             if !self
                 .tier
-                .step(
-                    deadline.until(
-                        self.tier.now(),
-                        final_clients::records_read(&self.book, &self.side),
-                    ),
-                )
+                .step(deadline.until(
+                    self.tier.now(),
+                    final_clients::records_read(&self.workload, &self.side),
+                ))
                 .await
             {
                 return self
-                    .report([final_clients::describe_stuck_readers(&self.book, &self.side)]);
+                    .report([final_clients::describe_stuck_readers(&self.workload, &self.side)]);
             }
         }
         Some(())
@@ -82,7 +80,7 @@ impl<T: Tier> Phases<'_, T> {
     pub(crate) async fn settle_replicas(&mut self) -> Option<()> {
         self.report([])?;
         if let Some((id, actor)) =
-            final_clients::recovery_monitor(&self.plan, &self.addresses, &self.book)
+            final_clients::recovery_monitor(&self.plan, &self.addresses, &self.workload)
         {
             self.tier.add_client(id, actor);
         }
@@ -130,32 +128,32 @@ impl<T: Tier> Phases<'_, T> {
     }
 
     fn pending_sends(&self) -> u32 {
-        let book = self.book.borrow();
+        let workload = self.workload.borrow();
         // These writers retry forever.
-        let writing = if self.is_stranded { 0 } else { book.compacted_batches_in_flight };
-        book.sends_in_flight + writing + self.side.borrow().sends_in_flight
+        let writing = if self.is_stranded { 0 } else { workload.compacted_batches_in_flight };
+        workload.sends_in_flight + writing + self.side.borrow().sends_in_flight
     }
 
     fn finished_readers(&self) -> u32 {
-        self.book.borrow().finished + self.side.borrow().finished
+        self.workload.borrow().finished + self.side.borrow().finished
     }
 
     async fn watch_groups(&mut self, round: u32) -> Option<()> {
         let Some((id, actor)) =
-            final_clients::stability_monitor(&self.plan, round, &self.addresses, &self.book)
+            final_clients::stability_monitor(&self.plan, round, &self.addresses, &self.workload)
         else {
             return Some(());
         };
         self.tier.add_client(id, actor);
         let limit = self.tier.now() + GROUPS_LIMIT;
-        while !self.book.borrow().groups_settled && self.tier.step(limit).await {}
-        self.report(final_clients::group_violations(&self.book))
+        while !self.workload.borrow().groups_settled && self.tier.step(limit).await {}
+        self.report(final_clients::group_violations(&self.workload))
     }
 
     async fn unsettled(&mut self) -> Vec<String> {
         let brokers: Vec<u32> = self.plan.brokers().collect();
         let mut all = self.tier.oracle(|oracle| oracle.unconverged(&brokers));
-        all.extend(self.book.borrow().missing.iter().cloned());
+        all.extend(self.workload.borrow().missing.iter().cloned());
         all.extend(self.wrong_voters().await);
         // A transaction can hang if its coordinator's log was lost.
         if !self.is_stranded {
@@ -202,7 +200,7 @@ impl<T: Tier> Phases<'_, T> {
         if self.plan.quorum.is_none() {
             return wrong;
         }
-        let Some(voters) = self.book.borrow().voters.clone() else {
+        let Some(voters) = self.workload.borrow().voters.clone() else {
             return vec!["the admin client could not restore the quorum's voter set".to_owned()];
         };
         // A node that was not formatted with the initial voters learns of them only from the log.

@@ -90,8 +90,9 @@ impl ReplicaManager {
         ticket
     }
 
-    pub(crate) fn has_remote_searches(&self) -> bool {
-        !self.remote.searches.is_empty()
+    /// The number of searches by timestamp that wait for the bucket.
+    pub(crate) fn remote_searches(&self) -> usize {
+        self.remote.searches.waiting.len()
     }
 
     /// Continues the waiting searches of one partition, or of all.

@@ -91,7 +91,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             i16::try_from(self.plan.brokers().count()).expect("the number of nodes is limited");
         self.add_client(
             ClientId(SCENARIOS + 50),
-            Stream { topic: "stream", entry, replicas, count, interval }.client(self.book),
+            Stream { topic: "stream", entry, replicas, count, interval }.client(self.workload),
         );
     }
 

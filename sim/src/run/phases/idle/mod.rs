@@ -36,19 +36,19 @@ const OUTAGE_LIMIT: u64 = 200 * SECOND;
 struct IdlePhases<'a, T> {
     tier: &'a mut T,
     plan: &'a Plan,
-    book: &'a SharedState,
+    workload: &'a SharedState,
     rng: Rng,
     /// The broker that scenarios send their requests to, and another one.
     entry: u32,
     silent: Option<u32>,
 }
 
-pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, book: &SharedState) {
+pub(crate) async fn run(tier: &mut impl Tier, plan: &Plan, workload: &SharedState) {
     if !plan.absent.contains(&IDLE_PHASES) {
         let mut rng = rng::stream(plan.seed, "finale");
         let brokers = plan.brokers().collect::<Vec<_>>();
         let entry = *brokers.choose(&mut rng).expect("a plan has a broker");
-        IdlePhases { tier, plan, book, rng, entry, silent: None }.run().await;
+        IdlePhases { tier, plan, workload, rng, entry, silent: None }.run().await;
     }
 }
 
@@ -56,7 +56,7 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// Returns `None` at the first violation.
     async fn run(&mut self) -> Option<()> {
         self.tier.remove_clients(|_| true);
-        self.book.borrow().operations.lock().clear();
+        self.workload.borrow().operations.lock().clear();
         self.tier.set_wall_offset(0);
         self.wait(SECOND).await?;
         self.tier.oracle(|oracle| oracle.on_clients_gone(self.plan));
@@ -94,7 +94,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
 
-        for (id, actor) in canary::clients(self.plan, self.book, canary::AT_THE_END) {
+        for (id, actor) in canary::clients(self.plan, self.workload, canary::AT_THE_END) {
             self.add_client(id, actor);
         }
         self.wait(2 * SECOND).await?;
@@ -126,7 +126,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         if self.plan.has_share_group() {
             let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
-            self.book.borrow_mut().share.on_compacted(KEYED, &removable);
+            self.workload.borrow_mut().share.on_compacted(KEYED, &removable);
             self.run_scenarios(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)])
                 .await?;
             self.run_scenarios(&[(30, scenarios::SHARE_GROWTH)]).await?;
@@ -160,7 +160,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         let actor = scenario.client(
             id,
             self.plan,
-            self.book,
+            self.workload,
             Start { image, controller, entry: self.entry, silent: self.silent },
         );
         self.tier.add_client(id, actor);
@@ -170,12 +170,12 @@ impl<T: Tier> IdlePhases<'_, T> {
     async fn run_scenarios(&mut self, scenarios: &[(u32, Scenario)]) -> Option<()> {
         scenarios.iter().for_each(|scenario| self.start(*scenario));
         let mut until = self.tier.now();
-        let mut offset = self.book.borrow().wall_offset_ms;
-        while self.book.borrow().scenarios > 0 {
+        let mut offset = self.workload.borrow().wall_offset_ms;
+        while self.workload.borrow().scenarios > 0 {
             until += POLL;
             self.tier.advance_to(until).await?;
-            if offset != self.book.borrow().wall_offset_ms {
-                offset = self.book.borrow().wall_offset_ms;
+            if offset != self.workload.borrow().wall_offset_ms {
+                offset = self.workload.borrow().wall_offset_ms;
                 self.tier.oracle(|oracle| oracle.on_clocks_moved(offset));
                 self.tier.set_wall_offset(offset);
             }
@@ -288,7 +288,8 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         self.tier.inject(outage).await;
         let mut until = self.tier.now();
-        while self.book.borrow().scenarios > 0 || self.tier.oracle(|oracle| oracle.is_recovering())
+        while self.workload.borrow().scenarios > 0
+            || self.tier.oracle(|oracle| oracle.is_recovering())
         {
             if until > began + OUTAGE_LIMIT {
                 self.tier.report(format!(

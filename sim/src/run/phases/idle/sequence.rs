@@ -37,10 +37,10 @@ impl<T: Tier> IdlePhases<'_, T> {
     /// Runs until the scenario has ended, and makes each restart that it asks for.
     async fn run_with_restarts(&mut self, mut choose: impl FnMut() -> Restart) -> Option<()> {
         let mut until = self.tier.now();
-        while self.book.borrow().scenarios > 0 {
-            if self.book.borrow().awaits_restart {
+        while self.workload.borrow().scenarios > 0 {
+            if self.workload.borrow().awaits_restart {
                 self.restart(choose()).await?;
-                self.book.borrow_mut().awaits_restart = false;
+                self.workload.borrow_mut().awaits_restart = false;
             }
             until = until.max(self.tier.now()) + POLL;
             self.tier.advance_to(until).await?;

@@ -76,7 +76,7 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         // The `progress` rule ends the run if a canary is late.
         let demoted = self.tier.now();
-        let operations = self.book.borrow().operations.clone();
+        let operations = self.workload.borrow().operations.clone();
         let is_waiting = || {
             operations
                 .lock()

@@ -22,7 +22,7 @@ fn format_batches(log: &[BatchId]) -> String {
 
 /// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Truth {
+pub(super) struct History {
     /// The batches that leaders have committed. Each has one record.
     committed: Vec<BatchId>,
     /// The batch that is durable on some node for each epoch and offset.
@@ -45,7 +45,7 @@ fn offset(at: usize) -> Offset {
     Offset(i64::try_from(at).expect("the model's logs are short"))
 }
 
-impl Truth {
+impl History {
     pub(super) fn new() -> Self {
         Self {
             committed: Vec::new(),
@@ -103,11 +103,11 @@ impl State {
     fn check_unique_batches(&mut self, i: usize) -> Verdict {
         let node = std::rc::Rc::clone(&self.nodes[i]);
         let Some(log) = node.log() else { return Ok(()) };
-        let truth = std::rc::Rc::make_mut(&mut self.truth);
+        let history = std::rc::Rc::make_mut(&mut self.history);
         log.batches[..log.synced].iter().try_for_each(|batch| {
             let (epoch, crc) = batch_id(batch);
             let offset = batch.header().base_offset;
-            truth.batches.assign((epoch, offset), crc).map_err(|_| {
+            history.batches.assign((epoch, offset), crc).map_err(|_| {
                 format!("two different batches are durable at offset {offset} in epoch {epoch}")
             })
         })
@@ -129,10 +129,10 @@ impl State {
                     node.high
                 ));
             }
-            let (known, end) = (self.truth.committed.len(), position(high));
+            let (known, end) = (self.history.committed.len(), position(high));
             if end > known && log.batches.len() >= end {
                 let new = log.batches[known..end].iter().map(batch_id).collect::<Vec<_>>();
-                std::rc::Rc::make_mut(&mut self.truth).committed.extend(new);
+                std::rc::Rc::make_mut(&mut self.history).committed.extend(new);
             }
             if leader.epoch == self.script.leader_epoch {
                 let counting: BTreeSet<BrokerId> = leader
@@ -148,22 +148,22 @@ impl State {
             }
             self.node(i).high = high;
         }
-        self.truth.check_prefix(id(i), log, high.min(offset(log.batches.len())))
+        self.history.check_prefix(id(i), log, high.min(offset(log.batches.len())))
     }
 
     /// Each acknowledged record is committed at the acknowledged offset.
     fn check_acknowledged_records(&mut self) -> Verdict {
         for (number, at) in std::mem::take(&mut self.acknowledged) {
-            let sent = self.truth.sent.get(&number).copied();
-            let is = self.truth.committed.get(position(at)).map(|(_, crc)| *crc);
+            let sent = self.history.sent.get(&number).copied();
+            let is = self.history.committed.get(position(at)).map(|(_, crc)| *crc);
             if sent.is_none() || is != sent {
                 return Err(format!(
                     "record {number} was acknowledged at offset {at}, but the committed log is {}",
-                    format_batches(&self.truth.committed)
+                    format_batches(&self.history.committed)
                 ));
             }
             if let Some(crc) = sent {
-                std::rc::Rc::make_mut(&mut self.truth).acknowledged.insert(at, crc);
+                std::rc::Rc::make_mut(&mut self.history).acknowledged.insert(at, crc);
             }
         }
         Ok(())
@@ -173,10 +173,11 @@ impl State {
     fn check_isr_has_committed(&self) -> Verdict {
         let ends = self.script.isr.iter().map(|member| {
             let node = &self.nodes[usize::try_from(member.0 - 1).expect("ids count from 1")];
-            let end =
-                node.log().map_or(0, |log| self.truth.matching_prefix(&log.batches[..log.synced]));
+            let end = node
+                .log()
+                .map_or(0, |log| self.history.matching_prefix(&log.batches[..log.synced]));
             (*member, offset(end))
         });
-        invariant::committed_by_all(offset(self.truth.committed.len()), ends)
+        invariant::committed_by_all(offset(self.history.committed.len()), ends)
     }
 }

@@ -8,12 +8,12 @@ use klamm_protocol::rng::{self, Rng};
 use klamm_sys::clock::Clock;
 use std::sync::{Mutex, MutexGuard};
 
-pub(super) struct Book {
+pub(super) struct Operations {
     clock: Clock,
-    pages: Mutex<Pages>,
+    state: Mutex<State>,
 }
 
-struct Pages {
+struct State {
     workload: Workload,
     /// If set, it chooses the operations.
     share: Option<ShareWorkload>,
@@ -30,23 +30,23 @@ pub(super) struct Ended {
     pub(super) info: u64,
 }
 
-impl Book {
+impl Operations {
     pub(super) fn new(workload: Workload, shares: bool, clock: Clock, seed: u64) -> Self {
         let share = shares.then(ShareWorkload::default);
-        let pages = Pages {
+        let state = State {
             workload,
             share,
             recorder: Recorder::default(),
             rng: rng::stream(seed, "workload"),
             ended: Ended::default(),
         };
-        Self { clock, pages: Mutex::new(pages) }
+        Self { clock, state: Mutex::new(state) }
     }
 
     /// What this client does next, which has now begun; `None` when there is nothing left to do.
     pub(super) fn begin(&self, process: Process) -> Option<Action> {
-        let mut pages = self.pages();
-        let Pages { workload, share, recorder, rng, .. } = &mut *pages;
+        let mut state = self.state();
+        let State { workload, share, recorder, rng, .. } = &mut *state;
         let action = match share {
             Some(share) => share.next(process, workload.is_deploying(process), rng),
             None => workload.next(process, rng),
@@ -58,8 +58,8 @@ impl Book {
     /// Records the completion. Returns the process that continues: a new one if the outcome is
     /// unknown.
     pub(super) fn end(&self, process: Process, completion: Completion) -> Process {
-        let mut pages = self.pages();
-        let Pages { workload, share, recorder, ended, .. } = &mut *pages;
+        let mut state = self.state();
+        let State { workload, share, recorder, ended, .. } = &mut *state;
         let op = recorder.complete(self.time(), process, completion);
         workload.completed(op);
         share.iter_mut().for_each(|share| share.completed(op));
@@ -73,38 +73,38 @@ impl Book {
 
     /// Notes what the nemesis did.
     pub(super) fn nemesis(&self, f: &str, value: &str) {
-        self.pages().recorder.nemesis(self.time(), f, value);
+        self.state().recorder.nemesis(self.time(), f, value);
     }
 
     pub(super) fn deploy(&self) {
-        self.pages().workload.deploy();
+        self.state().workload.deploy();
     }
 
     /// Whether this process ends because it is replaced.
     pub(super) fn is_deploying(&self, process: Process) -> bool {
-        self.pages().workload.is_deploying(process)
+        self.state().workload.is_deploying(process)
     }
 
     pub(super) fn begin_last_phase(&self) {
-        let Pages { workload, share, .. } = &mut *self.pages();
+        let State { workload, share, .. } = &mut *self.state();
         share.as_mut().map_or_else(|| workload.begin_last_phase(), ShareWorkload::begin_last_phase);
     }
 
     pub(super) fn ended(&self) -> Ended {
-        self.pages().ended
+        self.state().ended
     }
 
     /// Takes the history, and leaves it empty.
     pub(super) fn take_history(&self) -> History {
-        std::mem::take(&mut self.pages().recorder).finish()
+        std::mem::take(&mut self.state().recorder).finish()
     }
 
-    /// Asked for while the pages are held, so that time never goes back from one line to the next.
+    /// Asked for while the state are held, so that time never goes back from one line to the next.
     fn time(&self) -> u64 {
         self.clock.now().at.0
     }
 
-    fn pages(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().expect("the lock is not poisoned")
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("the lock is not poisoned")
     }
 }

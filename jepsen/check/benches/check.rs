@@ -1,4 +1,4 @@
-//! How much processor time it takes to write, read and judge a history: `cargo bench -p
+//! How much processor time it takes to write, read and check a history: `cargo bench -p
 //! klamm-checker [-- operations]`. Figures to record, not a test.
 
 #[path = "../tests/it/model.rs"]
@@ -36,9 +36,9 @@ fn main() {
     let text = String::from_utf8(text).expect("EDN is text");
     let read = timed("read EDN", || EdnOps::new(&text).filter(|op| op.is_ok()).count());
     assert_eq!(read, history.ops().len());
-    let report = timed("judge", || check(&history, &Allowed::default()));
+    let report = timed("check", || check(&history, &Allowed::default()));
     println!("{report}");
-    let report = timed("judge with write dependencies", || {
+    let report = timed("check with write dependencies", || {
         check(&history, &Allowed { ww_deps: true, ..Allowed::default() })
     });
     println!("{}", report.verdict);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// Facts that can no longer change.
 #[derive(Clone, Debug, Hash)]
-pub(super) struct Truth {
+pub(super) struct History {
     leaders: Assignments<LeaderEpoch, BrokerId>,
     votes: Assignments<(Replica, LeaderEpoch), Replica>,
     committed: Vec<Entry>,
@@ -20,7 +20,7 @@ pub(super) struct Truth {
     by: SortedMap<LeaderEpoch, usize>,
 }
 
-impl Truth {
+impl History {
     pub(super) fn new() -> Self {
         Self {
             leaders: Assignments::new("the leadership of epoch"),
@@ -113,12 +113,12 @@ impl State {
             .map(|other| if is_durable_on(&other.disk) { high } else { Offset::ZERO });
         invariant::committed_by_majority(high, self.voters, ends)?;
         let epoch = node.quorum.epoch();
-        let known = self.truth.committed.len();
-        self.truth.check_prefix(node.replica, &node.disk, position(high).min(known))?;
+        let known = self.history.committed.len();
+        self.history.check_prefix(node.replica, &node.disk, position(high).min(known))?;
         let new = log.get(known..).unwrap_or_default().to_vec();
-        let truth = std::rc::Rc::make_mut(&mut self.truth);
-        truth.committed.extend(new);
-        truth.by.insert(epoch, position(high));
+        let history = std::rc::Rc::make_mut(&mut self.history);
+        history.committed.extend(new);
+        history.by.insert(epoch, position(high));
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl State {
     /// them.
     pub(super) fn check_invariants(&self) -> Verdict {
         self.check_log_matching()?;
-        let committed = &self.truth.committed;
+        let committed = &self.history.committed;
         let ends = self.nodes[..self.voters].iter().map(|node| {
             let prefix = node
                 .disk
@@ -141,7 +141,7 @@ impl State {
         invariant::committed_by_majority(offset(committed.len()), self.voters, ends)
             .map_err(|what| format!("committed records lost: {what}"))?;
         self.nodes.iter().try_for_each(|node| {
-            self.truth.check_follower_high_watermark(node.replica, &node.disk, node.high)
+            self.history.check_follower_high_watermark(node.replica, &node.disk, node.high)
         })
     }
 
