@@ -1,8 +1,11 @@
 //! Finds the records of a share partition, and acquires them.
 //!
 //! Recent batches come from memory, and older ones are sent from their file. The store loads them
-//! only if the broker has to know each batch: its producer if it may be aborted, and its last
-//! offset if compaction may have left a gap after it.
+//! only if the broker has to know each batch: its producer if it may be aborted, its last offset if
+//! compaction may have left a gap after it, and its type if it is delivered again.
+//!
+//! A transaction marker is never acquired from a batch that the broker knows. A client should
+//! acknowledge a marker as a gap, but librdkafka does not always, and the window would stop there.
 
 use crate::broker::replica::CachedBlock;
 use klamm_config::share::ShareSettings;
@@ -30,6 +33,8 @@ pub(super) struct Read {
     /// Taken before the read: compaction removes the records first, and then these.
     aborted: Vec<AbortedTxn>,
     is_compacted: bool,
+    /// Whether `from` was acquired before, perhaps as a marker that was sent from its file.
+    is_redelivery: bool,
     /// Whether the first batch ends after `wanted_until`, and is read alone.
     is_single: bool,
 }
@@ -65,6 +70,7 @@ impl Read {
             until,
             aborted,
             is_compacted,
+            is_redelivery: from.since(window.start()) < window.record_count() as i64,
             is_single: false,
         })
     }
@@ -72,7 +78,7 @@ impl Read {
     pub(super) fn operation(&self, leader: &Leader, demand: &Demand) -> StoreOp {
         let log = leader.log.id();
         let from = self.from;
-        let loads = self.is_compacted || !self.aborted.is_empty();
+        let loads = self.is_compacted || self.is_redelivery || !self.aborted.is_empty();
         let limit = demand.bytes.min(if loads { LOADED_BYTES_MAX } else { u64::MAX });
         let (until, max_bytes) = if self.is_single {
             (self.until, 1)
@@ -193,8 +199,7 @@ impl Read {
         let own = || later.iter().find(|txn| txn.producer == header.producer_id);
         let is_aborted =
             header.is_transactional() && own().is_some_and(|txn| txn.first <= header.base_offset);
-        // As in Kafka, a client acknowledges transaction markers as gaps.
-        let is_deliverable = (header.is_control() || !is_aborted) && header.records > 0;
+        let is_deliverable = !header.is_control() && !is_aborted && header.records > 0;
         Span {
             first: header.base_offset,
             next: header.next_offset(),
@@ -210,4 +215,50 @@ pub(super) struct Acquirer<'a> {
     pub(super) window: &'a mut Window,
     pub(super) settings: &'a ShareSettings,
     pub(super) demand: &'a mut Demand,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use klamm_config::Properties;
+    use klamm_config::share::ShareConfig;
+    use klamm_protocol::id::{LeaderEpoch, ProducerEpoch, ProducerId};
+    use klamm_protocol::time::Timestamp;
+    use klamm_protocol::wire::records::marker::Marker;
+
+    #[test]
+    fn the_window_passes_markers_without_an_acknowledgement() {
+        let marker = |offset: i64, is_commit: bool| {
+            let (producer, epoch) = (ProducerId(1), ProducerEpoch(0));
+            Marker { producer, epoch, is_commit, coordinator_epoch: 0 }
+                .batch(Timestamp(0))
+                .stamp(Offset(offset), LeaderEpoch(0))
+        };
+        let read = Read {
+            from: Offset(4),
+            wanted_until: Offset(6),
+            until: Offset(6),
+            aborted: Vec::new(),
+            is_compacted: false,
+            is_redelivery: false,
+            is_single: false,
+        };
+        let mut window = Window::starting_at(read.from);
+        let acquirer = Acquirer {
+            now: Instant::default(),
+            window: &mut window,
+            settings: &ShareConfig::new(&Properties::new()).of(&Properties::new()),
+            demand: &mut Demand {
+                holder: 1,
+                records: 10,
+                bytes: 1_000,
+                is_strict: false,
+                is_first: true,
+            },
+        };
+        let markers = [marker(4, true), marker(5, false)];
+        let (_, acquired) = read.acquire_batches(markers.iter(), acquirer);
+        assert_eq!(acquired, []);
+        assert_eq!(window.start(), Offset(6));
+    }
 }
