@@ -51,7 +51,11 @@ pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
 
-/// The path under which the manual names [`Fault`].
+/// The path of [`Fault`] in the manual of release 1a180d84.
+///
+/// ```
+/// let _: fn(klamm_sim::plan::current::Fault) -> klamm_sim::app::Fault = |fault| fault;
+/// ```
 pub mod current {
     pub use super::Fault;
 }

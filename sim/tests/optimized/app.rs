@@ -2,9 +2,8 @@
 //! expose the mistake and pass the correct version. They are also examples of application tests:
 //! see `klamm_sim::app`.
 
-use klamm_client::share::Acknowledgement;
-use klamm_sim::app::{Process, World, seeds};
-use klamm_sim::plan::current::Fault;
+use klamm_core::client::share::Acknowledgement;
+use klamm_sim::app::{Fault, Process, World, seeds};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
