@@ -3,6 +3,7 @@
 Each client releases some records once. It must get each committed record exactly as often as that implies, also after all nodes crashed.
 """
 
+import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -78,3 +79,34 @@ def test_share_groups(new_cluster, stack):
             seen = sorted(found.result())
             expect(seen == expected, f"{group} has {len(seen)} deliveries, and differs in {sorted(set(seen) ^ set(expected))[:20]}")
     print(f"{len(clients)} clients had {len(expected)} exact deliveries each, before and after a crash")
+
+
+def test_share_markers(new_cluster, klamm, stack):
+    """Each marker is fetched alone, after its record was accepted. It must not remain as lag."""
+    cluster = new_cluster(count=1)
+    cluster.start_brokers()
+    cluster.create(TOPIC, [[1]])
+    cluster.alter(GROUP_RESOURCE, "workers", "share.auto.offset.reset", "earliest")
+    consumer = ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": "workers"})
+    stack.callback(consumer.close)
+    consumer.subscribe([TOPIC])
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "jobs", "log_level": 0})
+    producer.init_transactions(60)
+
+    def caught_up():
+        expect(not consumer.poll(0.5), "a record was delivered twice")
+        group = json.loads(run(klamm, "group", "describe", "workers", "--json", "-b", cluster.bootstrap))
+        harness.require(group["total_lag"] == 0, f"the group has not passed the marker: {group}")
+
+    for end in (producer.commit_transaction, producer.abort_transaction, producer.commit_transaction):
+        producer.begin_transaction()
+        producer.produce(TOPIC, b"job")
+        producer.flush(60)
+        harness.retry("the delivery", lambda: harness.require(consumer.poll(0.5), "no record"))
+        harness.retry("the acknowledgement", caught_up)
+        written = cluster.end_offset(TOPIC)
+        end(60)
+        harness.retry("the marker", lambda written=written: harness.require(cluster.end_offset(TOPIC) > written, "no marker"))
+        # Less than the lock's duration, after which the broker would find the marker by itself.
+        harness.retry("skipping the marker", caught_up, 20)
+    print("the group passed 3 markers")
