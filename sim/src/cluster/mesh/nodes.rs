@@ -291,7 +291,7 @@ impl Mesh {
     pub(crate) fn inspect<T>(
         &mut self,
         id: u32,
-        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+        with: impl FnOnce(&mut Oracle, View<'_>, &[Disk]) -> T,
     ) -> Option<T> {
         let node = &self.hosts[&id].node;
         Some(with(&mut self.oracle, node.broker()?.view(), node.disks()))

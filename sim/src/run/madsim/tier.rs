@@ -31,7 +31,7 @@ impl Tier for Runner {
     async fn inspect<T: Send + 'static>(
         &mut self,
         node: u32,
-        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+        with: impl FnOnce(&mut Oracle, View<'_>, &[Disk]) -> T + Send + 'static,
     ) -> Option<T> {
         let host = &self.states[&node].host;
         let disks = host.disks();

@@ -13,7 +13,7 @@ use crate::world::actor::ClientId;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_log::partition::{Loss, Partition, Role};
-use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -31,6 +31,7 @@ const OPERATOR: ClientId = ClientId(461);
 /// The clients that request those that lose nothing, one after the other.
 const OTHER_OPERATORS: Range<u32> = 462..470;
 
+type Replicas = BTreeSet<(PartitionId, BrokerId)>;
 type NodeState = fn(&mut Oracle, View<'_>, &[Disk]) -> bool;
 
 impl<T: Tier> Phases<'_, T> {
@@ -194,21 +195,33 @@ impl<T: Tier> Phases<'_, T> {
             }
             until += POLL;
             self.tier.advance_to(until).await?;
-            for node in &brokers {
-                let restore = if until > began + OPERATOR_AFTER {
-                    restore_all_last_copies
-                } else {
-                    restore_offline_last_copies
-                };
-                if self.tier.inspect(*node, restore).await == Some(true) {
-                    self.tier.log_action(
-                        *node,
-                        "restored the corrupt files of partitions that have no other replica",
-                    );
-                    self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
-                } else if self.tier.inspect(*node, has_replaceable_stray).await == Some(true) {
-                    self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
-                }
+            self.restore_replicas(&brokers, until > began + OPERATOR_AFTER).await;
+        }
+    }
+
+    /// The operator restores the corrupt replicas that no other can replace. Later that includes
+    /// those that are online, and one of several eligible replicas if none of them opens.
+    async fn restore_replicas(&mut self, brokers: &[u32], is_late: bool) {
+        let mut offline = Replicas::new();
+        if is_late {
+            for node in brokers {
+                offline
+                    .extend(self.tier.inspect(*node, offline_replicas).await.unwrap_or_default());
+            }
+        }
+        for node in brokers {
+            let offline = offline.clone();
+            let restore = move |_: &mut Oracle, view: View<'_>, disks: &[Disk]| {
+                restore_last_copies(view, disks, is_late, &offline)
+            };
+            if self.tier.inspect(*node, restore).await == Some(true) {
+                self.tier.log_action(
+                    *node,
+                    "restored the corrupt files of partitions that have no other replica",
+                );
+                self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
+            } else if self.tier.inspect(*node, has_replaceable_stray).await == Some(true) {
+                self.tier.restart(*node, Exit::Shutdown, SECOND / 10);
             }
         }
     }
@@ -264,14 +277,9 @@ struct Elections {
     count: u32,
 }
 
-fn restore_offline_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
-    restore_last_copies(view, disks, is_offline)
-}
-
-fn restore_all_last_copies(_: &mut Oracle, view: View<'_>, disks: &[Disk]) -> bool {
-    restore_last_copies(view, disks, |partition| {
-        is_offline(partition) || partition.has_corruption()
-    })
+/// The replicas of a node whose logs do not open.
+fn offline_replicas(_: &mut Oracle, view: View<'_>, _: &[Disk]) -> Replicas {
+    view.partitions().filter(|it| is_offline(it)).map(|it| (it.id, view.id())).collect()
 }
 
 fn is_offline(partition: &Partition) -> bool {
@@ -293,11 +301,18 @@ fn has_replaceable_stray(_: &mut Oracle, view: View<'_>, _: &[Disk]) -> bool {
 
 /// A corrupt replica can become the last one (docs/internals/simulator-faults.md#fault-bounds). If
 /// it does not open, or no follower gets past the corrupt batch, the operator restores its segments
-/// from a backup. Returns whether that happened, so that the node needs a restart.
-fn restore_last_copies(view: View<'_>, disks: &[Disk], is_stuck: fn(&Partition) -> bool) -> bool {
+/// from a backup. If all eligible replicas are `offline`, that is done for the lowest broker id.
+/// Returns whether the node needs a restart.
+fn restore_last_copies(view: View<'_>, disks: &[Disk], is_late: bool, offline: &Replicas) -> bool {
     injection::delete_corrupt_files(&disks[0]);
+    let is_stuck = |it: &Partition| is_offline(it) || (is_late && it.has_corruption());
     let is_last = |id| {
-        view.image().partition(id).is_some_and(|decided| !decided.is_held_by_others(view.id()))
+        view.image().partition(id).is_some_and(|decided| {
+            let eligible = || decided.isr.iter().chain(&decided.elr);
+            let is_first_of_offline = eligible().min() == Some(&view.id())
+                && eligible().all(|member| offline.contains(&(id, *member)));
+            !decided.is_held_by_others(view.id()) || is_first_of_offline
+        })
     };
     let stuck = view.partitions().filter(|it| is_stuck(it) && is_last(it.id));
     let mut has_restored = false;

@@ -43,7 +43,7 @@ pub(crate) trait Tier {
     async fn inspect<T: Send + 'static>(
         &mut self,
         node: u32,
-        with: fn(&mut Oracle, View<'_>, &[Disk]) -> T,
+        with: impl FnOnce(&mut Oracle, View<'_>, &[Disk]) -> T + Send + 'static,
     ) -> Option<T>;
     /// Runs until something has happened. Returns false at `limit`, and once there is a violation.
     async fn step(&mut self, limit: u64) -> bool;
