@@ -99,7 +99,7 @@ impl Operations {
         std::mem::take(&mut self.state().recorder).finish()
     }
 
-    /// Asked for while the state are held, so that time never goes back from one line to the next.
+    /// Called with the state locked, so that time never goes back from one line to the next.
     fn time(&self) -> u64 {
         self.clock.now().at.0
     }
