@@ -281,7 +281,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::MoveForgetsAborts | M::MoveEndsEarly => Profile::Moves,
         M::MoveForgetsProducers | M::MoveWhileCompacting => Profile::Copies,
         M::CatchUpMissesTombstones | M::CatchUpForgotten => Profile::CatchUps,
-        M::LostProducersIgnored => Profile::CorruptFiles,
+        M::LostProducersIgnored => Profile::Snapshots,
         M::SpoiltProducersNone | M::SpoiltEpochsNone | M::FileChecksumIgnored => {
             Profile::CorruptFiles
         }

@@ -4,7 +4,7 @@
 //! general plan exercises the area most. So the seed alone replays any failure, and every plan
 //! stays within the fault bounds.
 
-use super::{Fault, FileKind, Plan};
+use super::{CorruptFile, Fault, FileKind, Plan};
 use super::{MS, Retention, SECOND, triggered_crash};
 use clap::ValueEnum;
 use klamm_config::Durability;
@@ -55,6 +55,8 @@ pub(crate) enum Profile {
     /// Corrupt or missing indexes, snapshots and checkpoints at startup.
     #[value(name = "spoilt")]
     CorruptFiles,
+    /// The loss of all producer snapshots of a node, while records are deleted.
+    Snapshots,
     /// Log directory moves during compaction, retention and transactions.
     Copies,
     /// Restarts and leader changes while a broker slowly re-replicates compacted logs.
@@ -84,7 +86,12 @@ impl Profile {
         }
         let block = if matches!(
             self,
-            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::TieredRetention
+            Self::Copies
+                | Self::CatchUps
+                | Self::Deletions
+                | Self::Outages
+                | Self::Snapshots
+                | Self::TieredRetention
         ) {
             COMBINED_BLOCK
         } else {
@@ -106,12 +113,15 @@ impl Profile {
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => consumer_protocol_members(plan),
             // Heavy traffic makes these runs very slow.
-            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages if !plan.is_light => {
+            Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::Snapshots
+                if !plan.is_light =>
+            {
                 return 0;
             }
             Self::Copies => moves_during_cleanup(plan),
             Self::CatchUps => interrupted_catch_ups(plan),
             Self::Deletions => moves_during_deletion(plan),
+            Self::Snapshots => return faults * deletion_of_segments(plan),
             Self::Outages if !loses_page_cache_after_kills(plan) => 0,
             Self::Outages => doubled_by(&[plan.controllers == 0, plan.segment_bytes > 4_000]),
             Self::Timeouts
@@ -213,6 +223,10 @@ impl Profile {
                 matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. })
             }
             Self::CorruptFiles => matches!(fault, F::Spoil { .. }),
+            // An odd `pick` corrupts each file of the kind.
+            Self::Snapshots => {
+                matches!(fault, F::Spoil { what: CorruptFile::Producers, pick } if pick % 2 == 1)
+            }
             Self::Rejoins => matches!(fault, F::RebootInProposal { .. }),
             Self::Unclean => matches!(
                 fault,
@@ -324,6 +338,17 @@ fn moves_during_deletion(plan: &Plan) -> usize {
         every <= 2 * SECOND,
         plan.controllers == 0,
         plan.segment_bytes <= 4_000,
+    ])
+}
+
+/// Scores how early whole segments of replicated logs are deleted.
+fn deletion_of_segments(plan: &Plan) -> usize {
+    let Some(trim) = plan.trim.filter(|_| plan.segment_bytes <= 4_000) else { return 0 };
+    doubled_by(&[
+        trim.every.is_some(),
+        trim.retention.is_some(),
+        plan.controllers == 0,
+        plan.topics.iter().all(|topic| topic.replication > 1),
     ])
 }
 
