@@ -14,6 +14,7 @@ use klamm_metadata::controller::{Record, directory};
 use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, DirId, Offset, Uuid};
+use klamm_protocol::passes;
 use klamm_protocol::probe::Mutation;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::{
     AssignReplicasToDirsResponse, DirectoryResult, PartitionResult, TopicResult,
@@ -230,6 +231,7 @@ fn a_log_without_producer_snapshots_is_replaced_unless_it_is_the_last_one() {
 #[test]
 fn a_leader_without_producer_snapshots_neither_waits_for_a_dead_replica_nor_yields_to_an_incomplete_one()
  {
+    passes!("the last replica is opened without its producer snapshots");
     let lost = StoreFault::Damaged { at: Offset(2), why: SNAPSHOTS_LOST.to_owned() };
     let mut f =
         Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(lost))], &[])).running();
