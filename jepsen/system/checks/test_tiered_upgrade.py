@@ -39,8 +39,10 @@ def restart(cluster: Cluster, node: int) -> None:
 @pytest.mark.limit(1500)
 def test_tiered_upgrade(new_cluster, klamm, folder, pytestconfig):
     old = pytestconfig.option.old or releases.binary("1a180d84")
-    bucket, unmounted = folder / "bucket", folder / "unmounted"
-    bucket.mkdir()
+    bucket, volume, unmounted = folder / "bucket", folder / "volume", folder / "unmounted"
+    volume.mkdir()
+    # A write in flight would create a missing folder again, but not the target of a link.
+    bucket.symlink_to(volume)
     intervals = {"remote.log.upload.interval.ms": 100, "remote.log.manager.task.interval.ms": 100}
     cluster = new_cluster({"remote.log.storage.url": f"file://{bucket}", **intervals}, program=old)
     cluster.start_brokers()
@@ -54,15 +56,22 @@ def test_tiered_upgrade(new_cluster, klamm, folder, pytestconfig):
         produce(cluster)
         tiers.wait_uploaded(cluster, TOPIC, EARLIEST_LOCAL)
         require(trim(cluster, node * BATCH), f"DeleteRecords has failed after the upgrade of node {node}")
-    bucket.rename(unmounted)
+    volume.rename(unmounted)
     require(not trim(cluster, 250), "DeleteRecords has succeeded, although the old node would serve those records")
 
     restart(cluster, 3)
     retry("DeleteRecords without the bucket", lambda: require(trim(cluster, 280), "it has timed out"))
     restart(cluster, 1)
+    # An old controller does not record that the partition has a manifest. Until a new one does, a new leader needs the bucket.
+    unmounted.rename(volume)
     require(tiers.offset(cluster, TOPIC, 0, EARLIEST) == 280, "the log start offset is lost")
-    unmounted.rename(bucket)
     produce(cluster)
     tiers.wait_uploaded(cluster, TOPIC, EARLIEST_LOCAL)
+
+    volume.rename(unmounted)
+    restart(cluster, 1)
+    require(tiers.offset(cluster, TOPIC, 0, EARLIEST) == 280, "the log start offset is wrong without the bucket")
+    unmounted.rename(volume)
+    produce(cluster)
     releases.check_refuses_journal(cluster, old)
     print("3 nodes with a tiered topic upgraded; retention and DeleteRecords worked at each step")
