@@ -18,19 +18,20 @@ use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::{Image, Record};
 use klamm_protocol::address::Address;
-use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{
     BrokerId, CallId, ConnId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid,
 };
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now, Timestamp};
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::metadata::{
     BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
 use klamm_protocol::{Request, Response};
+use klamm_testkit::produce;
+use klamm_testkit::store::{MemoryLog, MemoryStore};
 use std::time::Duration;
 
 pub(crate) const ME: BrokerId = BrokerId(1);
@@ -96,10 +97,7 @@ pub(crate) fn reopened(log: Recovered) -> StoreOutcome {
 
 /// A batch of one record, as the leader of `epoch` wrote it.
 pub(crate) fn batch(base: i64, epoch: i32) -> Batch {
-    let mut builder = BatchBuilder::new(Compression::None, None);
-    builder
-        .push(Timestamp(1), &Payload { key: None, value: Some("x".into()), headers: Vec::new() });
-    builder.finish(Identity::NONE).stamp(Offset(base), LeaderEpoch(epoch))
+    produce::batch(Timestamp(1), 1, Identity::NONE).stamp(Offset(base), LeaderEpoch(epoch))
 }
 
 /// A request of connection 1.
@@ -185,26 +183,34 @@ pub(crate) struct Fixture {
     pub(crate) files: SmallFiles,
     /// The effects that no test has taken yet.
     effects: Vec<Effect>,
-    /// The store: the appended batches of each log.
-    logs: SortedMap<LogId, Vec<Batch>>,
+    store: MemoryStore,
+}
+
+/// A store with the small files of `recovered`, and its logs without their batches.
+fn store_of(recovered: &RecoveredNode) -> MemoryStore {
+    let mut store = MemoryStore::default();
+    for FoundDir { dir, logs, saved, .. } in &recovered.dirs {
+        for FoundLog { log, name, topic, state } in logs {
+            let end = state.as_ref().map_or(Offset::ZERO, |log| log.end);
+            store.insert(*log, MemoryLog::new(*dir, name, *topic, end));
+        }
+        for (name, bytes) in saved {
+            store.files_mut().insert((*dir, name.clone()), bytes.clone());
+        }
+    }
+    store
 }
 
 impl Fixture {
     /// A node in `Phase::Loading`.
     pub(crate) fn new(config: Config, recovered: RecoveredNode) -> Self {
         let files = recovered.dirs.first().map(|dir| dir.saved.clone()).unwrap_or_default();
+        let store = store_of(&recovered);
         let tail_bytes_max = config.tail_bytes_max;
         let mut cx = Context::new(config, 7);
         let storage = LogManager::new(&mut cx, recovered, &files);
         let replicas = ReplicaManager::new(&cx, storage, tail_bytes_max);
-        Self {
-            cx,
-            replicas,
-            image: Image::default(),
-            files,
-            effects: Vec::new(),
-            logs: SortedMap::new(),
-        }
+        Self { cx, replicas, image: Image::default(), files, effects: Vec::new(), store }
     }
 
     /// A node in `Phase::Loading`, with the default configuration and an empty directory.
@@ -334,45 +340,30 @@ impl Fixture {
     }
 
     /// Completes the oldest store operation that `is_wanted`, which must be one of the
-    /// `ReplicaManager`.
+    /// `ReplicaManager`, with the given outcome. The store carries it out unless that is a fault.
     #[track_caller]
     pub(crate) fn complete(&mut self, is_wanted: impl Fn(&StoreOp) -> bool, outcome: StoreOutcome) {
         let (ticket, op) = self.op(is_wanted).expect("the operation was submitted");
         assert!(self.replicas.awaits(ticket), "{op:?} belongs to another component");
-        self.cx.complete_ticket(ticket);
+        if outcome.is_ok() {
+            drop(self.execute(ticket, op));
+        } else {
+            self.cx.complete_ticket(ticket);
+        }
         self.replicas.on_stored(&mut self.cx, &self.image, ticket, outcome);
     }
 
-    /// Carries out a store operation successfully.
+    /// Carries out a store operation.
     pub(crate) fn execute(&mut self, ticket: Ticket, op: StoreOp) -> StoreOutcome {
         self.cx.complete_ticket(ticket);
-        let end = |batches: &[Batch]| {
-            batches.last().map_or(Offset::ZERO, |batch| batch.header().next_offset())
-        };
-        Ok(if let StoreOp::Append { log, batches, .. } = op {
-            self.logs.entry(log).or_default().extend(batches);
-            Stored::Appended { end: end(&self.logs[&log]) }
-        } else if let StoreOp::Sync { log } = op {
-            Stored::Synced { end: end(self.logs.entry(log).or_default()) }
-        } else if let StoreOp::Load { log, from, until, .. } = op {
-            Stored::Loaded(
-                self.logs[&log]
-                    .iter()
-                    .filter(|batch| (from..until).contains(&batch.header().base_offset))
-                    .cloned()
-                    .collect(),
-            )
-        } else if let StoreOp::Save { dir: DirId(0), name, bytes } = op {
-            self.files.insert(name, bytes);
-            Stored::Done
-        } else {
-            Stored::Done
-        })
+        let outcome = self.store.execute(op);
+        self.files = self.store.files_in(DirId(0));
+        outcome
     }
 
     /// The batches that the store has appended to a replica's log.
     pub(crate) fn appended(&self, id: PartitionId) -> Vec<Batch> {
-        self.logs[&self.replicas.table()[&id].log].clone()
+        self.store.log(self.replicas.table()[&id].log).unwrap().batches.clone()
     }
 
     /// Completes one operation of the `ReplicaManager`, and returns whether there was one. Those

@@ -2,11 +2,11 @@
 
 use super::recovery::{NODES, SETTLED, controller, kill_all};
 use super::*;
-use crate::trio::DiskCopy;
 use klamm_core::broker::Alert;
 use klamm_log::files::CATCH_UP_FILE;
 use klamm_protocol::Response;
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use klamm_testkit::store::MemoryStore;
 
 fn assert_records(trio: &Trio, topic: &str, count: i64) {
     for node in NODES {
@@ -220,7 +220,7 @@ fn empty_voters_wait_for_the_one_that_has_data() {
             .filter(|node| !is_running || *node != survivor)
             .for_each(|node| trio.kill(node));
         for node in &emptied {
-            trio.restore_disks(*node, DiskCopy::default());
+            trio.restore_disks(*node, MemoryStore::default());
             trio.start(*node);
         }
         trio.advance(SETTLED);

@@ -1,7 +1,7 @@
 //! The partition's global invariants: the rules in the core's `invariant`, and the history that
 //! they need.
 
-use super::node::{Log, Node, id};
+use super::node::{Node, id};
 use super::script::TOPIC;
 use super::{BROKERS, State};
 use crate::show;
@@ -10,6 +10,7 @@ use klamm_metadata::invariant::{self, Assignments, Verdict};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::Batch;
+use klamm_testkit::store::MemoryLog;
 use std::collections::BTreeSet;
 
 /// Identifies a batch by its leader epoch and its content.
@@ -70,7 +71,7 @@ impl History {
     }
 
     /// Checks that a log has the committed batches below `high`.
-    fn check_prefix(&self, who: BrokerId, log: &Log, high: Offset) -> Verdict {
+    fn check_prefix(&self, who: BrokerId, log: &MemoryLog, high: Offset) -> Verdict {
         if position(high) <= self.matching_prefix(&log.batches) {
             return Ok(());
         }

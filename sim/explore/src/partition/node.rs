@@ -3,26 +3,25 @@
 
 use crate::canon::{Digest, Treatment, Word};
 use crate::memo::{Machine, Memo};
-use bytes::Bytes;
 use klamm_config::{BrokerConfig, Endpoint, LogDir, Properties};
 use klamm_core::broker::{Broker, Config, Effect, Input, RecoveredNode};
-use klamm_log::log::segments::Segment;
-use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::{Located, Region, StoreFault};
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::log::checkpoint::SYNCED_METADATA;
+use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{
-    BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, LogId, Offset, Ticket, Uuid,
+    BrokerId, CallId, ConnId, CorrelationId, DirId, ListenerId, Offset, Ticket, Uuid,
 };
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::batch::Batch;
+use klamm_testkit::store::{MemoryLog, MemoryStore};
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::Hash as _;
 use std::rc::Rc;
 
 const DIR: DirId = DirId(0);
+/// The partition's folder.
+const FOLDER: &str = "t-0";
 /// The connection on which clients produce.
 pub(super) const CLIENT: ConnId = ConnId(1);
 /// The first connection id for requests from brokers, which add their index.
@@ -46,51 +45,15 @@ pub(super) fn directory(i: usize) -> Uuid {
     Uuid([u8::try_from(i + 1).expect("the model is small"); 16])
 }
 
-/// A log, as a list of batches.
-#[derive(Clone, Debug, Hash)]
-pub(super) struct Log {
-    pub(super) name: String,
-    topic: Uuid,
-    pub(super) batches: Vec<Batch>,
-    /// Batches that survive a power loss.
-    pub(super) synced: usize,
-}
-
-impl Log {
-    fn end(&self) -> Offset {
-        self.batches.last().map_or(Offset::ZERO, |batch| batch.header().next_offset())
-    }
-
-    fn recovered(&self) -> Recovered {
-        let mut found =
-            Recovered { segments: vec![Segment::empty(Offset::ZERO)], ..Recovered::empty() };
-        for batch in &self.batches {
-            let header = batch.header();
-            found.epochs.assign(header.leader_epoch, header.base_offset);
-            found.producers.replay(header);
-            found.segments[0].append(header);
-        }
-        found.end = self.end();
-        found
-    }
-
-    fn inside(&self, from: Offset, until: Offset) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().filter(move |batch| {
-            batch.header().next_offset() > from && batch.header().next_offset() <= until
-        })
-    }
-}
-
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) broker: Memo<Broker>,
     /// Each node has its own clock, which advances only by a choice.
     pub(super) clock: Instant,
     pub(super) incarnation: u64,
-    logs: SortedMap<LogId, Rc<Log>>,
-    saved: Rc<BTreeMap<String, Bytes>>,
+    pub(super) store: Rc<MemoryStore>,
     /// Syncs of the partition's log in progress, and how many batches each covers.
-    pub(super) syncs: VecDeque<(Ticket, LogId, usize)>,
+    pub(super) syncs: VecDeque<(Ticket, usize)>,
     /// Its outstanding calls.
     pub(super) open: SortedSet<CallId>,
     /// Its metadata fetch in flight, and the fetch offset.
@@ -123,7 +86,10 @@ fn config(i: usize) -> BrokerConfig {
         .expect("the config is valid")
 }
 
-fn start_process(i: usize, incarnation: u64, dirs: Vec<FoundDir>) -> Broker {
+fn start_process(i: usize, incarnation: u64, store: &mut MemoryStore) -> Broker {
+    let mut dirs = store.open(&[(DIR, directory(i))]);
+    // It matters only for a corrupt metadata log, and would make states differ.
+    dirs[0].saved.remove(SYNCED_METADATA);
     let config = Config::of(config(i), DIR, &dirs).expect("the config is valid");
     // Each process has its own random id.
     Broker::new(config, incarnation * 8 + i as u64, RecoveredNode { dirs, ..Default::default() })
@@ -131,15 +97,12 @@ fn start_process(i: usize, incarnation: u64, dirs: Vec<FoundDir>) -> Broker {
 
 impl Node {
     pub(super) fn new(i: usize) -> Self {
+        let mut store = MemoryStore::default();
         Self {
-            broker: Memo::new(
-                start_process(i, 0, vec![found(i, Vec::new(), BTreeMap::new())]),
-                Instant(1),
-            ),
+            broker: Memo::new(start_process(i, 0, &mut store), Instant(1)),
             clock: Instant(1),
             incarnation: 0,
-            logs: SortedMap::new(),
-            saved: Rc::default(),
+            store: Rc::new(store),
             syncs: VecDeque::new(),
             open: SortedSet::new(),
             metadata: None,
@@ -152,26 +115,9 @@ impl Node {
     /// Starts a new process on the same disk, with `kept` batches left in the partition's log.
     pub(super) fn restart(&mut self, i: usize, kept: usize) {
         self.incarnation += 1;
-        for log in self.logs.values_mut().map(Rc::make_mut) {
-            if is_partition_log(&log.name) {
-                log.batches.truncate(kept);
-            }
-            log.synced = log.batches.len();
-        }
-        let logs = self.logs.iter().map(|(id, log)| FoundLog {
-            log: *id,
-            name: log.name.clone(),
-            topic: log.topic,
-            state: Ok(log.recovered()),
-        });
-        self.broker.replace(
-            start_process(
-                i,
-                self.incarnation,
-                vec![found(i, logs.collect(), BTreeMap::clone(&self.saved))],
-            ),
-            self.clock,
-        );
+        let store = Rc::make_mut(&mut self.store);
+        store.folder_mut(FOLDER).lose_power(kept);
+        self.broker.replace(start_process(i, self.incarnation, store), self.clock);
         self.metadata = None;
         self.high = Offset::ZERO;
         self.syncs.clear();
@@ -186,120 +132,26 @@ impl Node {
     }
 
     /// The partition's log on the disk.
-    pub(super) fn log(&self) -> Option<&Log> {
-        self.logs.values().map(Rc::as_ref).find(|log| is_partition_log(&log.name))
+    pub(super) fn log(&self) -> Option<&MemoryLog> {
+        self.store.log(self.store.find(FOLDER)?).ok()
     }
 
     /// Executes a store operation. A sync of the partition's log completes later.
-    pub(super) fn execute(
-        &mut self,
-        ticket: Ticket,
-        op: StoreOp,
-    ) -> Option<Result<Stored, StoreFault>> {
+    pub(super) fn execute(&mut self, ticket: Ticket, op: StoreOp) -> Option<Outcome> {
         if let StoreOp::Sync { log } = op
-            && let Some(held) = self.logs.get(&log).filter(|held| is_partition_log(&held.name))
+            && self.store.find(FOLDER) == Some(log)
         {
-            self.syncs.push_back((ticket, log, held.batches.len()));
+            self.syncs.push_back((ticket, self.store.folder(FOLDER).batches.len()));
             return None;
         }
-        Some(self.execute_now(op))
+        Some(Rc::make_mut(&mut self.store).execute(op))
     }
 
     /// Completes the oldest sync.
     pub(super) fn sync(&mut self) -> Option<Input> {
-        let (ticket, log, covered) = self.syncs.pop_front()?;
-        let held = self.log_mut(log).ok()?;
-        held.synced = held.synced.max(covered.min(held.batches.len()));
-        let end = held.batches[..held.synced]
-            .last()
-            .map_or(Offset::ZERO, |batch| batch.header().next_offset());
+        let (ticket, covered) = self.syncs.pop_front()?;
+        let end = Rc::make_mut(&mut self.store).folder_mut(FOLDER).sync(covered);
         Some(Input::Stored { ticket, outcome: Ok(Stored::Synced { end }) })
-    }
-
-    fn log_mut(&mut self, log: LogId) -> Result<&mut Log, StoreFault> {
-        self.logs.get_mut(&log).map(Rc::make_mut).ok_or(StoreFault::Gone)
-    }
-
-    fn execute_now(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
-        Ok(match op {
-            StoreOp::Create { log, name, topic, .. } => {
-                self.logs.insert(log, Rc::new(Log { name, topic, batches: Vec::new(), synced: 0 }));
-                Stored::Done
-            }
-            StoreOp::Delete { log, .. } => {
-                self.logs.remove(&log);
-                Stored::Done
-            }
-            StoreOp::Append { log, batches, .. } => {
-                let log = self.log_mut(log)?;
-                log.batches.extend(batches);
-                Stored::Appended { end: log.end() }
-            }
-            StoreOp::Sync { log } => {
-                let log = self.log_mut(log)?;
-                log.synced = log.batches.len();
-                Stored::Synced { end: log.end() }
-            }
-            StoreOp::Truncate { log, to } => {
-                let log = self.log_mut(log)?;
-                log.batches.retain(|batch| batch.header().next_offset() <= to);
-                // A truncation is durable, and so is the rest of the log.
-                log.synced = log.batches.len();
-                Stored::Reopened(Box::new(log.recovered()))
-            }
-            StoreOp::Restart { .. } | StoreOp::Clean { .. } => return Err(StoreFault::Gone),
-            StoreOp::Reopen { log } => {
-                Stored::Reopened(Box::new(self.logs.get(&log).ok_or(StoreFault::Gone)?.recovered()))
-            }
-            StoreOp::Locate { log, from, until, .. } => {
-                Stored::Located(self.locate(log, from, until))
-            }
-            StoreOp::Load { log, from, until, .. } => Stored::Loaded(
-                self.logs.get(&log).ok_or(StoreFault::Gone)?.inside(from, until).cloned().collect(),
-            ),
-            StoreOp::FindTime { .. } => Stored::Found(None),
-            StoreOp::Save { name, bytes, .. } => {
-                Rc::make_mut(&mut self.saved).insert(name, bytes);
-                Stored::Done
-            }
-            StoreOp::Remove { name, .. } => {
-                Rc::make_mut(&mut self.saved).remove(&name);
-                Stored::Done
-            }
-            StoreOp::Read { name, .. } => {
-                let bytes = self.saved.get(&name).ok_or(StoreFault::Gone)?.clone();
-                Stored::Read { size: bytes.len() as u64, bytes }
-            }
-            StoreOp::Discard { .. } | StoreOp::Roll { .. } => Stored::Done,
-            StoreOp::Space { .. } => Stored::Space { total: 1 << 41, free: 1 << 40 },
-        })
-    }
-
-    /// A region identifies batches by the offset of the first one and their count.
-    fn locate(&self, log: LogId, from: Offset, until: Offset) -> Option<Located> {
-        let batches: Vec<&Batch> = self.logs.get(&log)?.inside(from, until).collect();
-        let (first, last) = batches.first().zip(batches.last())?;
-        let base = first.header().base_offset;
-        let region = Region {
-            log,
-            segment: base,
-            version: 0,
-            position: base.0.unsigned_abs(),
-            len: u32::try_from(batches.len()).expect("the model is small"),
-            checksum: 0,
-        };
-        Some(Located { region, first: base, next: last.header().next_offset() })
-    }
-
-    /// The bytes of a region.
-    pub(super) fn read(&self, region: &Region) -> Vec<Bytes> {
-        let Some(log) = self.logs.get(&region.log) else { return Vec::new() };
-        let first = Offset(i64::try_from(region.position).expect("the model is small"));
-        log.inside(first, Offset(i64::MAX))
-            .take(region.len as usize)
-            .flat_map(Batch::pieces)
-            .cloned()
-            .collect()
     }
 
     /// The digest of its canonical form.
@@ -315,13 +167,10 @@ impl Node {
                 Word::Open(_, call) => self.rank(CallId(call)).hash(&mut digest),
             }
         }
-        for log in self.logs.values().filter(|log| is_partition_log(&log.name)) {
-            log.hash(&mut digest);
-        }
-        let syncs: Vec<usize> = self.syncs.iter().map(|(_, _, covered)| *covered).collect();
+        let syncs: Vec<usize> = self.syncs.iter().map(|(_, covered)| *covered).collect();
         let unanswered: Vec<ConnId> = self.unanswered.keys().map(|(conn, _)| *conn).collect();
         let metadata = self.metadata.map(|(_, from)| from);
-        (&self.saved, syncs, unanswered, metadata, self.high).hash(&mut digest);
+        (self.log(), self.store.files(), syncs, unanswered, metadata, self.high).hash(&mut digest);
         digest.end()
     }
 
@@ -329,15 +178,6 @@ impl Node {
     pub(super) fn rank(&self, call: CallId) -> Option<usize> {
         self.open.iter().position(|open| *open == call)
     }
-}
-
-/// Whether a log is the partition's, whose syncs take time.
-fn is_partition_log(name: &str) -> bool {
-    name == "t-0"
-}
-
-fn found(i: usize, logs: Vec<FoundLog>, saved: BTreeMap<String, Bytes>) -> FoundDir {
-    FoundDir { dir: DIR, id: directory(i), clean: None, logs, saved }
 }
 
 pub(super) fn open_input(conn: ConnId) -> Input {

@@ -9,19 +9,19 @@ use klamm_core::broker::io::Unreachable;
 use klamm_core::broker::{Effect, Input, ProduceBatches, View, fetched_of};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, Offset, PartitionIndex};
+use klamm_protocol::id::{BrokerId, CallId, ConnId, CorrelationId, Offset};
 use klamm_protocol::time::{Now, Timestamp};
+use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatResponse;
 use klamm_protocol::wire::api::broker_registration::BrokerRegistrationResponse;
 use klamm_protocol::wire::api::fetch::{
     FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
-use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use klamm_protocol::wire::api::vote::VoteResponse;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_protocol::wire::{Chunk, Records};
 use klamm_protocol::{Request, RequestHeader, Response};
+use klamm_testkit::produce;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -184,7 +184,7 @@ impl State {
         else {
             return;
         };
-        let body = self.nodes[i].in_memory(body);
+        let body = self.nodes[i].store.read_regions(body);
         self.net.push(Rc::new(Message::new(
             i,
             to,
@@ -317,19 +317,7 @@ impl State {
             .push(Timestamp(i64::from(number)), &Payload { key: None, value, headers: Vec::new() });
         let batch = builder.finish(Identity::NONE);
         Rc::make_mut(&mut self.history).sent(number, &batch);
-        let data = PartitionProduceData { index: PartitionIndex(0), ..Default::default() };
-        let data = TopicProduceData {
-            name: NAME.to_owned(),
-            partition_data: vec![data],
-            ..Default::default()
-        };
-        let request: Request = ProduceRequest {
-            acks: -1,
-            timeout_ms: 30_000,
-            topic_data: vec![data],
-            ..Default::default()
-        }
-        .into();
+        let request: Request = produce::request(-1, 30_000, &[(NAME, 0)]).into();
         let header = RequestHeader::new(request.api(), 9, CorrelationId(number.into()), None);
         self.feed(
             i,
@@ -432,31 +420,6 @@ impl State {
             self.feed(j, input)?;
         }
         self.boot(i)
-    }
-}
-
-impl Node {
-    /// Replaces the regions of a response with their bytes.
-    fn in_memory(&self, mut body: Response) -> Response {
-        let Response::Fetch(fetch) = &mut body else { return body };
-        for response in fetch.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            let Some(records) = &mut response.records else { continue };
-            let mut bytes = Vec::new();
-            for chunk in &records.0 {
-                match chunk {
-                    Chunk::Bytes(piece) => bytes.extend_from_slice(piece),
-                    Chunk::Region(region) => {
-                        self.read(region).iter().for_each(|piece| bytes.extend_from_slice(piece))
-                    }
-                }
-            }
-            *records = if bytes.is_empty() {
-                Records::default()
-            } else {
-                bytes::Bytes::from(bytes).into()
-            };
-        }
-        body
     }
 }
 
