@@ -10,6 +10,7 @@ use klamm_metadata::invariant::{self, Assignments, Verdict};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::Batch;
+use klamm_testkit::quorum::{offset, position};
 use klamm_testkit::store::MemoryLog;
 use std::collections::BTreeSet;
 
@@ -36,14 +37,6 @@ pub(super) struct History {
 
 fn batch_id(batch: &Batch) -> BatchId {
     (batch.header().leader_epoch, batch.header().crc)
-}
-
-fn position(offset: Offset) -> usize {
-    usize::try_from(offset.0).expect("the offset is not negative")
-}
-
-fn offset(at: usize) -> Offset {
-    Offset(i64::try_from(at).expect("the model's logs are short"))
 }
 
 impl History {

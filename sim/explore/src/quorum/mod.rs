@@ -2,25 +2,26 @@
 //!
 //! The step function is the core's `Quorum`, driven in the same way as by a node's broker. The
 //! whole broker is not used: only its log matters here, and a state must be small, because there
-//! are millions. So the model has its own minimal log and fetches.
+//! are millions. So its nodes are the test kit's, with a minimal log and fetches.
 //!
 //! Each node has its own clock, which advances only by a choice, one timer at a time. Every order
 //! of timeouts and messages is therefore explored, including those that real clocks could not
 //! produce. Randomness decides only the spacing of a node's own timers, and is the same in each
 //! step.
 
-mod history;
+mod invariants;
+mod member;
 mod net;
-mod node;
 mod step;
 
 use super::canon::{Digest, Word};
 use super::explore::{Model, Transition};
+use crate::memo::fixed_rng;
 use crate::show;
-use history::History;
 use klamm_metadata::invariant::Verdict;
+use klamm_testkit::quorum::{History, offset};
+use member::{Member, TOKEN};
 use net::{Caller, Message};
-use node::{Entry, Node, TOKEN, Value, offset};
 use std::fmt;
 use std::hash::Hash as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -88,7 +89,7 @@ struct Left {
 /// All nodes, and the messages in flight.
 #[derive(Clone)]
 pub struct State {
-    nodes: Vec<Rc<Node>>,
+    members: Vec<Rc<Member>>,
     net: Vec<Rc<Message>>,
     history: Rc<History>,
     budget: Left,
@@ -142,18 +143,18 @@ impl State {
             }
             Choice::Tick(i) => {
                 self.budget.timers -= 1;
-                let node = self.node(i);
-                node.clock = node.quorum.deadline().map_or(node.clock, |due| due.max(node.clock));
-                self.step_quorum(i, (), |quorum, now, ((), tail)| quorum.tick(now, *tail))?;
+                self.with(i, |node| {
+                    node.clock =
+                        node.quorum().deadline().map_or(node.clock, |due| due.max(node.clock));
+                    node.tick();
+                })?;
             }
-            Choice::Saved(i) => self.complete_save(i)?,
-            Choice::Synced(i) => self.complete_sync(i)?,
+            Choice::Saved(i) => self.with(i, |node| node.complete_saves(node.oldest_save()))?,
+            Choice::Synced(i) => self.with(i, |node| node.complete_sync(node.disk().log.len()))?,
             Choice::Write(i) => {
                 self.budget.writes -= 1;
-                let epoch = self.nodes[i].quorum.epoch();
-                let value = Value::Data(u32::from(self.budget.writes));
-                self.append(i, &[Entry { epoch, value }]);
-                self.drain(i)?;
+                let number = u32::from(self.budget.writes);
+                self.with(i, |node| node.propose(number))?;
             }
             Choice::Crash { node, kept, durable_saves } => {
                 self.budget.crashes -= 1;
@@ -166,8 +167,8 @@ impl State {
     /// Whether this is the first of the equal messages between the same nodes, so that they appear
     /// only once in the choices.
     fn is_first(&self, at: usize) -> bool {
-        let key = self.net[at].key(&self.nodes);
-        self.net[..at].iter().all(|message| message.key(&self.nodes) != key)
+        let key = self.net[at].key(&self.members);
+        self.net[..at].iter().all(|message| message.key(&self.members) != key)
     }
 }
 
@@ -179,14 +180,14 @@ impl Model for QuorumModel {
         let Bounds { voters, observers, timers, crashes, losses, writes, .. } = self.bounds;
         let count = voters + observers;
         let mut state = State {
-            nodes: (0..count).map(|i| Rc::new(Node::new(i, voters))).collect(),
+            members: (0..count).map(|i| Rc::new(Member::new(i, voters))).collect(),
             net: Vec::new(),
-            history: Rc::new(History::new()),
+            history: Rc::new(History::default()),
             budget: Left { timers, crashes, losses, writes },
             voters,
         };
         for i in 0..count {
-            state.step_quorum(i, (), |_, _, _| ()).expect("the initial state is valid");
+            state.with(i, |node| node.start(fixed_rng())).expect("the initial state is valid");
         }
         state
     }
@@ -203,10 +204,11 @@ impl Model for QuorumModel {
         // Voters are symmetric in the initial state, so only the first one's timer needs to fire
         // first.
         let is_fresh = budget.timers == self.bounds.timers && budget.crashes == self.bounds.crashes;
-        for (i, node) in state.nodes.iter().enumerate() {
-            let disk = &node.disk;
+        for (i, member) in state.members.iter().enumerate() {
+            let node = &member.node;
+            let disk = node.disk();
             let may_tick = budget.timers > 0
-                && node.quorum.deadline().is_some()
+                && node.quorum().deadline().is_some()
                 && (!is_fresh || i == 0 || i >= state.voters);
             if may_tick {
                 all.push(Choice::Tick(i));
@@ -217,7 +219,7 @@ impl Model for QuorumModel {
             if disk.durable < disk.log.len() {
                 all.push(Choice::Synced(i));
             }
-            if budget.writes > 0 && node.quorum.is_leader() {
+            if budget.writes > 0 && node.quorum().is_leader() {
                 all.push(Choice::Write(i));
             }
             if budget.crashes > 0 && !is_fresh {
@@ -248,9 +250,10 @@ impl Model for QuorumModel {
             Err(panic) => return Transition::Violation(super::panic_message(&*panic)),
         }
         let Bounds { epochs, log, flight, .. } = self.bounds;
-        let is_beyond =
-            |node: &Rc<Node>| node.quorum.epoch().0 > epochs || node.disk.log.len() > log;
-        if next.net.len() > flight || next.nodes.iter().any(is_beyond) {
+        let is_beyond = |member: &Rc<Member>| {
+            member.node.quorum().epoch().0 > epochs || member.node.disk().log.len() > log
+        };
+        if next.net.len() > flight || next.members.iter().any(is_beyond) {
             return Transition::OutOfBounds;
         }
         Transition::To(next)
@@ -258,18 +261,18 @@ impl Model for QuorumModel {
 
     fn key(&self, state: &State) -> u128 {
         let mut digest = Digest::default();
-        for word in state.nodes.iter().flat_map(|node| node.form()) {
+        for word in state.members.iter().flat_map(|member| member.form()) {
             match *word {
                 Word::Text(text) => digest.wide(text),
                 Word::Open(TOKEN, seq) => {
                     let caller = Caller::of(seq);
-                    (caller.node, caller.votes, caller.rank(&state.nodes)).hash(&mut digest);
+                    (caller.node, caller.votes, caller.rank(&state.members)).hash(&mut digest);
                 }
                 Word::Open(_, number) => digest.word(number),
             }
         }
         let mut messages: Vec<u128> =
-            state.net.iter().map(|message| message.key(&state.nodes)).collect();
+            state.net.iter().map(|message| message.key(&state.members)).collect();
         messages.sort_unstable();
         messages.into_iter().for_each(|message| digest.wide(message));
         (&*state.history, state.budget).hash(&mut digest);
@@ -285,15 +288,19 @@ impl Model for QuorumModel {
                 format!(
                     "save      node {}: {}",
                     i + 1,
-                    show::or_none(state.nodes[i].disk.saving.front().map(show::election))
+                    show::or_none(state.members[i].node.disk().saving.front().map(show::election))
                 )
             }
             Choice::Synced(i) => {
-                format!("flush     node {} up to offset {}", i + 1, state.nodes[i].disk.log.len())
+                format!(
+                    "flush     node {} up to offset {}",
+                    i + 1,
+                    state.members[i].node.disk().log.len()
+                )
             }
             Choice::Write(i) => format!("append    to node {}", i + 1),
             Choice::Crash { node, kept, durable_saves } => {
-                let disk = &state.nodes[node].disk;
+                let disk = state.members[node].node.disk();
                 format!(
                     "crash     node {}: {kept} of {} records and {durable_saves} of {} quorum state \
                      writes survive",
@@ -306,20 +313,21 @@ impl Model for QuorumModel {
     }
 
     fn show(&self, state: &State) -> String {
-        let line = |node: &Rc<Node>| {
+        let line = |member: &Rc<Member>| {
+            let node = &member.node;
             let records: Vec<String> =
-                node.disk.log.iter().map(|entry| entry.epoch.to_string()).collect();
+                node.disk().log.iter().map(|entry| entry.epoch.to_string()).collect();
             format!(
                 "            node {}: {:?} in epoch {}, record epochs [{}], durable offset {}, \
                  high watermark {}",
-                node.replica.0,
-                node.quorum.role(),
-                node.quorum.epoch(),
+                node.replica().0,
+                node.quorum().role(),
+                node.quorum().epoch(),
                 records.join(" "),
-                offset(node.disk.durable),
-                node.quorum.high_watermark().unwrap_or(node.high),
+                offset(node.disk().durable),
+                node.quorum().high_watermark().unwrap_or(node.high_watermark()),
             )
         };
-        state.nodes.iter().map(line).collect::<Vec<_>>().join("\n")
+        state.members.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 }

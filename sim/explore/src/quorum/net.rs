@@ -1,14 +1,13 @@
 //! Messages in flight between nodes. They arrive in any order, so late and held messages are the
 //! same.
 
-use super::node::{Entry, FetchParams, Node};
+use super::member::Member;
 use crate::canon::{self, Digest};
 use crate::show;
-use klamm_protocol::address::Address;
-use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset};
+use klamm_protocol::id::{CallId, ConnId};
 use klamm_protocol::request::Token;
 use klamm_protocol::{Request, Response};
-use std::fmt;
+use klamm_testkit::quorum::{Fetch, Fetched, Outcome};
 use std::hash::Hash as _;
 use std::rc::Rc;
 
@@ -43,33 +42,9 @@ impl Caller {
     }
 
     /// The index of this call among its node's outstanding calls, or `None` if it was abandoned.
-    pub(super) fn rank(self, nodes: &[Rc<Node>]) -> Option<usize> {
-        let node = &nodes[self.node];
-        if node.incarnation == self.incarnation { node.rank(self.call) } else { None }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Outcome {
-    Rejected,
-    Diverging { epoch: LeaderEpoch, end: Offset },
-    Records { entries: Vec<Entry>, high: Option<Offset> },
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Rejected => f.write_str("rejected"),
-            Self::Diverging { epoch, end } => {
-                write!(f, "diverging epoch {epoch} ends at offset {end}")
-            }
-            Self::Records { entries, high } => write!(
-                f,
-                "records {}, high watermark {}",
-                show::list(entries),
-                show::or_none(*high)
-            ),
-        }
+    pub(super) fn rank(self, members: &[Rc<Member>]) -> Option<usize> {
+        let member = &members[self.node];
+        if member.incarnation == self.incarnation { member.rank(self.call) } else { None }
     }
 }
 
@@ -77,16 +52,8 @@ impl fmt::Display for Outcome {
 pub(super) enum Body {
     Request(Request),
     Response(Response),
-    Fetch {
-        params: FetchParams,
-        /// The caller no longer waits for the response.
-        is_stale: bool,
-    },
-    Fetched {
-        epoch: LeaderEpoch,
-        leader: Option<(BrokerId, Address)>,
-        outcome: Outcome,
-    },
+    Fetch(Fetch),
+    Fetched(Fetched),
 }
 
 #[derive(Clone, Debug)]
@@ -106,10 +73,10 @@ impl Message {
     }
 
     /// The digest of its relevant parts.
-    pub(super) fn key(&self, nodes: &[Rc<Node>]) -> u128 {
+    pub(super) fn key(&self, members: &[Rc<Member>]) -> u128 {
         let mut digest = Digest::default();
         digest.wide(self.digest);
-        self.caller.map(|caller| caller.rank(nodes)).hash(&mut digest);
+        self.caller.map(|caller| caller.rank(members)).hash(&mut digest);
         digest.end()
     }
 
@@ -138,15 +105,23 @@ impl Message {
                 })
             }
             Body::Response(body) => Some(format!("{} response", body.api().name())),
-            Body::Fetch { params: FetchParams { epoch, offset, last_epoch, .. }, .. } => {
-                Some(format!(
-                    "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
-                ))
-            }
-            Body::Fetched { epoch, outcome, .. } => {
-                Some(format!("Fetch response in epoch {epoch}: {outcome}"))
+            Body::Fetch(Fetch { epoch, offset, last_epoch, .. }) => Some(format!(
+                "Fetch in epoch {epoch} from offset {offset}, last fetched epoch {last_epoch}"
+            )),
+            Body::Fetched(Fetched { epoch, outcome, .. }) => {
+                Some(format!("Fetch response in epoch {epoch}: {}", describe_outcome(outcome)))
             }
         };
         format!("{} -> {}: {}", self.from + 1, self.to + 1, what.unwrap_or_default())
+    }
+}
+
+fn describe_outcome(outcome: &Outcome) -> String {
+    match outcome {
+        Outcome::Rejected => "rejected".to_owned(),
+        Outcome::Diverging(epoch, end) => format!("diverging epoch {epoch} ends at offset {end}"),
+        Outcome::Records(entries, high) => {
+            format!("records {}, high watermark {}", show::list(entries), show::or_none(*high))
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Tests of adding, removing and updating voters (KIP-853).
 
-use super::helpers::{Harness, TOKEN, election, replica, tail, voters};
-use super::world::{address, ms, voter};
+use super::helpers::{Harness, TOKEN, address, election, ms, replica, tail, voter, voters};
 use crate::quorum::io::Action;
 use crate::quorum::{State, Voter, Voters};
 use klamm_protocol::Response;

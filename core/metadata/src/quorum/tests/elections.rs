@@ -1,7 +1,6 @@
 //! Tests of votes, pre-votes and leader discovery.
 
-use super::helpers::{Harness, election, replica, tail, vote_request};
-use super::world::ms;
+use super::helpers::{Harness, election, ms, replica, tail, vote_request};
 use crate::quorum::io::Action;
 use crate::quorum::{State, Tail};
 use klamm_protocol::Request;

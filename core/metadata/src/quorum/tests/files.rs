@@ -1,7 +1,6 @@
 //! Tests of what the quorum writes to its state file and to the log.
 
-use super::helpers::{election, replica, voters};
-use super::world::address;
+use super::helpers::{address, election, replica, voters};
 use crate::quorum::{ElectionState, Voter, Voters};
 use klamm_protocol::id::{BrokerId, Uuid};
 

@@ -1,9 +1,8 @@
 //! A harness for a single quorum member, in which the test plays its peers, disk and log.
 
-use super::world::{address, ms, voter};
 use crate::quorum::io::Action;
-use crate::quorum::{Config, ElectionState, Quorum, Replica, Tail, Voters};
-use klamm_protocol::address::Unreachable;
+use crate::quorum::{Config, ElectionState, Quorum, Replica, Tail, Voter, Voters};
+use klamm_protocol::address::{Address, Unreachable};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, CallId, ConnId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
@@ -27,6 +26,18 @@ pub(super) struct Harness {
 
 pub(super) fn replica(id: i32) -> Replica {
     (BrokerId(id), Uuid([u8::try_from(id).expect("small"); 16]))
+}
+
+pub(super) const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+pub(super) fn address(id: BrokerId) -> Address {
+    Address { host: "node".into(), port: u16::try_from(id.0).expect("small") }
+}
+
+pub(super) fn voter((id, directory): Replica) -> Voter {
+    Voter { id, directory, address: address(id) }
 }
 
 pub(super) fn voters(ids: &[i32]) -> Voters {

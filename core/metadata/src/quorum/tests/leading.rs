@@ -1,7 +1,6 @@
 //! Tests of the commit rule and of leader resignation.
 
-use super::helpers::{Harness, TOKEN, replica, tail};
-use super::world::ms;
+use super::helpers::{Harness, TOKEN, ms, replica, tail};
 use crate::quorum::io::Action;
 use crate::quorum::{State, Tail};
 use klamm_protocol::error::ErrorCode;

@@ -1,10 +1,8 @@
-//! Unit tests of the quorum's rules, and randomized tests of whole quorums.
+//! Unit tests of the quorum's rules. Random tests of whole quorums are in `core/testkit/tests`.
 
 mod changes;
 mod elections;
 mod files;
 mod helpers;
 mod leading;
-mod schedule;
 mod snapshots;
-mod world;

@@ -1,7 +1,6 @@
 //! Tests of replacing the log with a snapshot (KIP-630).
 
-use super::helpers::{Harness, replica, tail, voters};
-use super::world::ms;
+use super::helpers::{Harness, ms, replica, tail, voters};
 use crate::quorum::State;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 

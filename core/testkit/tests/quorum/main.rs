@@ -1,7 +1,10 @@
-//! Random schedules of crashes, partitions, pauses, lost and delayed messages, and voter changes.
-//! Invariants are checked after each event.
+//! The quorum under random schedules of crashes, partitions, pauses, lost and delayed messages, and
+//! voter changes. Invariants are checked after each event.
 
-use super::world::{Stats, World};
+#[expect(clippy::wildcard_enum_match_arm, reason = "the tests handle only the quorum's messages")]
+mod world;
+
+use world::{Stats, World};
 
 const DEFAULT_SEEDS: u64 = 300;
 
@@ -81,7 +84,7 @@ fn each_mutant_is_detected() {
     }
 }
 
-/// Traces one seed: `KLAMM_QUORUM_SEED=n cargo test -p klamm-metadata show -- --nocapture`.
+/// Traces one seed: `KLAMM_QUORUM_SEED=n cargo test -p klamm-testkit show -- --nocapture`.
 #[test]
 fn show() {
     let seed = std::env::var("KLAMM_QUORUM_SEED").map_or(0, |seed| seed.parse().expect("a seed"));

@@ -1,28 +1,20 @@
-//! A deterministic simulation of a quorum with model logs, a faulty network and faulty disks, in
-//! virtual time.
+//! A deterministic simulation of a quorum with a faulty network and faulty disks, in virtual time.
 
-mod fetch;
-mod history;
-mod log;
-mod node;
+mod member;
 
-use crate::quorum::{Config, Quorum, Replica, Voter, Voters};
-use fetch::{Fetch, Fetched};
-use history::History;
-use klamm_protocol::address::Address;
+use klamm_metadata::quorum::Quorum;
+use klamm_protocol::address::Unreachable;
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{BrokerId, Uuid};
+use klamm_protocol::id::CallId;
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Instant;
-use node::Node;
+use klamm_protocol::{Request, Response};
+use klamm_testkit::quorum::{Fetch, Fetched, History, Node, offset, replica};
+use member::Member;
 use rand::RngExt as _;
 use std::time::Duration;
 
-use klamm_protocol::address::Unreachable;
-use klamm_protocol::id::CallId;
-use klamm_protocol::{Request, Response};
-
-pub(super) const fn ms(ms: u64) -> Duration {
+const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
@@ -47,16 +39,19 @@ enum Event {
         from: usize,
         message: Message,
     },
-    /// A fetch has timed out at its sender. `Unpark` is the timeout of a parked fetch at the
-    /// leader.
-    FetchTimeout(u64),
+    /// A fetch has timed out at its sender.
+    FetchTimeout {
+        number: u64,
+        to: usize,
+    },
+    /// A fetch has timed out at the leader, if it is still parked.
     Unpark(u64),
     Restart,
 }
 
 /// The fault rates of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Faults {
+struct Faults {
     drop: f64,
     slow: f64,
     twice: f64,
@@ -67,20 +62,22 @@ pub(super) struct Faults {
 }
 
 pub(super) struct World {
-    pub(super) rng: Rng,
-    pub(super) now: Instant,
+    rng: Rng,
+    now: Instant,
     seq: u64,
     queue: SortedMap<(Instant, u64), (usize, u64, Event)>,
-    pub(super) nodes: Vec<Node>,
+    members: Vec<Member>,
+    /// The number of initial voters.
+    voters: usize,
+    /// The node that has lost its disk, as it was.
+    wiped: Option<Node<Box<Quorum>>>,
     cut: SortedSet<(usize, usize)>,
     faults: Faults,
     is_fault_free: bool,
     history: History,
     pub(super) stats: Stats,
     pub(super) trace: Option<Vec<String>>,
-    next_value: u64,
-    next_token: u64,
-    pub(super) initial: Voters,
+    next_value: u32,
 }
 
 /// Event counts, with which a test checks its coverage.
@@ -103,13 +100,6 @@ impl World {
         let voters = rng.random_range(1..=5);
         let observers = rng.random_range(0..=2);
         let count = voters + observers;
-        let replica = |i: usize| {
-            (
-                BrokerId(i32::try_from(i).expect("few") + 1),
-                Uuid([u8::try_from(i).expect("few") + 1; 16]),
-            )
-        };
-        let initial: Voters = (0..voters).map(|i| voter(replica(i))).collect();
         let changes = rng.random_bool(0.4);
         let faults = Faults {
             drop: if rng.random_bool(0.5) { rng.random_range(0.0..0.2) } else { 0.0 },
@@ -118,12 +108,13 @@ impl World {
             changes,
             wipe: !changes && voters >= 3 && rng.random_bool(0.2),
         };
-        let nodes = (0..count).map(|i| Node::new(replica(i))).collect();
         let mut world = Self {
             now: Instant(0),
             seq: 0,
             queue: SortedMap::new(),
-            nodes,
+            members: (0..count).map(|i| Member::new(i, voters, count)).collect(),
+            voters,
+            wiped: None,
             cut: SortedSet::new(),
             faults,
             is_fault_free: false,
@@ -131,8 +122,6 @@ impl World {
             stats: Stats::default(),
             trace: None,
             next_value: 0,
-            next_token: 0,
-            initial,
             rng,
         };
         for i in 0..count {
@@ -141,24 +130,7 @@ impl World {
         world
     }
 
-    pub(super) fn config(&self, i: usize) -> Config {
-        let (me, directory) = self.nodes[i].replica;
-        Config {
-            me,
-            directory,
-            cluster: "cluster".into(),
-            address: address(me),
-            listener: "CONTROLLER".into(),
-            may_vote: true,
-            bootstrap: self.nodes.iter().map(|node| address(node.replica.0)).collect(),
-            election_timeout: ms(100),
-            fetch_timeout: ms(200),
-            request_timeout: ms(150),
-            backoff_max: ms(100),
-        }
-    }
-
-    pub(super) fn note(&mut self, text: impl FnOnce() -> String) {
+    fn note(&mut self, text: impl FnOnce() -> String) {
         let now = self.now.0 / 1000;
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{now:>9} {}", text()));
@@ -166,7 +138,7 @@ impl World {
     }
 
     fn after(&mut self, delay: Duration, i: usize, event: Event) {
-        let incarnation = self.nodes[i].incarnation;
+        let incarnation = self.members[i].incarnation;
         self.seq += 1;
         self.queue.insert((self.now.after(delay), self.seq), (i, incarnation, event));
     }
@@ -175,15 +147,15 @@ impl World {
     fn step(&mut self) -> bool {
         let Some(((at, _), (i, incarnation, event))) = self.queue.pop_first() else { return false };
         self.now = self.now.max(at);
-        let node = &self.nodes[i];
-        if node.paused > self.now {
-            let delay = node.paused.since(self.now);
+        let member = &self.members[i];
+        if member.paused > self.now {
+            let delay = member.paused.since(self.now);
             self.seq += 1;
             self.queue.insert((self.now.after(delay), self.seq), (i, incarnation, event));
             return true;
         }
         // A process's disk operations and timers end with it, but its network messages do not.
-        let stale = incarnation != node.incarnation && !matches!(event, Event::Arrive { .. });
+        let stale = incarnation != member.incarnation && !matches!(event, Event::Arrive { .. });
         if !stale {
             self.stats.events += 1;
             self.handle(i, event);
@@ -224,14 +196,12 @@ impl World {
     pub(super) fn failover(&mut self) -> Option<i32> {
         self.is_fault_free = true;
         self.run_until(self.now.after(ms(2000)));
-        let leader = |world: &Self| {
-            world.nodes.iter().position(|node| node.quorum.as_ref().is_some_and(Quorum::is_leader))
-        };
-        let dead = leader(self).filter(|_| self.initial.len() > 2)?;
+        let leader = |world: &Self| world.members.iter().position(Member::is_leader);
+        let dead = leader(self).filter(|_| self.voters > 2)?;
         let before = self.quorum(dead).epoch();
-        self.nodes[dead].quorum = None;
-        self.nodes[dead].incarnation += 1;
-        for i in 0..self.nodes.len() {
+        self.members[dead].is_up = false;
+        self.members[dead].incarnation += 1;
+        for i in 0..self.members.len() {
             self.suspect(i);
         }
         self.run_until(self.now.after(ms(2000)));
@@ -239,11 +209,11 @@ impl World {
     }
 
     fn inject_fault(&mut self) {
-        let i = self.rng.random_range(0..self.nodes.len());
+        let i = self.rng.random_range(0..self.members.len());
         match self.rng.random_range(0..40) {
             0..4 => self.crash(i),
-            4..6 => (0..self.nodes.len()).for_each(|i| self.crash(i)),
-            6..9 => self.nodes[i].paused = self.now.after(ms(self.rng.random_range(10..600))),
+            4..6 => (0..self.members.len()).for_each(|i| self.crash(i)),
+            6..9 => self.members[i].paused = self.now.after(ms(self.rng.random_range(10..600))),
             9..13 => self.partition_network(),
             13..17 => self.cut.clear(),
             17 if self.faults.wipe => self.wipe(i),
@@ -255,7 +225,7 @@ impl World {
     }
 
     fn partition_network(&mut self) {
-        let n = self.nodes.len();
+        let n = self.members.len();
         let one_way = self.rng.random_bool(0.3);
         let isolated = self.rng.random_range(0..n);
         for j in 0..n {
@@ -282,9 +252,9 @@ impl World {
         self.is_fault_free = true;
         self.cut.clear();
         self.note(|| "healed".into());
-        for i in 0..self.nodes.len() {
-            self.nodes[i].paused = self.now;
-            if self.nodes[i].quorum.is_none() || self.nodes[i].stopping {
+        for i in 0..self.members.len() {
+            self.members[i].paused = self.now;
+            if !self.members[i].is_up || self.members[i].stopping {
                 self.crash(i);
                 self.start(i, seed);
             }
@@ -295,7 +265,7 @@ impl World {
     fn send(&mut self, from: usize, to: usize, message: Message) {
         let cut = self.cut.contains(&(from, to))
             || (!self.is_fault_free && self.rng.random_bool(self.faults.drop));
-        let down = self.nodes[to].quorum.is_none();
+        let down = !self.members[to].is_up;
         if let Message::Request { call, .. } = &message
             && (cut || down)
             && self.rng.random_bool(0.5)
@@ -316,19 +286,30 @@ impl World {
         }
     }
 
-    pub(super) fn index(&self, id: BrokerId) -> usize {
-        usize::try_from(id.0 - 1).expect("ids count from 1")
+    /// Checks the state after the faults have stopped: one leader that all nodes know, and
+    /// identical logs.
+    fn check_converged(&self) {
+        let leaders: Vec<usize> =
+            (0..self.members.len()).filter(|i| self.quorum(*i).is_leader()).collect();
+        let &[leader] = &leaders[..] else { panic!("{} leaders: {leaders:?}", leaders.len()) };
+        let quorum = self.quorum(leader);
+        let log = &self.members[leader].node.disk().log;
+        assert_eq!(
+            quorum.high_watermark(),
+            Some(offset(log.len())),
+            "the leader {leader} did not commit everything"
+        );
+        assert_eq!(self.history.committed(), log);
+        for (i, member) in self.members.iter().enumerate() {
+            let other = self.quorum(i);
+            assert_eq!(other.epoch(), quorum.epoch(), "{i} is in another epoch");
+            assert_eq!(
+                other.leader().map(|(id, _)| id),
+                Some(replica(leader).0),
+                "{i} follows another leader"
+            );
+            assert_eq!(member.node.disk().log, *log, "{i} has another log");
+            assert_eq!(other.voters(), quorum.voters(), "{i} has other voters");
+        }
     }
-
-    pub(super) fn index_of(&self, to: &Address) -> usize {
-        usize::from(to.port) - 1
-    }
-}
-
-pub(super) fn address(id: BrokerId) -> Address {
-    Address { host: "node".into(), port: u16::try_from(id.0).expect("small") }
-}
-
-pub(super) fn voter((id, directory): Replica) -> Voter {
-    Voter { id, directory, address: address(id) }
 }
