@@ -149,7 +149,7 @@ impl MemoryLog {
         for batch in &self.batches {
             let header = batch.header();
             found.epochs.assign(header.leader_epoch, header.base_offset);
-            if header.base_offset >= replay_from {
+            if header.next_offset() > replay_from {
                 found.producers.replay_batch(batch);
             }
             found.segments[self.segment_of(header.base_offset)].append(header);
