@@ -1,8 +1,7 @@
 //! What a log keeps when it is copied, by a follower or to another directory.
 
 use crate::broker::fixture::{
-    Fixture, ME, PEER, T0, batch, catches, config_with_dirs, found_log, partition, recovered,
-    reopened, topic,
+    Fixture, ME, PEER, T0, batch, catches, config_with_dirs, found_log, partition, recovered, topic,
 };
 use bytes::Bytes;
 use klamm_log::log::aborted::{ENTRY_BYTES, index_path};
@@ -45,9 +44,7 @@ impl Moved {
             if let StoreOp::Save { dir: DirId(1), name, bytes } = &op {
                 files.insert(name.clone(), bytes.clone());
             }
-            if let StoreOp::Restart { at, .. } = op {
-                outcome = reopened(log(at.0, at.0, &[]));
-            } else if !matches!(op, StoreOp::Load { .. }) {
+            if !matches!(op, StoreOp::Load { .. }) {
                 outcome = f.execute(ticket, op);
             }
             if f.replicas.awaits(ticket) {
