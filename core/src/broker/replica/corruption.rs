@@ -11,7 +11,7 @@
 //! emptied, it takes part in the election (`written_off.rs`).
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
-use super::log_state::LogState;
+use super::log_operations::LogState;
 use super::offset_query::LogBound;
 use super::provision::ReplicaSpec;
 use super::{Call, METADATA, ReplicaManager, Timer};

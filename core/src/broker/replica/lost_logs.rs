@@ -8,7 +8,7 @@
 
 use super::ReplicaManager;
 use super::assignments::assigned_dir;
-use super::log_state::LogState;
+use super::log_operations::LogState;
 use super::roles::is_registered;
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};

@@ -5,7 +5,7 @@
 //! is opened as it is: its records are intact.
 
 use super::ReplicaManager;
-use super::log_state::LogState;
+use super::log_operations::LogState;
 use crate::broker::context::Context;
 use klamm_log::log::producers::SNAPSHOTS_LOST;
 use klamm_log::partition::{LogOperation, Loss, Partition, Role};

@@ -20,7 +20,7 @@ mod epoch_saves;
 mod events;
 mod handover;
 mod isr;
-mod log_state;
+mod log_operations;
 mod lost_logs;
 mod lost_snapshots;
 mod moves;
@@ -41,7 +41,7 @@ mod stale_logs;
 mod strays;
 mod table;
 mod traffic;
-mod written_off;
+mod write_off;
 
 pub(crate) use append::Appended;
 pub(crate) use at_risk::is_metadata_current;
@@ -185,10 +185,10 @@ pub(crate) fn check_leader_epoch(
 pub(crate) struct ReplicaManager {
     storage: LogManager,
     table: ReplicaTable,
-    states: log_state::LogStates,
+    states: log_operations::LogStates,
     restarts: restart::Restarts,
     replacements: replaced::Replacements,
-    written_off: written_off::WrittenOff,
+    written_off: write_off::WrittenOff,
     /// The replicas whose logs have the marker of a repair.
     repaired: SortedSet<PartitionId>,
     epoch_saves: epoch_saves::EpochSaves,
@@ -223,10 +223,10 @@ impl ReplicaManager {
         Self {
             storage,
             table: ReplicaTable::default(),
-            states: log_state::LogStates::default(),
+            states: log_operations::LogStates::default(),
             restarts: restart::Restarts::default(),
             replacements: replaced::Replacements::default(),
-            written_off: written_off::WrittenOff::default(),
+            written_off: write_off::WrittenOff::default(),
             repaired: SortedSet::new(),
             epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),

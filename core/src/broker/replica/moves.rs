@@ -12,7 +12,7 @@
 //! (`compaction.rs`). Source: Kafka's `ReplicaAlterLogDirsThread`.
 
 use super::catch_up::CatchUp;
-use super::log_state::LogState;
+use super::log_operations::LogState;
 use super::stale_logs::stale_entry;
 use super::{Operation, ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase, StoreOutcome};

@@ -6,7 +6,7 @@
 
 use super::assignments::assigned_dir;
 use super::events::ReplicaEvent;
-use super::log_state::LogState;
+use super::log_operations::LogState;
 use super::roles::min_isr;
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;

@@ -5,7 +5,7 @@
 //! is then recovered from its files. The replica is `Replacing` meanwhile. A crash leaves either
 //! that snapshot, or an empty log without producers, for which the fetcher asks the leader again.
 
-use super::log_state::{LogState, fetches_from};
+use super::log_operations::{LogState, fetches_from};
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
 use bytes::Bytes;

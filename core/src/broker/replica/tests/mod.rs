@@ -3,7 +3,7 @@ mod epoch_saves;
 mod invariants;
 mod last_copy;
 mod leader;
-mod log_state;
+mod log_operations;
 mod moves;
 mod provision;
 mod replaced;

@@ -2,7 +2,7 @@
 
 use crate::broker::RecoveredNode;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, batch, config_with_dirs, partition, topic};
-use crate::broker::replica::log_state::LogState;
+use crate::broker::replica::log_operations::LogState;
 use crate::broker::storage::StaleLog;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;

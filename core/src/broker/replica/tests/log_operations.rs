@@ -7,7 +7,7 @@ use crate::broker::fixture::{
 };
 use crate::broker::io::Halt;
 use crate::broker::replica::ReplicaEvent;
-use crate::broker::replica::log_state::LogState;
+use crate::broker::replica::log_operations::LogState;
 use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::START_OFFSETS_FILE;
 use klamm_log::log::segments::Segment;
