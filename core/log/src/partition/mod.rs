@@ -16,7 +16,6 @@ use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset};
 use klamm_protocol::mutant;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::batch::Batch;
 use leader::Leader;
 use std::sync::Arc;
 
@@ -46,10 +45,6 @@ pub struct Partition {
     /// The previous leader state. The replica does not lead while its log is reopened, but its
     /// pending ISR change may still be accepted.
     pub previous_leadership: Option<PreviousLeadership>,
-    /// The batch to append first, once the log is open.
-    pub first: Option<Batch>,
-    /// The log operation that failed because the disk was full, until it succeeds.
-    pub failed_operation: Option<LogOperation>,
     /// The current role.
     pub role: Role,
 }

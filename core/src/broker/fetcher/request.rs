@@ -171,8 +171,8 @@ impl Fetcher {
         if std::mem::replace(&mut self.was_disk_full, is_disk_full) || is_disk_full {
             self.outdated.extend(self.partitions.keys());
         }
-        self.outdated
-            .extend(replicas.reported_corrupt().filter(|id| self.partitions.contains_key(id)));
+        let corrupt = replicas.corrupt_replicas().into_iter();
+        self.outdated.extend(corrupt.filter(|id| self.partitions.contains_key(id)));
         self.outdated.retain(|id| {
             let Some((partition, follower)) =
                 replicas.get(*id).and_then(|partition| Some((partition, partition.follower()?)))

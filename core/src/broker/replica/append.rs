@@ -360,7 +360,7 @@ impl ReplicaManager {
     /// Gives a follower its leader's high watermark. Returns whether its own advanced.
     pub(crate) fn follow_high_watermark(&mut self, id: PartitionId, high: Offset) -> bool {
         let Some(follower) = self.table.follower_mut(id) else { return false };
-        self.replacements.on_leader_high_watermark(id, high);
+        self.states.on_leader_high_watermark(id, high);
         let has_advanced = follower.update_high_watermark(high);
         if has_advanced {
             self.events.extend(follower.fetches.iter().copied().map(ReplicaEvent::FetchWoken));

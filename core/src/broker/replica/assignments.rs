@@ -2,7 +2,7 @@
 //! that it elects no replica whose log is unreadable.
 //!
 //! A corrupt replica is reported as `LOST`. It then leaves the ISR and ELR, and is re-replicated
-//! (`corruption.rs`). It keeps its role until the controller accepts that, and it is reported only
+//! (`write_off.rs`). It keeps its role until the controller accepts that, and it is reported only
 //! if all of these hold:
 //!
 //! - Another replica has all committed records and can lead. One that is down does not count, since
@@ -17,7 +17,6 @@
 //! With unclean elections enabled, any replica is preferred to one whose log cannot be opened.
 //! Kafka's controller knows neither `UNOPENED` nor `KEPT`, so it gets neither.
 
-use super::lost_snapshots::lacks_snapshots;
 use super::roles::min_isr;
 use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::context::{CallOutcome, Context, Phase};
@@ -29,7 +28,6 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset, Uuid};
-use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };
@@ -54,29 +52,12 @@ pub(super) struct Assignments {
     in_flight: SortedMap<PartitionId, Uuid>,
     /// Corrupt leaders that `min.insync.replicas` needs, and that have offered their leadership.
     offers: SortedMap<PartitionId, Offer>,
-    /// The corrupt replicas, each with the last time since the discovery that a replica which could
-    /// take over was seen.
-    corrupt: SortedMap<PartitionId, Option<Instant>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Offer {
     attempts: u32,
     is_backing_off: bool,
-}
-
-impl Assignments {
-    pub(super) fn add_corrupt(&mut self, id: PartitionId) {
-        self.corrupt.insert(id, None);
-    }
-
-    fn has_seen_peer(&self, cx: &Context, id: PartitionId) -> bool {
-        self.corrupt
-            .get(&id)
-            .copied()
-            .flatten()
-            .is_some_and(|seen| cx.now() < seen.after(SEEN_RECENTLY))
-    }
 }
 
 impl ReplicaManager {
@@ -107,7 +88,7 @@ impl ReplicaManager {
                 if partition.has_corruption()
                     // Without a leader, a log that is written off goes back in use at once.
                     && state.leader.is_some()
-                    && (assigned == directory::LOST || self.assignments.has_seen_peer(cx, id))
+                    && (assigned == directory::LOST || self.has_seen_peer(cx, id))
                     && state.can_spare(me, image.brokers())
                     && (!self.is_needed_for_min_isr(cx, image, id) || self.may_offer_leadership(id)) =>
             {
@@ -191,22 +172,8 @@ impl ReplicaManager {
         guard!(GivenUpInNeed, state.is_needed_for_min_isr(cx.me(), min_isr(&partition.config)))
     }
 
-    /// The replicas in whose logs a corrupt batch was found.
-    pub(crate) fn corrupt_replicas(&mut self) -> Vec<PartitionId> {
-        self.assignments.corrupt.retain(|id, _| {
-            self.table.get(id).is_some_and(|partition| partition.corruption.is_some())
-        });
-        self.assignments.corrupt.keys().copied().collect()
-    }
-
-    /// Like `corrupt_replicas`, but it may include some that have been replaced since.
-    pub(crate) fn reported_corrupt(&self) -> impl Iterator<Item = PartitionId> {
-        self.assignments.corrupt.keys().copied()
-    }
-
-    pub(super) fn is_corrupt(&self, id: PartitionId) -> bool {
-        self.assignments.corrupt.contains_key(&id)
-            && self.get(id).is_some_and(|partition| partition.corruption.is_some())
+    fn has_seen_peer(&self, cx: &Context, id: PartitionId) -> bool {
+        self.states.peer_seen(id).is_some_and(|seen| cx.now() < seen.after(SEEN_RECENTLY))
     }
 
     /// Records that `peer` has fetched or served a partition whose local log is corrupt.
@@ -218,7 +185,7 @@ impl ReplicaManager {
         peer: BrokerId,
     ) {
         if image.partition(id).is_some_and(|state| state.can_lead(peer, image.brokers())) {
-            self.assignments.corrupt.insert(id, Some(cx.now()));
+            self.states.on_peer_seen(id, cx.now());
             self.check_assignment(cx, image, id);
         }
     }
@@ -303,7 +270,7 @@ impl ReplicaManager {
             let partition = &self.table[id];
             let yields_to_any_replica = partition.config.unclean_election
                 && matches!(partition.role, Role::Offline { .. })
-                && !lacks_snapshots(partition);
+                && !self.states.get(*id).lacks_snapshots();
             let has_log = !self.has_no_log(cx, partition)
                 && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
             // `KEPT` is sent together with another directory.

@@ -5,7 +5,7 @@
 //! Log start offsets are written when one moves, or shortly after if it is tiered.
 
 use super::events::ReplicaEvent;
-use super::log_operations::LogState;
+use super::state::LogState;
 use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;

@@ -1,35 +1,14 @@
-//! What happens to a corrupt replica (docs/internals/adr/0008).
-//!
-//! ```text
-//!   corrupt batch found ──► reported as lost (`assignments.rs`) ──► written off by the controller ──► emptied ──► follows the leader
-//! ```
-//!
-//! A corrupt log may be the best copy left, so it is emptied only once the leader has shown that
-//! its own log is open, by answering `ListOffsets`. An earlier fetch is no proof: that broker may
-//! have lost its disk since. The leader's log may be corrupt elsewhere, so the old segments stay on
-//! disk until they are replicated again (`replaced.rs`). If the other replicas fail before it is
-//! emptied, it takes part in the election (`written_off.rs`).
+//! Finds corruption in a log that is in use. `write_off.rs` has what follows.
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
-use super::log_operations::LogState;
-use super::offset_query::LogBound;
-use super::provision::ReplicaSpec;
-use super::{Call, METADATA, ReplicaManager, Timer};
-use crate::broker::config::ms;
-use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, StoreOutcome, broker_peer};
-use crate::broker::io::Lane;
-use klamm_log::partition::{Corruption, Loss, Partition, Role};
-use klamm_log::store::StoreFault;
-use klamm_log::store::Stored;
+use super::{METADATA, ReplicaManager};
+use crate::broker::context::{Context, StoreOutcome};
+use klamm_log::partition::Corruption;
+use klamm_log::store::{StoreFault, Stored};
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
+use klamm_protocol::id::{Offset, PartitionId};
 use klamm_protocol::probe;
 use klamm_protocol::wire::batch::Batch;
-use std::time::Duration;
-
-/// The delay before a leader that did not answer, or whose log is offline, is asked again.
-const RETRY: Duration = Duration::from_millis(500);
 
 impl ReplicaManager {
     /// Finds the first batch whose base offset or leader epoch cannot be right. The checksum covers
@@ -97,11 +76,7 @@ impl ReplicaManager {
         else {
             return;
         };
-        if !partition.has_corruption() {
-            self.assignments.add_corrupt(id);
-        }
-        let damage = Corruption { at: *at, is_last };
-        if partition.corruption.replace(damage) != Some(damage) {
+        if self.states.add_corruption(partition, Corruption { at: *at, is_last }) {
             let consequence = if is_last {
                 probe!("the last copy of a log is found corrupt");
                 "No other live replica has all of it, so it stays in use. If there is no other \
@@ -122,109 +97,8 @@ impl ReplicaManager {
         self.check_assignment(cx, image, id);
     }
 
-    /// The controller no longer counts on this replica.
-    pub(super) fn on_written_off(&mut self, cx: &mut Context, image: &Image, id: PartitionId) {
-        let Some(partition) = self.get(id) else { return };
-        let why = match (&partition.role, partition.corruption) {
-            (Role::Offline { why, loss: Loss::Log }, _) => why.clone(),
-            (Role::Leader(_) | Role::Follower(_), Some(Corruption { at, .. })) => {
-                format!("it is corrupt at offset {at}")
-            }
-            (Role::Leader(_) | Role::Follower(_), None) if self.repaired.contains(&id) => {
-                let why = "a repair dropped records that its leader may have";
-                cx.warn(format!("{} will be re-replicated: {why}", partition.folder()));
-                why.to_owned()
-            }
-            // A log that is being truncated is reported again when it is online.
-            (Role::Opening | Role::Leader(_) | Role::Follower(_) | Role::Offline { .. }, _) => {
-                return;
-            }
-        };
-        if let Some(log) = self.write_off(id, why) {
-            self.keep_written_off_log(cx, id, log);
-        }
-        self.update_role(cx, image, id);
-    }
-
-    /// Takes the next step towards an empty log for a replica that was written off.
-    pub(super) fn replace_lost_replica(
-        &mut self,
-        cx: &mut Context,
-        image: &Image,
-        id: PartitionId,
-    ) {
-        let Some((leader, epoch)) = self.replication_source(cx, image, id) else { return };
-        if self.has_no_log(cx, &self.table[&id]) {
-            probe!("a replica whose log is gone gets a new one");
-            let Partition { topic, config, .. } = self.remove_replica(id).expect("it has a source");
-            self.create_when_unblocked(cx, image, &ReplicaSpec { id, topic, config });
-            return self.prune_stale_logs(cx, image);
-        }
-        let call = Call::ProbeLeader(id, epoch);
-        if self.calls.is_in_flight(&call) {
-            return;
-        }
-        let Some(peer) = broker_peer(cx, image, leader, Lane::Replica) else {
-            self.timers.set(cx, RETRY, Timer::ProbeLeader(id));
-            return;
-        };
-        let request = self.list_offsets_request(cx, &[(id, epoch)], LogBound::Start);
-        self.calls.send(
-            cx,
-            peer,
-            request,
-            ms(cx.config().replica_fetch_wait_max_ms.into()) + CONTROL_TIMEOUT,
-            call,
-        );
-    }
-
-    /// Handles the response of the leader of `epoch`.
-    pub(super) fn on_leader_probed(
-        &mut self,
-        cx: &mut Context,
-        image: &Image,
-        id: PartitionId,
-        epoch: LeaderEpoch,
-        outcome: &CallOutcome,
-    ) {
-        let Some((leader, _)) =
-            self.replication_source(cx, image, id).filter(|(_, current)| *current == epoch)
-        else {
-            return;
-        };
-        if self.listed_offsets(outcome).contains_key(&id) {
-            return self.delete_corrupt_log(cx, id, leader);
-        }
-        probe!("a corrupt log is kept because its leader does not serve the partition");
-        self.timers.set(cx, RETRY, Timer::ProbeLeader(id));
-    }
-
-    /// The leader to replicate from, if the replica was written off and there is one.
-    fn replication_source(
-        &self,
-        cx: &Context,
-        image: &Image,
-        id: PartitionId,
-    ) -> Option<(BrokerId, LeaderEpoch)> {
-        let is_written_off = self.states.get(id) == LogState::Offline(Loss::Replaceable);
-        // A leader that was elected uncleanly may have no log at all.
-        let state = image.partition(id).filter(|state| {
-            is_written_off && !state.isr.contains(&cx.me()) && !state.is_recovering
-        })?;
-        // Kafka's controller keeps a lost replica in the ELR, and would elect the empty one.
-        let is_eligible = state.elr.contains(&cx.me()) && cx.is_controller_kafka(image);
-        state
-            .leader
-            .filter(|leader| *leader != cx.me() && !is_eligible)
-            .map(|leader| (leader, state.leader_epoch))
-    }
-
-    fn delete_corrupt_log(&mut self, cx: &mut Context, id: PartitionId, leader: BrokerId) {
-        probe!("a corrupt log is re-replicated from another replica");
-        cx.warn(format!(
-            "{}: deleting the corrupt local replica; re-replicating from broker {leader}",
-            self.table[&id].folder()
-        ));
-        self.replace_log(cx, id, Offset::ZERO);
+    /// The replicas in whose logs a corrupt batch was found.
+    pub(crate) fn corrupt_replicas(&self) -> Vec<PartitionId> {
+        self.states.corrupt().collect()
     }
 }

@@ -54,7 +54,7 @@ impl ReplicaManager {
             self.advance_high_watermark(cx, id);
             self.expand_isr(cx, image, id);
         }
-        if self.is_corrupt(id) && is_eligible(image, follower, broker_epoch) {
+        if self.states.is_corrupt(id) && is_eligible(image, follower, broker_epoch) {
             self.on_peer_seen(cx, image, id, follower);
         }
     }

@@ -1,34 +1,19 @@
-//! The storage lifecycle of a replica.
-//!
-//! ```text
-//!  provision ──► Opening ──────► Online ◄──► Truncating    the log diverges from the leader's
-//!                   ▲             │  ▲ ▲
-//!                   └─────────────┘  │ └───► Replacing     the log restarts empty, or saves its producers
-//!              an append hit a full  └─────► Moving        a future log in another directory takes over
-//!              disk: recover the log
-//!
-//!  any state ──► Offline(Room)        the disk was full; the operation is repeated when there is space
-//!            ──► Offline(Log)         corrupt ──► Offline(Given): the controller has written it off ──► Replacing, or back in use
-//!            ──► Offline(Directory)   until the operator repairs the directory and restarts the node
-//! ```
-//!
-//! Only an `Online` replica is leader or follower. Leaving that state ends the role, fails the
-//! requests that wait for it, and increments `Partition::incarnation`, so that store operations
-//! still in flight are ignored.
+//! Creates, recovers, truncates and replaces logs, and takes them offline after a fault. Each step
+//! is an event of `state.rs`.
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::provision::ReplicaSpec;
+use super::state::{Event, LogState};
 use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::io::{Halt, Level};
 use crate::broker::storage::CheckpointFile;
 use klamm_log::log::{Log, Recovered};
 use klamm_log::partition::follower::Follower;
-use klamm_log::partition::{LogOperation, Loss, Owner, Partition, Role};
+use klamm_log::partition::{LogOperation, Owner, Partition, Role};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
-use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
@@ -37,97 +22,6 @@ use klamm_protocol::probe;
 const CORRUPTION_ADVICE: &str = "Its files are kept until another replica can replace them. If \
                                  there is none, stop the partition's leader and run `klamm \
                                  repair` there";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LogState {
-    /// The store is creating or recovering the log.
-    Opening,
-    Online,
-    /// `leader` is the broker that it fetched from, and probably will again.
-    Truncating {
-        leader: Option<BrokerId>,
-    },
-    /// `awaits_checkpoint` is the new start offset, as long as the log start checkpoint may still
-    /// hold a higher one.
-    Replacing {
-        leader: Option<BrokerId>,
-        awaits_checkpoint: Option<Offset>,
-    },
-    /// The future log has caught up, and the switch to it is being made durable. While it is copied
-    /// the replica is `Online`.
-    Moving,
-    Offline(Loss),
-}
-
-impl LogState {
-    fn can_become(self, next: Self) -> bool {
-        match next {
-            Self::Opening => {
-                matches!(
-                    self,
-                    Self::Online | Self::Offline(Loss::DiskFull | Loss::Log | Loss::Replaceable)
-                )
-            }
-            Self::Truncating { .. } => matches!(self, Self::Online | Self::Offline(Loss::DiskFull)),
-            Self::Online => self != Self::Online,
-            // From `Opening`: a metadata log that is corrupt at startup.
-            Self::Replacing { .. } => {
-                matches!(
-                    self,
-                    Self::Online
-                        | Self::Opening
-                        | Self::Replacing { .. }
-                        | Self::Offline(Loss::DiskFull | Loss::Replaceable)
-                )
-            }
-            Self::Moving => self == Self::Online,
-            Self::Offline(_) => true,
-        }
-    }
-}
-
-/// The state of every replica. Those that are `Online` have no entry.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LogStates(SortedMap<PartitionId, LogState>);
-
-impl LogStates {
-    pub(super) fn get(&self, id: PartitionId) -> LogState {
-        self.0.get(&id).copied().unwrap_or(LogState::Online)
-    }
-
-    pub(super) fn are_all_online(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn transition(&mut self, partition: &Partition, next: LogState) {
-        let before = if next == LogState::Online {
-            self.0.remove(&partition.id)
-        } else {
-            self.0.insert(partition.id, next)
-        };
-        let before = before.unwrap_or(LogState::Online);
-        assert!(
-            before.can_become(next),
-            "the log of {} cannot go from {before:?} to {next:?}",
-            partition.folder()
-        );
-    }
-
-    /// Asserts that the replica's role matches its state.
-    pub(super) fn check(&self, partition: &Partition) {
-        let state = self.get(partition.id);
-        let is_consistent = match &partition.role {
-            Role::Leader(_) | Role::Follower(_) => state == LogState::Online,
-            Role::Offline { loss, .. } => state == LogState::Offline(*loss),
-            Role::Opening => !matches!(state, LogState::Online | LogState::Offline(_)),
-        };
-        assert!(
-            is_consistent,
-            "the role of {} does not match the state of its log, {state:?}",
-            partition.folder()
-        );
-    }
-}
 
 impl ReplicaManager {
     /// Adds a replica in the state `Opening`.
@@ -151,19 +45,14 @@ impl ReplicaManager {
             high_watermark: high,
             corruption: None,
             previous_leadership: None,
-            first: None,
-            failed_operation: None,
             role,
         });
-        self.states.0.insert(id, LogState::Opening);
+        self.states.add(id);
     }
 
     pub(super) fn remove_replica(&mut self, id: PartitionId) -> Option<Partition> {
-        self.states.0.remove(&id);
-        self.restarts.remove(id);
-        self.replacements.remove(id);
-        self.written_off.remove(id);
-        self.repaired.remove(&id);
+        self.states.remove(id);
+        self.restarts.remove(&id);
         self.newer_leaders.remove(&id);
         self.sequence_gaps.remove(id);
         self.table.remove(id)
@@ -172,7 +61,7 @@ impl ReplicaManager {
     /// Enters `Online`, as a follower without a leader until `update_role`.
     pub(super) fn go_online(&mut self, id: PartitionId, log: Log) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        self.states.transition(partition, LogState::Online);
+        self.states.apply(partition, &Event::Open);
         partition.role = Role::Follower(Box::new(Follower::new(
             LeaderEpoch(-1),
             None,
@@ -181,52 +70,38 @@ impl ReplicaManager {
         )));
     }
 
-    /// Enters a state in which the store works on the log. Requests that wait for the replica fail
-    /// with `code`. Returns the log if it was online.
-    pub(super) fn suspend(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        next: LogState,
-        code: ErrorCode,
-    ) -> Option<Log> {
-        self.remember_leadership(cx, id);
-        self.close_log(id, next, Role::Opening, code)
+    /// Puts back online a log that was closed without being changed.
+    pub(super) fn resume_log(&mut self, id: PartitionId, mut log: Log) {
+        // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its
+        // turn.
+        log.forget_snapshots();
+        log.on_epochs_saved(false);
+        self.go_online(id, log);
     }
 
-    /// Enters `Offline`.
-    pub(super) fn take_offline(&mut self, id: PartitionId, why: String, loss: Loss) {
-        self.close_log(
-            id,
-            LogState::Offline(loss),
-            Role::Offline { why, loss },
-            ErrorCode::KAFKA_STORAGE_ERROR,
-        );
-    }
-
-    /// Enters `Offline(Given)`. Returns the log if it was online.
-    pub(super) fn write_off(&mut self, id: PartitionId, why: String) -> Option<Log> {
-        self.close_log(
-            id,
-            LogState::Offline(Loss::Replaceable),
-            Role::Offline { why, loss: Loss::Replaceable },
-            ErrorCode::KAFKA_STORAGE_ERROR,
-        )
-    }
-
-    fn close_log(
-        &mut self,
-        id: PartitionId,
-        next: LogState,
-        role: Role,
-        code: ErrorCode,
-    ) -> Option<Log> {
+    /// Ends the replica's role, and fails the requests that wait for it. Returns the log if it was
+    /// online.
+    pub(super) fn close_log(&mut self, cx: &Context, id: PartitionId, event: Event) -> Option<Log> {
         let partition = self.table.get_mut(id)?;
-        self.states.transition(partition, next);
-        partition.incarnation += 1;
-        self.written_off.remove(id);
+        let follows_fault = event == Event::Reopen;
+        let role = self.states.close(partition, event);
         self.tails.forget(partition.log);
+        let is_offline = matches!(role, Role::Offline { .. });
+        if !is_offline {
+            self.remember_leadership(cx, id);
+        }
+        let code = if is_offline || follows_fault {
+            ErrorCode::KAFKA_STORAGE_ERROR
+        } else {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        };
         self.end_role(id, role, code)
+    }
+
+    /// Recovers a log from its files.
+    pub(super) fn reopen(&mut self, cx: &mut Context, id: PartitionId) {
+        self.close_log(cx, id, Event::Reopen);
+        self.submit_log_operation(cx, id, LogOperation::Reopen);
     }
 
     /// Truncates a follower's log so that it ends at or below `to`.
@@ -237,12 +112,7 @@ impl ReplicaManager {
             return;
         };
         log_truncation(cx, partition, to);
-        if let Some(log) = self.suspend(
-            cx,
-            id,
-            LogState::Truncating { leader: fetches_from(partition) },
-            ErrorCode::NOT_LEADER_OR_FOLLOWER,
-        ) {
+        if let Some(log) = self.close_log(cx, id, Event::Truncate) {
             for (base, time) in log.segments().write_times() {
                 self.storage.add_write_time(log.id(), base, time);
             }
@@ -274,12 +144,8 @@ impl ReplicaManager {
         // After a crash, a log that ends below its checkpointed start would count as deleted. So
         // the checkpoint has to go first.
         let (dir, must_wait) = (partition.dir, self.may_start_above(partition, at));
-        let next = LogState::Replacing {
-            leader: fetches_from(partition),
-            awaits_checkpoint: must_wait.then_some(at),
-        };
-        self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
-        self.track_replaced_segments(cx, id);
+        self.close_log(cx, id, Event::Replace { awaits_checkpoint: must_wait.then_some(at) });
+        self.schedule_replaced_deletion(cx);
         self.table.get_mut(id).expect("found above").high_watermark = at;
         if must_wait {
             probe!("a log restarts below its checkpointed start offset");
@@ -297,26 +163,24 @@ impl ReplicaManager {
     /// Continues the replacements whose old start offset has left the checkpoint. A failed write is
     /// repeated by the periodic checkpoint.
     pub(super) fn resume_replacements(&mut self, cx: &mut Context) {
-        for (id, state) in self.states.0.clone() {
-            let (LogState::Replacing { leader, awaits_checkpoint: Some(at) }, partition) =
-                (state, &self.table[&id])
-            else {
-                continue;
+        let ready = self.states.not_online().filter_map(|(id, state)| {
+            let &LogState::Replacing { awaits_checkpoint: Some(at), .. } = state else {
+                return None;
             };
-            if !self.may_start_above(partition, at) {
-                self.states
-                    .transition(partition, LogState::Replacing { leader, awaits_checkpoint: None });
-                self.submit_log_operation(cx, id, LogOperation::Restart { at });
-            }
+            (!self.may_start_above(&self.table[&id], at)).then_some((id, at))
+        });
+        for (id, at) in ready.collect::<Vec<_>>() {
+            self.states.on_start_uncheckpointed(id);
+            self.submit_log_operation(cx, id, LogOperation::Restart { at });
         }
     }
 
     /// Whether a follower of `leader` is being truncated or replaced, and should be back soon. On a
     /// full disk it may take until space is freed.
     pub(crate) fn expects_follower_back(&self, leader: BrokerId) -> bool {
-        self.states.0.iter().any(|(id, state)| {
+        self.states.not_online().any(|(id, state)| {
             matches!(state, LogState::Truncating { leader: from } | LogState::Replacing { leader: from, .. } if *from == Some(leader))
-                && !self.storage.is_full(self.table[id].dir)
+                && !self.storage.is_full(self.table[&id].dir)
         })
     }
 
@@ -328,11 +192,7 @@ impl ReplicaManager {
         operation: LogOperation,
     ) {
         let Some(partition) = self.table.get_mut(id) else { return };
-        partition.corruption = partition.corruption.filter(|damage| match operation {
-            LogOperation::Truncate { to } => damage.at < to,
-            LogOperation::Create | LogOperation::Restart { .. } => false,
-            LogOperation::Reopen => true,
-        });
+        self.states.on_submitted(partition, operation);
         let (log, dir) = (partition.log, partition.dir);
         let op = match operation {
             LogOperation::Create => {
@@ -363,7 +223,7 @@ impl ReplicaManager {
                 self.submit_log_operation(cx, id, operation)
             }
             (LogOperation::Restart { at }, Ok(Stored::Reopened(found)))
-                if found.producers.is_empty() && self.restarts.has_producers(id, at) =>
+                if found.producers.is_empty() && self.has_restart_producers(id, at) =>
             {
                 self.save_restart_producers(cx, id);
             }
@@ -409,7 +269,7 @@ impl ReplicaManager {
             &self.storage.take_write_times(partition.log).unwrap_or_default(),
             clock_lag_ms,
         );
-        let was_refused = partition.failed_operation.take().is_some();
+        let was_refused = self.states.has_run_out_of_space(id);
         self.go_online(id, log);
         if id == METADATA {
             return self.events.push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Opened));
@@ -441,31 +301,33 @@ impl ReplicaManager {
         fault: &StoreFault,
     ) {
         let Some(partition) = self.get(id) else { return };
-        let (why, loss) = match fault {
+        let why = match fault {
             StoreFault::Full | StoreFault::Closed => return self.wait_for_space(cx, id, operation),
-            StoreFault::Offline { why, .. } => {
-                (format!("its log directory is offline: {why}"), Loss::Directory)
-            }
             StoreFault::Damaged { .. } if fault.is_loss_of_snapshots() => {
                 return self.on_snapshots_lost(cx, image, id);
             }
-            StoreFault::Damaged { at, why } => {
-                (format!("it is corrupt at offset {at}: {why}"), Loss::Log)
-            }
-            StoreFault::Gone => ("its log is missing".to_owned(), Loss::Directory),
+            StoreFault::Damaged { at, why } => format!("it is corrupt at offset {at}: {why}"),
+            StoreFault::Offline { why, .. } => format!("its log directory is offline: {why}"),
+            StoreFault::Gone => "its log is missing".to_owned(),
         };
         let text = format!("{} is offline: {why}", partition.folder());
+        let is_corrupt = matches!(fault, StoreFault::Damaged { .. });
         if id == METADATA {
             probe!("a node finds its metadata log corrupt");
-            if loss != Loss::Log {
+            if !is_corrupt {
                 return cx.halt_on_metadata(text);
             }
             return self
                 .events
                 .push_back(ReplicaEvent::MetadataLog(MetadataLogEvent::Unreadable { why: text }));
         }
-        self.take_offline(id, why, loss);
-        cx.error(if loss == Loss::Log { format!("{text}. {CORRUPTION_ADVICE}") } else { text });
+        if is_corrupt {
+            self.close_log(cx, id, Event::LoseLog(why));
+            cx.error(format!("{text}. {CORRUPTION_ADVICE}"));
+        } else {
+            self.close_log(cx, id, Event::LoseDirectory(why));
+            cx.error(text);
+        }
         self.check_assignment(cx, image, id);
     }
 
@@ -476,10 +338,10 @@ impl ReplicaManager {
             return cx.halt_on_metadata("cannot open the metadata log: the disk is full");
         }
         probe!("a full disk refuses to create, open or truncate a log");
-        self.take_offline(id, "the disk is full".to_owned(), Loss::DiskFull);
-        let Some(partition) = self.table.get_mut(id) else { return };
-        if partition.failed_operation.replace(operation).is_none() {
-            let (name, path) = (partition.folder(), &cx.dir(partition.dir).path);
+        let is_repeat = self.states.has_run_out_of_space(id);
+        self.close_log(cx, id, Event::RunOutOfSpace(operation));
+        if !is_repeat {
+            let (name, path) = (self.table[&id].folder(), &cx.dir(self.table[&id].dir).path);
             cx.error(format!(
                 "{name} is offline: no space left in log directory {path}. It comes back online \
                  when space is freed"
@@ -492,39 +354,24 @@ impl ReplicaManager {
         if cx.phase() != Phase::Running {
             return;
         }
-        let waiting = self
-            .states
-            .0
-            .iter()
-            .filter(|(_, state)| **state == LogState::Offline(Loss::DiskFull))
-            .map(|(id, _)| &self.table[id]);
-        let refused: Vec<(PartitionId, LogOperation)> = waiting
-            .filter(|p| p.dir == dir)
-            .filter_map(|p| Some((p.id, p.failed_operation?)))
-            .collect();
-        for (id, operation) in refused {
+        let refused = self.states.not_online().filter_map(|(id, state)| {
+            let LogState::DiskFull(operation) = state else { return None };
+            (self.table[&id].dir == dir).then_some((id, *operation))
+        });
+        for (id, operation) in refused.collect::<Vec<_>>() {
             match operation {
-                LogOperation::Create | LogOperation::Reopen => {
-                    self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                    if operation == LogOperation::Create {
-                        // The store has discarded the handle of a log that it could not create.
-                        self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
-                    }
+                LogOperation::Create => {
+                    self.close_log(cx, id, Event::Reopen);
+                    // The store has discarded the handle of a log that it could not create.
+                    self.table.get_mut(id).expect("listed above").log = self.storage.new_log();
                     self.submit_log_operation(cx, id, operation);
                 }
+                LogOperation::Reopen => self.reopen(cx, id),
                 LogOperation::Truncate { .. } => {
+                    self.close_log(cx, id, Event::Truncate);
                     // The store has closed a log that it could not truncate.
-                    self.suspend(
-                        cx,
-                        id,
-                        LogState::Truncating { leader: None },
-                        ErrorCode::KAFKA_STORAGE_ERROR,
-                    );
-                    self.operations.submit(
-                        cx,
-                        StoreOp::Reopen { log: self.table[&id].log },
-                        Operation::Log { id, operation },
-                    );
+                    let reopen = StoreOp::Reopen { log: self.table[&id].log };
+                    self.operations.submit(cx, reopen, Operation::Log { id, operation });
                 }
                 LogOperation::Restart { at } => self.replace_log(cx, id, at),
             }
@@ -544,13 +391,12 @@ impl ReplicaManager {
             StoreFault::Full => {
                 probe!("an append finds the disk full");
                 self.storage.mark_full(cx, partition.dir);
-                self.suspend(cx, id, LogState::Opening, ErrorCode::KAFKA_STORAGE_ERROR);
-                self.submit_log_operation(cx, id, LogOperation::Reopen);
+                self.reopen(cx, id);
             }
             StoreFault::Damaged { at, why } => {
                 let why = format!("{} is corrupt at offset {at}: {why}", partition.folder());
                 cx.error(format!("{why}. The partition is offline; nothing was truncated"));
-                self.take_offline(id, why, Loss::Log);
+                self.close_log(cx, id, Event::LoseLog(why));
                 self.check_assignment(cx, image, id);
             }
             // `on_directory_failed` has handled `Offline`. `Gone` and `Closed` follow a deletion or
@@ -581,7 +427,8 @@ impl ReplicaManager {
             .map(|p| p.id)
             .collect();
         for id in &affected {
-            self.take_offline(*id, format!("its log directory is offline: {why}"), Loss::Directory);
+            let event = Event::LoseDirectory(format!("its log directory is offline: {why}"));
+            self.close_log(cx, *id, event);
         }
         if dir == cx.quorum_config().dir
             || cx.config().data_dirs().all(|(dir, _)| !self.storage.is_online(dir))
@@ -594,11 +441,6 @@ impl ReplicaManager {
             self.check_assignment(cx, image, id);
         }
     }
-}
-
-/// The leader that a replica fetcher polls for this replica.
-pub(super) fn fetches_from(partition: &Partition) -> Option<BrokerId> {
-    partition.follower().filter(|_| partition.id != METADATA)?.leader
 }
 
 fn log_truncation(cx: &mut Context, partition: &Partition, to: Offset) {

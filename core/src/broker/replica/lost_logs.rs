@@ -8,11 +8,10 @@
 
 use super::ReplicaManager;
 use super::assignments::assigned_dir;
-use super::log_operations::LogState;
 use super::roles::is_registered;
+use super::state::LogState;
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
-use klamm_log::partition::Loss;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::DirId;
@@ -50,7 +49,7 @@ impl ReplicaManager {
         for (id, folder) in std::mem::take(&mut self.not_found.0) {
             let Some(dir) = self.electable_in(cx, image, id) else { continue };
             let entry = StaleLog::new(cx, &folder, id.topic, dir);
-            if self.states.get(id) == LogState::Offline(Loss::Directory) {
+            if *self.states.get(id) == LogState::Unavailable {
                 // It may be in an offline directory instead. The next start checks again.
                 is_complete = false;
             } else if !self.table.contains_key(&id) && !self.storage.stale().contains(&entry) {

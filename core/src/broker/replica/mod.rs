@@ -1,9 +1,9 @@
 //! `ReplicaManager`: the replicas on this broker, their logs, roles and high watermarks.
 //!
-//! In reading order: `provision` turns metadata changes into replicas, `log_state` is the state
-//! machine of each replica's log, `roles` makes an online replica leader or follower, and `append`
-//! and `isr` move its watermarks. `remote` reads the bucket. The other files handle faults and log
-//! directories.
+//! In reading order: `provision` turns metadata changes into replicas, `state` has the state of
+//! each and its transitions, `log_operations` opens and closes logs, `roles` makes an online
+//! replica leader or follower, and `append` and `isr` move its watermarks. `moves`, `quotas` and
+//! `remote` are components with private state. The other files handle faults and log directories.
 //!
 //! It never calls a higher layer. What the layers above need to know is queued as a
 //! [`ReplicaEvent`].
@@ -22,7 +22,6 @@ mod handover;
 mod isr;
 mod log_operations;
 mod lost_logs;
-mod lost_snapshots;
 mod moves;
 mod newer_leaders;
 mod offset_query;
@@ -31,13 +30,13 @@ mod producer_limits;
 mod provision;
 mod quotas;
 mod remote;
-mod repaired;
 mod replaced;
 mod restart;
 mod roles;
 mod sequence_gaps;
 mod sole_copy;
 mod stale_logs;
+mod state;
 mod strays;
 mod table;
 mod traffic;
@@ -65,7 +64,7 @@ use klamm_log::partition::leader::Leader;
 use klamm_log::partition::{LogOperation, Partition, Role};
 use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
-use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
@@ -185,12 +184,8 @@ pub(crate) fn check_leader_epoch(
 pub(crate) struct ReplicaManager {
     storage: LogManager,
     table: ReplicaTable,
-    states: log_operations::LogStates,
-    restarts: restart::Restarts,
-    replacements: replaced::Replacements,
-    written_off: write_off::WrittenOff,
-    /// The replicas whose logs have the marker of a repair.
-    repaired: SortedSet<PartitionId>,
+    states: state::ReplicaStates,
+    restarts: SortedMap<PartitionId, restart::Restart>,
     epoch_saves: epoch_saves::EpochSaves,
     provisioning: provision::Provisioning,
     not_found: lost_logs::NotFound,
@@ -223,11 +218,8 @@ impl ReplicaManager {
         Self {
             storage,
             table: ReplicaTable::default(),
-            states: log_operations::LogStates::default(),
-            restarts: restart::Restarts::default(),
-            replacements: replaced::Replacements::default(),
-            written_off: write_off::WrittenOff::default(),
-            repaired: SortedSet::new(),
+            states: state::ReplicaStates::default(),
+            restarts: SortedMap::new(),
             epoch_saves: epoch_saves::EpochSaves::default(),
             provisioning: provision::Provisioning::default(),
             not_found: lost_logs::NotFound::default(),
@@ -448,11 +440,9 @@ impl ReplicaManager {
             Operation::Move { id, number, step } => {
                 self.on_move_step(cx, image, id, number, step, outcome)
             }
-            Operation::SyncWrittenOff { id, incarnation } => {
-                self.on_written_off_synced(cx, image, (id, incarnation), &outcome)
-            }
             Operation::Write { id, incarnation }
             | Operation::Sync { id, incarnation }
+            | Operation::SyncWrittenOff { id, incarnation }
             | Operation::SaveProducers { id, incarnation, .. }
             | Operation::SaveRestartProducers { id, incarnation, .. }
             | Operation::SaveIndex { id, incarnation, .. }
@@ -463,6 +453,9 @@ impl ReplicaManager {
                 Ok(_) => {}
                 Err(fault) => self.on_write_failed(cx, image, id, &fault),
             },
+            Operation::SyncWrittenOff { id, .. } => {
+                self.on_written_off_synced(cx, image, id, &outcome)
+            }
             Operation::SaveProducers { id, at, .. } => {
                 self.on_producers_saved(cx, id, at, &outcome)
             }

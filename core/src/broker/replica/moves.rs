@@ -12,14 +12,14 @@
 //! (`compaction.rs`). Source: Kafka's `ReplicaAlterLogDirsThread`.
 
 use super::catch_up::CatchUp;
-use super::log_operations::LogState;
 use super::stale_logs::stale_entry;
+use super::state::{Event, LogState};
 use super::{Operation, ReplicaManager, Timer};
 use crate::broker::context::{Context, Phase, StoreOutcome};
 use crate::broker::storage::{AfterSave, CheckpointFile, StaleLog};
 use klamm_log::log::aborted::index_path;
 use klamm_log::log::{Log, Recovered, SmallFile};
-use klamm_log::partition::{Loss, Owner, Partition, Role};
+use klamm_log::partition::{Owner, Partition, Role};
 use klamm_log::store::Ops;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
@@ -429,7 +429,7 @@ impl ReplicaManager {
         }
         // The switch would delete the replaced segments, or the marker of a repair, with the
         // current log.
-        if self.replacements.contains(id) || self.is_repaired(id) {
+        if self.states.has_replaced_segments(id) || self.is_repaired(id) {
             return self.pause_moves(cx);
         }
         if future.end() < attempt.catch_up.goal.min(current.written()) {
@@ -479,7 +479,7 @@ impl ReplicaManager {
         let is_coordinator = partition.owner == Owner::Coordinator && partition.leader().is_some();
         let is_blocked = self.storage.is_full(attempt.to)
             || cx.disks().verdict(attempt.to).is_stalled
-            || self.replacements.contains(id);
+            || self.states.has_replaced_segments(id);
         catch_up.pauses_appends &=
             !is_blocked && self.dir_to_report(cx, image, id).is_none() && !is_coordinator;
         self.moves.active.get_mut(&id).expect("found above").catch_up = catch_up;
@@ -564,9 +564,7 @@ impl ReplicaManager {
 
     /// Both logs are equal. The replica has no role until the switch is durable.
     fn begin_switch(&mut self, cx: &mut Context, id: PartitionId) {
-        let current = self
-            .suspend(cx, id, LogState::Moving, ErrorCode::NOT_LEADER_OR_FOLLOWER)
-            .expect("the replica was online");
+        let current = self.close_log(cx, id, Event::Switch).expect("the replica was online");
         let attempt = self.moves.active.get_mut(&id).expect("the replica is being moved");
         let (future, mut ops) =
             (attempt.future.as_mut().expect("the future log has caught up"), Ops::default());
@@ -650,7 +648,8 @@ impl ReplicaManager {
         self.write_checkpoint(cx, to, CheckpointFile::HighWatermarks);
         if let Some(why) = self.storage.offline_reason(to) {
             probe!("a replica has moved to a directory that went offline meanwhile");
-            self.take_offline(id, format!("its log directory is offline: {why}"), Loss::Directory);
+            let event = Event::LoseDirectory(format!("its log directory is offline: {why}"));
+            self.close_log(cx, id, event);
         }
         self.update_role(cx, image, id);
     }
@@ -705,14 +704,10 @@ impl ReplicaManager {
             .active
             .get_mut(&id)
             .and_then(|m| m.replaced.take())
-            .filter(|_| self.states.get(id) == LogState::Moving);
-        let Some(mut log) = replaced else { return false };
+            .filter(|_| *self.states.get(id) == LogState::Moving);
+        let Some(log) = replaced else { return false };
         probe!("a move fails after its future log has caught up");
-        // The outcomes of its saves were ignored meanwhile, and a deferred one may have missed its
-        // turn.
-        log.forget_snapshots();
-        log.on_epochs_saved(false);
-        self.go_online(id, log);
+        self.resume_log(id, log);
         true
     }
 

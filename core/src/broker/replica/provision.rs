@@ -6,15 +6,15 @@
 
 use super::assignments::assigned_dir;
 use super::events::ReplicaEvent;
-use super::log_operations::LogState;
 use super::roles::min_isr;
+use super::state::{Event, LogState};
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
 use klamm_config::TopicConfig;
 use klamm_log::log::FoundLog;
 use klamm_log::partition::leader::Leader;
-use klamm_log::partition::{LogOperation, Loss, METADATA_TOPIC, Role};
+use klamm_log::partition::{LogOperation, METADATA_TOPIC, Role};
 use klamm_metadata::controller::image::{Resource, ResourceKind, Topic};
 use klamm_metadata::controller::{Change, Image};
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -200,13 +200,13 @@ impl ReplicaManager {
         let is_blocked = |topic: &Topic| {
             self.provisioning.blocked.get(&format!("{}-{}", topic.name, id.index)) == Some(&id)
         };
-        self.states.get(id) == LogState::Opening
+        *self.states.get(id) == LogState::Opening
             || image.topic_by_id(id.topic).is_some_and(is_blocked)
     }
 
     /// Whether every replica that is assigned to this broker has an open log.
     pub(crate) fn are_all_online(&self) -> bool {
-        self.states.are_all_online() && self.provisioning.blocked.is_empty()
+        self.states.not_online().next().is_none() && self.provisioning.blocked.is_empty()
     }
 
     /// Finds a log for a newly assigned replica.
@@ -266,10 +266,11 @@ impl ReplicaManager {
     ) {
         self.add_replica(spec, dir, found.log);
         if self.storage.has_replaced_segments(found.log) {
-            self.track_replaced_segments(cx, spec.id);
+            self.states.add_replaced_segments(&self.table[&spec.id]);
+            self.schedule_replaced_deletion(cx);
         }
         if self.storage.first_dropped(found.log).is_some() {
-            self.repaired.insert(spec.id);
+            self.states.set_repaired(spec.id, true);
         }
         match found.state {
             Ok(recovered) => self.on_opened(cx, image, spec.id, recovered),
@@ -285,10 +286,10 @@ impl ReplicaManager {
     }
 
     /// Adds a replica that is offline from the start.
-    fn add_offline(&mut self, spec: &ReplicaSpec, dir: DirId, why: String, loss: Loss) {
+    fn add_offline(&mut self, cx: &Context, spec: &ReplicaSpec, dir: DirId, cause: Event) {
         let log = self.storage.new_log();
         self.add_replica(spec, dir, log);
-        self.take_offline(spec.id, why, loss);
+        self.close_log(cx, spec.id, cause);
     }
 
     /// There is no way to determine which of the logs is current. (Kafka's `LogManager.loadLogs`
@@ -310,7 +311,7 @@ impl ReplicaManager {
         self.provisioning
             .duplicates
             .insert(spec.id, found.iter().map(|(_, found)| found.log).collect());
-        self.add_offline(spec, found[0].0, why, Loss::Directory);
+        self.add_offline(cx, spec, found[0].0, Event::LoseDirectory(why));
     }
 
     /// Assumes that a replica without a recovered log is in an offline directory, since a new log
@@ -332,7 +333,7 @@ impl ReplicaManager {
             "its log directory is offline: {}",
             self.storage.offline_reason(dir).unwrap_or_default()
         );
-        self.add_offline(spec, dir, why, Loss::Directory);
+        self.add_offline(cx, spec, dir, Event::LoseDirectory(why));
         true
     }
 
@@ -384,7 +385,7 @@ impl ReplicaManager {
                        committed records. If none has, restore that directory and restart the \
                        node, or delete the topic";
             cx.error(format!("{folder} is offline: {why}"));
-            self.add_offline(&spec, dir, why.to_owned(), Loss::Log);
+            self.add_offline(cx, &spec, dir, Event::LoseLog(why.to_owned()));
         }
         self.prune_stale_logs(cx, image);
         for (dir, found) in self.storage.claim_all() {
@@ -411,7 +412,7 @@ impl ReplicaManager {
                  the node"
             );
             cx.error(format!("{folder} is offline: {why}"));
-            return self.add_offline(spec, dir, why, Loss::Directory);
+            return self.add_offline(cx, spec, dir, Event::LoseDirectory(why));
         } else if self.storage.is_in_checkpoints(&folder) {
             probe!("a new log waits until the checkpoints no longer list its name");
             self.provisioning.in_checkpoints.insert(folder.clone());

@@ -5,7 +5,7 @@
 //! is then recovered from its files. The replica is `Replacing` meanwhile. A crash leaves either
 //! that snapshot, or an empty log without producers, for which the fetcher asks the leader again.
 
-use super::log_operations::{LogState, fetches_from};
+use super::state::Event;
 use super::{Operation, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
 use bytes::Bytes;
@@ -15,41 +15,25 @@ use klamm_log::partition::LogOperation;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
-use klamm_protocol::collections::SortedMap;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LogId, Offset};
 use klamm_protocol::probe;
 use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
-/// The state that is kept until a log is online again.
+/// What a log is to start with. It is kept until the log is online again.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Restarts {
-    /// The leader's log start offset, for each log that has a `Partition::first`.
-    leader_starts: SortedMap<PartitionId, Offset>,
-    /// The offset and the content of the producer snapshot that each log is to start with.
-    producers: SortedMap<PartitionId, (Offset, Bytes)>,
+pub(super) struct Restart {
+    /// The batch that straddles the leader's log start offset, and that offset.
+    first: Option<(Batch, Offset)>,
+    /// The offset and the content of the producer snapshot.
+    producers: Option<(Offset, Bytes)>,
 }
 
-impl Restarts {
-    /// Returns `false`, and keeps nothing, if no producer has batches or markers below `at`.
-    fn keep_producers(&mut self, id: PartitionId, at: Offset, producers: &Producers) -> bool {
-        let producers = producers.for_restart_at(at);
-        if !producers.is_empty() {
-            self.producers.insert(id, (at, producers.encode()));
-        }
-        !producers.is_empty()
-    }
-
-    pub(super) fn has_producers(&self, id: PartitionId, at: Offset) -> bool {
-        self.producers.get(&id).is_some_and(|(offset, _)| *offset == at)
-    }
-
-    pub(super) fn remove(&mut self, id: PartitionId) {
-        self.leader_starts.remove(&id);
-        self.producers.remove(&id);
-    }
+/// `None` if no producer has batches or markers below `at`.
+fn snapshot_at(at: Offset, producers: &Producers) -> Option<(Offset, Bytes)> {
+    let producers = producers.for_restart_at(at);
+    (!producers.is_empty()).then(|| (at, producers.encode()))
 }
 
 impl ReplicaManager {
@@ -64,13 +48,10 @@ impl ReplicaManager {
         leader_start: Offset,
     ) {
         probe!("a follower restarts with a batch that straddles its leader's log start");
-        let Some(partition) = self.table.get_mut(id) else { return };
-        partition.first = Some(first.clone());
-        self.restarts.leader_starts.insert(id, leader_start);
+        let Some(log) = self.log(id) else { return };
         let at = first.header().base_offset;
-        if let Some(log) = partition.open_log() {
-            self.restarts.keep_producers(id, at, log.producers());
-        }
+        let producers = snapshot_at(at, log.producers());
+        self.restarts.insert(id, Restart { first: Some((first.clone(), leader_start)), producers });
         self.restart_at(cx, id, at);
     }
 
@@ -89,19 +70,22 @@ impl ReplicaManager {
         else {
             return;
         };
-        if self.restarts.keep_producers(id, at, producers) {
+        if let Some(snapshot) = snapshot_at(at, producers) {
             probe!("a follower copies the producers of deleted records");
-            let next = LogState::Replacing {
-                leader: fetches_from(&self.table[&id]),
-                awaits_checkpoint: None,
-            };
-            self.suspend(cx, id, next, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            self.restarts.insert(id, Restart { first: None, producers: Some(snapshot) });
+            self.close_log(cx, id, Event::AdoptProducers);
             self.save_restart_producers(cx, id);
         }
     }
 
+    pub(super) fn has_restart_producers(&self, id: PartitionId, at: Offset) -> bool {
+        let snapshot = self.restarts.get(&id).and_then(|restart| restart.producers.as_ref());
+        snapshot.is_some_and(|(offset, _)| *offset == at)
+    }
+
     pub(super) fn save_restart_producers(&mut self, cx: &mut Context, id: PartitionId) {
-        let (partition, (at, bytes)) = (&self.table[&id], self.restarts.producers[&id].clone());
+        let partition = &self.table[&id];
+        let (at, bytes) = self.restarts[&id].producers.clone().expect("it has producers");
         let save = StoreOp::Save {
             dir: partition.dir,
             name: snapshot_path(&partition.folder(), at),
@@ -156,9 +140,7 @@ impl ReplicaManager {
         cx: &mut Context,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let start = self.restarts.leader_starts.get(&id).copied();
-        self.restarts.remove(id);
-        let (first, start) = self.table.get_mut(id)?.first.take().zip(start)?;
+        let (first, start) = self.restarts.remove(&id)?.first?;
         let is_committed =
             self.append_as_follower(cx, id, &first, false) && first.header().base_offset < start;
         is_committed.then(|| start..first.header().next_offset())

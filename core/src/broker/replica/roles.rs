@@ -49,7 +49,7 @@ impl ReplicaManager {
         // account. Nor does one that is written off, so its log has records only if it is the old
         // one.
         let may_fetch =
-            is_assigned_to_dir(state, me) && !is_written_off && !self.repaired.contains(&id);
+            is_assigned_to_dir(state, me) && !is_written_off && !self.states.is_repaired(id);
         let (leads, followed) = (leader == Some(me), leader.filter(|_| may_fetch));
         match &partition.role {
             Role::Offline { loss: Loss::Replaceable, .. } if state.leader.is_none() => {

@@ -98,7 +98,7 @@ fn a_written_off_log_goes_back_in_use_when_no_other_replica_is_left() {
     assert_eq!(answer_assignment(&mut f, ErrorCode::NONE), [directory::KEPT, dir_id(0)]);
     f.apply([partition(T0, &[ME, PEER], &[ME], 3)]);
     assert_eq!(f.replicas.leader(T0).map(|leader| leader.log.end()), Some(Offset(5)));
-    assert!(f.replicas.is_corrupt(T0));
+    assert!(f.replicas.states.is_corrupt(T0));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The transitions of `LogState`.
+//! Store operations and faults, and the states that they lead to.
 
 use crate::broker::RecoveredNode;
 use crate::broker::fixture::{
@@ -7,11 +7,11 @@ use crate::broker::fixture::{
 };
 use crate::broker::io::Halt;
 use crate::broker::replica::ReplicaEvent;
-use crate::broker::replica::log_operations::LogState;
+use crate::broker::replica::state::{Event, LogState, Remains};
 use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::START_OFFSETS_FILE;
 use klamm_log::log::segments::Segment;
-use klamm_log::partition::Loss;
+use klamm_log::partition::LogOperation;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::Request;
@@ -25,7 +25,7 @@ use klamm_protocol::wire::api::list_offsets::{
 /// The state of `t-0`, after checking the invariants.
 fn state(f: &Fixture) -> LogState {
     f.check();
-    f.replicas.states.get(T0)
+    f.replicas.states.get(T0).clone()
 }
 
 fn is_create(op: &StoreOp) -> bool {
@@ -83,7 +83,7 @@ fn a_truncation_refused_by_a_full_disk_is_repeated_after_reopening_the_log() {
     let is_truncation = |op: &StoreOp| matches!(op, StoreOp::Truncate { to: Offset(1), .. });
     f.replicas.truncate(&mut f.cx, T0, Offset(1));
     f.complete(is_truncation, Err(StoreFault::Full));
-    assert_eq!(state(&f), LogState::Offline(Loss::DiskFull));
+    assert_eq!(state(&f), LogState::DiskFull(LogOperation::Truncate { to: Offset(1) }));
     f.measure_space(1 << 30);
     f.complete(|op| matches!(op, StoreOp::Reopen { .. }), reopened(ending_at(2)));
     assert_eq!(state(&f), LogState::Truncating { leader: None });
@@ -97,7 +97,7 @@ fn a_creation_refused_by_a_full_disk_is_repeated_when_there_is_space() {
     f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
     f.complete(is_create, Err(StoreFault::Full));
     f.measure_space(0);
-    assert_eq!(state(&f), LogState::Offline(Loss::DiskFull));
+    assert_eq!(state(&f), LogState::DiskFull(LogOperation::Create));
     f.measure_space(1);
     assert_eq!(state(&f), LogState::Opening);
     f.complete(is_create, Ok(Stored::Done));
@@ -137,7 +137,7 @@ fn a_log_that_is_corrupt_at_startup_is_offline_and_keeps_its_files() {
         Fixture::new(config(&[]), recovered(vec![found_log("t-0", Err(corrupt_at(4)))], &[]))
             .running();
     f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
-    assert_eq!(state(&f), LogState::Offline(Loss::Log));
+    assert_eq!(state(&f), LogState::Unreadable);
     assert_eq!(
         f.replicas.hosted_leader(&f.image, Some(T0)).err(),
         Some(ErrorCode::KAFKA_STORAGE_ERROR)
@@ -151,9 +151,9 @@ fn a_written_off_log_is_replaced_only_once_another_leader_has_answered() {
     f.replicas.on_read_fault(&mut f.cx, &f.image, T0, &corrupt_at(0));
     assert_eq!(state(&f), LogState::Online);
     f.replicas.on_written_off(&mut f.cx, &f.image, T0);
-    assert_eq!(state(&f), LogState::Offline(Loss::Replaceable));
+    assert!(matches!(state(&f), LogState::WrittenOff(Remains::Unsynced(_))));
     f.apply([partition(T0, &[ME, PEER], &[PEER], 1)]);
-    assert_eq!(state(&f), LogState::Offline(Loss::Replaceable));
+    assert!(matches!(state(&f), LogState::WrittenOff(Remains::Unsynced(_))));
     let (probe, _) = f
         .calls()
         .into_iter()
@@ -183,18 +183,15 @@ fn a_failed_directory_takes_its_replicas_offline_and_halts_the_node_if_it_has_th
     f.replicas.on_directory_failed(&mut f.cx, &f.image, DirId(0), "I/O error");
     assert_eq!(
         (state(&f), f.halts()),
-        (
-            LogState::Offline(Loss::Directory),
-            vec![Halt::DirsOffline { why: "I/O error".to_owned() }]
-        )
+        (LogState::Unavailable, vec![Halt::DirsOffline { why: "I/O error".to_owned() }])
     );
 }
 
 #[test]
 fn an_illegal_transition_panics() {
     let mut f = follower();
-    f.replicas.take_offline(T0, "corrupt".to_owned(), Loss::Log);
-    panics("the log of t-0 cannot go from Offline(Log) to Replacing", || {
+    f.replicas.close_log(&f.cx, T0, Event::LoseLog("corrupt".to_owned()));
+    panics("the log of t-0 is Unreadable, and cannot Replace", || {
         f.replicas.replace_log(&mut f.cx, T0, Offset(0))
     });
 }

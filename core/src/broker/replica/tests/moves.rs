@@ -2,7 +2,7 @@
 
 use crate::broker::RecoveredNode;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, batch, config_with_dirs, partition, topic};
-use crate::broker::replica::log_operations::LogState;
+use crate::broker::replica::state::LogState;
 use crate::broker::storage::StaleLog;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
@@ -32,7 +32,7 @@ fn run_until_switching(f: &mut Fixture) {
 fn a_move_copies_the_log_switches_to_it_and_reports_the_new_directory() {
     let mut f = moving();
     run_until_switching(&mut f);
-    assert_eq!(f.replicas.states.get(T0), LogState::Moving);
+    assert_eq!(*f.replicas.states.get(T0), LogState::Moving);
     f.flush();
     f.check();
     assert_eq!(
@@ -66,7 +66,7 @@ fn a_failed_move_leaves_the_replica_in_place() {
 #[test]
 fn a_stalled_target_does_not_keep_the_replica_suspended() {
     let mut f = moving();
-    while f.replicas.states.get(T0) != LogState::Moving {
+    while *f.replicas.states.get(T0) != LogState::Moving {
         assert!(f.flush_one(), "the move is stuck");
     }
     f.stall();
