@@ -360,7 +360,7 @@ impl<'a> View<'a> {
     pub fn outdated_broker_config(&self) -> Option<&'static str> {
         let replicas = &self.broker.replicas;
         let limits = (replicas.limits() != Limits::new(self.layers())).then_some("the limits");
-        limits.or((!replicas.has_current_quotas(&self.broker.cx, self.image()))
+        limits.or((!replicas.quotas().are_current(&self.broker.cx, self.image()))
             .then_some("the replication quotas"))
     }
 

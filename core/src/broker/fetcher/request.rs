@@ -4,7 +4,7 @@ use super::source_check::SourceCheck;
 use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
-use crate::broker::replica::ReplicaManager;
+use crate::broker::replica::{ReplicaManager, is_follower_throttled};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
@@ -55,11 +55,10 @@ impl ReplicaFetchers {
         if !self.fetchers.get(&leader).is_some_and(is_idle) || cx.phase() == Phase::Stopping {
             return;
         }
-        if replicas.is_follower_quota_exceeded(cx) {
-            let throttled = self.fetchers[&leader]
-                .partitions
-                .keys()
-                .filter(|id| replicas.is_follower_throttled(cx, image, **id));
+        if replicas.quotas().is_follower_quota_exceeded(cx) {
+            let throttled = self.fetchers[&leader].partitions.keys().filter(|id| {
+                replicas.get(**id).is_some_and(|it| is_follower_throttled(cx, image, it))
+            });
             for id in throttled.copied().collect::<Vec<_>>() {
                 probe!("a throttled follower delays a partition");
                 self.delay_partition(cx, leader, id);

@@ -98,7 +98,7 @@ impl Lifecycle {
     /// Handles `MetadataEvent::Loaded`.
     pub(crate) fn join(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
         cx.status_mut().set_phase(Phase::Joining);
-        replicas.configure_quotas(cx, image);
+        replicas.quotas_mut().configure(cx, image);
         self.epoch_file.withdraw_if_unclean(cx);
         replicas.storage().save_dir_ids(cx);
         self.timers.set(cx, Duration::ZERO, Timer::RegisterController);

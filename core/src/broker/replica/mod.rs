@@ -48,6 +48,7 @@ pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use handover::HANDOVER_DURATION;
 pub(crate) use isr::IsrResult;
 pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
+pub(crate) use quotas::is_follower_throttled;
 pub(crate) use remote::{CachedBlock, RemoteRead, search_deadline};
 pub(crate) use table::ReplicaTable;
 pub use traffic::Traffic;
@@ -276,6 +277,14 @@ impl ReplicaManager {
 
     pub(crate) fn table(&self) -> &ReplicaTable {
         &self.table
+    }
+
+    pub(crate) fn quotas(&self) -> &quotas::Quotas {
+        &self.quotas
+    }
+
+    pub(crate) fn quotas_mut(&mut self) -> &mut quotas::Quotas {
+        &mut self.quotas
     }
 
     pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {

@@ -433,8 +433,8 @@ impl ReplicaManager {
             return self.pause_moves(cx);
         }
         if future.end() < attempt.catch_up.goal.min(current.written()) {
-            let is_throttled = self.moves.reading.len() >= READS_MAX
-                || self.quotas.is_move_quota_exceeded(cx.now());
+            let is_throttled =
+                self.moves.reading.len() >= READS_MAX || self.quotas.is_move_quota_exceeded(cx);
             if (is_throttled && !attempt.catch_up.pauses_appends)
                 || self.storage.is_full(attempt.to)
             {
@@ -543,10 +543,8 @@ impl ReplicaManager {
             return self.fail_move(cx, image, id, number, &StoreFault::Gone);
         }
         self.submit_future_log_ops(cx, id, ops);
-        self.quotas.charge_move(
-            cx.now(),
-            batches.iter().map(|batch| u64::from(batch.header().bytes)).sum(),
-        );
+        self.quotas
+            .charge_move(cx, batches.iter().map(|batch| u64::from(batch.header().bytes)).sum());
         self.advance_move(cx, image, id);
     }
 

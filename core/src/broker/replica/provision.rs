@@ -496,7 +496,7 @@ impl ReplicaManager {
             }
             ResourceKind::Broker => {
                 // Other dynamic broker configs are read when they are used.
-                self.configure_quotas(cx, image);
+                self.quotas.configure(cx, image);
                 image.topics().for_each(|topic| self.configure_topic(cx, image, topic));
             }
             ResourceKind::BrokerLogger | ResourceKind::ClientMetrics | ResourceKind::Group => {}

@@ -4,7 +4,6 @@
 //! Topic configs say which replicas are throttled; broker configs give the rates. Source: Kafka's
 //! `ReplicationQuotaManager`.
 
-use super::ReplicaManager;
 use crate::broker::context::Context;
 use klamm_config::broker;
 use klamm_config::topic::Throttled;
@@ -12,7 +11,6 @@ use klamm_log::partition::Partition;
 use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;
-use klamm_protocol::id::PartitionId;
 use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
 use std::time::Duration;
@@ -59,19 +57,70 @@ impl Quota {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Quotas {
+pub(crate) struct Quotas {
     leader: Quota,
     follower: Quota,
     moves: Quota,
 }
 
 impl Quotas {
-    pub(super) fn is_move_quota_exceeded(&self, now: Instant) -> bool {
-        self.moves.is_exceeded(now)
+    /// Reads the rates from the broker configs.
+    pub(crate) fn configure(&mut self, cx: &Context, image: &Image) {
+        let [leader, follower, moves] = configured_rates(cx, image);
+        self.leader.set(leader);
+        self.follower.set(follower);
+        self.moves.set(moves);
     }
 
-    pub(super) fn charge_move(&mut self, now: Instant, bytes: u64) {
-        self.moves.charge(now, bytes);
+    pub(crate) fn are_current(&self, cx: &Context, image: &Image) -> bool {
+        [self.leader.rate, self.follower.rate, self.moves.rate] == configured_rates(cx, image)
+    }
+
+    /// Whether this leader must withhold records from `follower` for now.
+    pub(crate) fn should_leader_throttle(
+        &self,
+        cx: &Context,
+        partition: &Partition,
+        follower: BrokerId,
+    ) -> bool {
+        self.leader.is_exceeded(cx.now()) && is_leader_throttled(cx, partition, follower)
+    }
+
+    pub(super) fn charge_leader(
+        &mut self,
+        cx: &Context,
+        partition: &Partition,
+        follower: BrokerId,
+        bytes: u64,
+    ) {
+        if is_leader_throttled(cx, partition, follower) {
+            probe!("a leader counts what it serves to a throttled follower");
+            self.leader.charge(cx.now(), bytes);
+        }
+    }
+
+    pub(crate) fn is_follower_quota_exceeded(&self, cx: &Context) -> bool {
+        self.follower.is_exceeded(cx.now())
+    }
+
+    pub(super) fn charge_follower(
+        &mut self,
+        cx: &Context,
+        image: &Image,
+        partition: &Partition,
+        bytes: u64,
+    ) {
+        if is_follower_throttled(cx, image, partition) {
+            self.follower.charge(cx.now(), bytes);
+        }
+    }
+
+    pub(super) fn is_move_quota_exceeded(&self, cx: &Context) -> bool {
+        self.moves.is_exceeded(cx.now())
+    }
+
+    pub(super) fn charge_move(&mut self, cx: &Context, bytes: u64) {
+        self.moves.charge(cx.now(), bytes);
     }
 }
 
@@ -88,72 +137,11 @@ fn configured_rates(cx: &Context, image: &Image) -> [u64; 3] {
     })
 }
 
-impl ReplicaManager {
-    /// Reads the rates from the broker configs.
-    pub(crate) fn configure_quotas(&mut self, cx: &Context, image: &Image) {
-        let [leader, follower, moves] = configured_rates(cx, image);
-        self.quotas.leader.set(leader);
-        self.quotas.follower.set(follower);
-        self.quotas.moves.set(moves);
-    }
-
-    pub(crate) fn has_current_quotas(&self, cx: &Context, image: &Image) -> bool {
-        [self.quotas.leader.rate, self.quotas.follower.rate, self.quotas.moves.rate]
-            == configured_rates(cx, image)
-    }
-
-    /// Whether this leader must withhold records from `follower` for now.
-    pub(crate) fn should_leader_throttle(
-        &self,
-        cx: &Context,
-        partition: &Partition,
-        follower: BrokerId,
-    ) -> bool {
-        self.quotas.leader.is_exceeded(cx.now()) && is_leader_throttled(cx, partition, follower)
-    }
-
-    pub(super) fn charge_leader_quota(
-        &mut self,
-        cx: &Context,
-        id: PartitionId,
-        follower: BrokerId,
-        bytes: u64,
-    ) {
-        if self.get(id).is_some_and(|partition| is_leader_throttled(cx, partition, follower)) {
-            probe!("a leader counts what it serves to a throttled follower");
-            self.quotas.leader.charge(cx.now(), bytes);
-        }
-    }
-
-    pub(crate) fn is_follower_quota_exceeded(&self, cx: &Context) -> bool {
-        self.quotas.follower.is_exceeded(cx.now())
-    }
-
-    /// Whether the follower quota applies to this replica.
-    pub(crate) fn is_follower_throttled(
-        &self,
-        cx: &Context,
-        image: &Image,
-        id: PartitionId,
-    ) -> bool {
-        self.get(id).is_some_and(|partition| {
-            partition.config.throttled_followers != Throttled::None
-                && partition.config.throttled_followers.has(id.index, cx.me())
-                && image.partition(id).is_some_and(|state| !state.isr.contains(&cx.me()))
-        })
-    }
-
-    pub(super) fn charge_follower_quota(
-        &mut self,
-        cx: &Context,
-        image: &Image,
-        id: PartitionId,
-        bytes: u64,
-    ) {
-        if self.is_follower_throttled(cx, image, id) {
-            self.quotas.follower.charge(cx.now(), bytes);
-        }
-    }
+/// Whether the follower quota applies to this replica.
+pub(crate) fn is_follower_throttled(cx: &Context, image: &Image, partition: &Partition) -> bool {
+    partition.config.throttled_followers != Throttled::None
+        && partition.config.throttled_followers.has(partition.id.index, cx.me())
+        && image.partition(partition.id).is_some_and(|state| !state.isr.contains(&cx.me()))
 }
 
 /// Whether the leader quota applies to what `follower` fetches. A member of the ISR is never

@@ -78,7 +78,9 @@ impl ReplicaManager {
             return self.counters.topic(id.topic).bytes_out += bytes;
         };
         self.counters.topic(id.topic).replicated_out += bytes;
-        self.charge_leader_quota(cx, id, follower, bytes);
+        if let Some(partition) = self.table.get(&id) {
+            self.quotas.charge_leader(cx, partition, follower, bytes);
+        }
     }
 
     /// Counts the bytes that a follower has fetched from its leader.
@@ -89,7 +91,9 @@ impl ReplicaManager {
         id: PartitionId,
         bytes: u64,
     ) {
-        self.charge_follower_quota(cx, image, id, bytes);
+        if let Some(partition) = self.table.get(&id) {
+            self.quotas.charge_follower(cx, image, partition, bytes);
+        }
         if bytes > 0 {
             self.counters.topic(id.topic).replicated_in += bytes;
         }

@@ -126,7 +126,7 @@ impl<'a> Logs<'a> {
         // A follower whose disk is full asks for no bytes, but keeps fetching the offsets.
         let is_withheld = sender.replica.is_some_and(|(replica, _)| {
             request.max_bytes == 0
-                || self.replicas.should_leader_throttle(self.cx, partition, replica)
+                || self.replicas.quotas().should_leader_throttle(self.cx, partition, replica)
                 || self.replicas.is_removing_tombstones(partition.id, request.offset)
         });
         let from = request.offset.max(source.log.start());
