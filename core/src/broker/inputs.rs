@@ -328,8 +328,8 @@ impl Broker {
     }
 
     pub(super) fn on_remote(&mut self, ticket: Ticket, outcome: RemoteOutcome) {
-        if self.replicas.awaits_remote(ticket) {
-            self.replicas.on_remote(&mut self.cx, ticket, outcome);
+        if self.replicas.remote().awaits(ticket) {
+            self.replicas.remote_mut().on_outcome(&mut self.cx, ticket, outcome);
         } else if self.cx.phase() != Phase::Stopping {
             let written = self.cx.written_generation();
             self.tiering.on_remote(

@@ -48,7 +48,7 @@ impl Broker {
     }
 
     fn next_request(&mut self) -> Option<(Token, QueuedRequest)> {
-        mutant!(RemoteSearchBlocks, (self.replicas.remote_searches() == 0).then_some(())?);
+        mutant!(RemoteSearchBlocks, (self.replicas.remote().searches() == 0).then_some(())?);
         self.api.forwarder.poll_taken_back().or_else(|| {
             self.api.next_request(&mut self.cx, &self.metadata, &self.replicas, &self.groups)
         })

@@ -100,7 +100,7 @@ impl<'a> View<'a> {
     /// bucket has earlier records, and `None` if only the bucket knows it.
     #[must_use]
     pub fn log_start(&self, partition: &'a Partition) -> Option<Offset> {
-        self.broker.replicas.log_start(partition.id, self.log(partition)?)
+        self.broker.replicas.remote().log_start(partition.id, self.log(partition)?)
     }
 
     /// The committed metadata.
@@ -220,7 +220,8 @@ impl<'a> View<'a> {
     pub fn are_appends_paused(&self, partition: &Partition) -> bool {
         let (replicas, id) = (&self.broker.replicas, partition.id);
         partition.leader().is_some_and(|leader| {
-            replicas.are_appends_paused(id) || replicas.is_fenced_by_bucket(id, leader.epoch)
+            replicas.are_appends_paused(id)
+                || replicas.remote().is_fenced_by_bucket(id, leader.epoch)
         })
     }
 
@@ -228,8 +229,8 @@ impl<'a> View<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_manifest(&self, id: PartitionId) -> bool {
-        self.broker.replicas.tiered_topic(id).is_some()
-            && self.broker.replicas.manifest(id).is_none()
+        self.broker.replicas.remote().topic(id).is_some()
+            && self.broker.replicas.remote().manifest(id).is_none()
     }
 
     /// The appends that wait for a stalled log directory. Produce requests for it are rejected

@@ -55,7 +55,7 @@ impl PendingDelete {
     /// Whether the last partition is tiered and still waits. Each recorded start wakes the request,
     /// so checking all partitions each time would be quadratic.
     fn awaits_last_start(&self, image: &Image, replicas: &ReplicaManager) -> bool {
-        let last = self.waits.last().filter(|wait| replicas.tiered_topic(wait.id).is_some());
+        let last = self.waits.last().filter(|wait| replicas.remote().topic(wait.id).is_some());
         last.is_some_and(|wait| {
             low_watermark(image, replicas, wait.id).is_ok_and(|low| low < wait.to)
         })
@@ -139,8 +139,9 @@ impl DeleteRecordsHandler {
     pub(super) fn on_timer(&mut self, cx: &mut Context, image: &Image, replicas: &ReplicaManager) {
         while let Some((token, mut pending)) = self.delayed.pop_expired(cx) {
             let is_local = |wait: &Wait| {
-                let is_deleted =
-                    |leader: &&Leader| replicas.log_start(wait.id, &leader.log) >= Some(wait.to);
+                let is_deleted = |leader: &&Leader| {
+                    replicas.remote().log_start(wait.id, &leader.log) >= Some(wait.to)
+                };
                 replicas
                     .leader(wait.id)
                     .filter(is_deleted)
@@ -205,7 +206,8 @@ fn low_watermark(
     let (partition, leader) = replicas.hosted_leader(image, Some(id))?;
     let local =
         lowest_start(image, leader, replicas.storage().durable_start(partition.dir, &leader.log));
-    Ok(local.min(replicas.log_start(id, &leader.log).unwrap_or(replicas.recorded_start(id))))
+    let (remote, log) = (replicas.remote(), &leader.log);
+    Ok(local.min(remote.log_start(id, log).unwrap_or(remote.recorded_start(id, log))))
 }
 
 /// The smallest of `own` and the log start offsets of the live followers.

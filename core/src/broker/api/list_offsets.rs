@@ -78,7 +78,7 @@ impl Search {
         // The largest timestamp may be in an open transaction. Then `read_committed` gets no
         // offset.
         let until = if self.max.is_some() { self.high } else { self.until };
-        replicas.find_time(cx, self.id, time, best..until, self.deadline)
+        replicas.remote_mut().find_time(cx, self.id, time, best..until, self.deadline)
     }
 }
 
@@ -320,9 +320,9 @@ fn list_for_client(
         ErrorCode::LEADER_NOT_AVAILABLE
     };
     let if_not_found = if leader.has_reached_epoch_start() { ErrorCode::NONE } else { not_yet };
-    let (log, is_tiered) = (&leader.log, replicas.tiered_topic(id).is_some());
-    let start = replicas.log_start(id, log).ok_or(not_yet);
-    let manifest = replicas.manifest(id).ok_or(not_yet);
+    let (log, is_tiered) = (&leader.log, replicas.remote().topic(id).is_some());
+    let start = replicas.remote().log_start(id, log).ok_or(not_yet);
+    let manifest = replicas.remote().manifest(id).ok_or(not_yet);
     match time.0 {
         LATEST if !leader.has_reached_epoch_start() => {
             probe!("a new leader does not know its high watermark yet");

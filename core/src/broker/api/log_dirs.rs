@@ -70,8 +70,8 @@ pub(crate) fn describe(
 }
 
 fn describe_tiers(replicas: &ReplicaManager, partition: &Partition) -> Option<KlammTiers> {
-    let log = replicas.tiered_topic(partition.id).and(partition.open_log())?;
-    let manifest = partition.leader().and(replicas.manifest(partition.id));
+    let log = replicas.remote().topic(partition.id).and(partition.open_log())?;
+    let manifest = partition.leader().and(replicas.remote().manifest(partition.id));
     Some(KlammTiers {
         topic: partition.topic.to_string(),
         partition_index: partition.id.index,

@@ -82,7 +82,7 @@ impl Lifecycle {
             cordoned_log_dirs: cordoned_dirs(cx, metadata.image()),
             klamm_handovers: self.handovers.confirmations(cx, metadata.image(), replicas),
             klamm_generation_token: cx.written_generation().token.cast_signed(),
-            klamm_tiered_starts: replicas.start_requests(),
+            klamm_tiered_starts: replicas.remote().start_requests(),
         };
         if !self.calls.send_to_controller(cx, Lane::Control, request, Call::Heartbeat) {
             self.heartbeat_soon(cx);

@@ -27,7 +27,7 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
     let (config, high) = (partition.config.clone(), partition.leader().map(Leader::high_watermark));
     let (wall, latest) = (cx.time().for_retention(config.retention_ms), cx.wall());
     // The `tiering` component applies the retention of a tiered partition.
-    let high = high.filter(|_| replicas.tiered_topic(id).is_none());
+    let high = high.filter(|_| replicas.remote().topic(id).is_none());
     let new_start = replicas.update_log(cx, id, |log, ops| {
         log.fill_write_times(latest);
         let high = high?;

@@ -26,7 +26,7 @@ pub(crate) fn summary(view: View<'_>) -> String {
         "{:?}; quorum: {quorum}; metadata applied up to {applied} of {end}; broker epoch \
          {epoch}{active}; remote searches: {}\n",
         cx.phase(),
-        replicas.remote_searches()
+        replicas.remote().searches()
     );
     let lines = view
         .partitions()

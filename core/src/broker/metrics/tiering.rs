@@ -31,7 +31,7 @@ impl View<'_> {
     pub fn tiering_gauges(&self) -> TieringGauges {
         let (tiering, replicas) = (&self.broker().tiering, &self.broker().replicas);
         let uploaded_bytes = tiering.uploaded_bytes();
-        let downloaded_bytes = replicas.downloaded_bytes();
+        let downloaded_bytes = replicas.remote().downloaded_bytes();
         let mut all = TieringGauges {
             uploaded_bytes,
             downloaded_bytes,
@@ -39,14 +39,14 @@ impl View<'_> {
             ..Default::default()
         };
         for (id, is_failing) in tiering.partitions(&self.broker().cx) {
-            let manifest = replicas.manifest(id);
+            let manifest = replicas.remote().manifest(id);
             all.partitions += 1;
             all.failing_partitions += usize::from(is_failing);
             all.segments += manifest.map_or(0, |manifest| manifest.segments().len());
             all.remote_bytes += manifest.map_or(0, |manifest| manifest.bytes());
-            let log = replicas
-                .log(id)
-                .filter(|_| replicas.tiered_topic(id).is_some_and(|topic| !topic.is_copy_disabled));
+            let log = replicas.log(id).filter(|_| {
+                replicas.remote().topic(id).is_some_and(|topic| !topic.is_copy_disabled)
+            });
             all.backlog_bytes += log.map_or(0, |log| {
                 bytes_from(log, manifest.map_or(Offset::ZERO, |manifest| manifest.end()))
             });

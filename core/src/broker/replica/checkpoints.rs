@@ -64,7 +64,7 @@ impl ReplicaManager {
     /// and a write lists all logs. So their writes are combined, and take a bounded share of the
     /// time however many logs there are.
     pub(super) fn checkpoint_log_start(&mut self, cx: &Context, id: PartitionId, dir: DirId) {
-        if self.tiered_topic(id).is_none() {
+        if self.remote.topic(id).is_none() {
             self.storage.mark_checkpoint_outdated(dir, CheckpointFile::LogStarts);
         } else if !self.timers.is_set(Timer::LogStarts(dir)) {
             self.timers.set(

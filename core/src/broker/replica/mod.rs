@@ -39,6 +39,7 @@ mod stale_logs;
 mod state;
 mod strays;
 mod table;
+mod tiered;
 mod traffic;
 mod write_off;
 
@@ -287,6 +288,14 @@ impl ReplicaManager {
         &mut self.quotas
     }
 
+    pub(crate) fn remote(&self) -> &remote::RemoteLogs {
+        &self.remote
+    }
+
+    pub(crate) fn remote_mut(&mut self) -> remote::RemoteLogsMut<'_> {
+        self.remote.with(&mut self.table, &mut self.events)
+    }
+
     pub(crate) fn get(&self, id: PartitionId) -> Option<&Partition> {
         self.table.get(&id)
     }
@@ -297,11 +306,11 @@ impl ReplicaManager {
 
     /// The replica's log, if it is online.
     pub(crate) fn log(&self, id: PartitionId) -> Option<&Log> {
-        self.get(id)?.open_log()
+        self.table.log(id)
     }
 
     pub(crate) fn leader(&self, id: PartitionId) -> Option<&Leader> {
-        self.get(id)?.leader()
+        self.table.leader(id)
     }
 
     pub(crate) fn follower(&self, id: PartitionId) -> Option<&Follower> {
@@ -395,7 +404,7 @@ impl ReplicaManager {
             Some(Timer::EndHandover(id)) => self.end_handover(cx, id),
             None => {
                 self.storage.on_timer(cx);
-                self.on_remote_timer(cx);
+                self.remote_mut().on_timer(cx);
             }
         }
     }
@@ -423,7 +432,7 @@ impl ReplicaManager {
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.operations.contains(ticket)
             || self.storage.awaits(ticket)
-            || self.awaits_local_search(ticket)
+            || self.remote.awaits_local_search(ticket)
     }
 
     pub(crate) fn on_stored(
@@ -434,8 +443,8 @@ impl ReplicaManager {
         outcome: StoreOutcome,
     ) {
         let Some(operation) = self.operations.take(ticket) else {
-            if self.awaits_local_search(ticket) {
-                return self.on_local_search(cx, ticket, outcome);
+            if self.remote.awaits_local_search(ticket) {
+                return self.remote_mut().on_local_search(cx, ticket, outcome);
             }
             if let Some(event) = self.storage.on_stored(cx, ticket, outcome) {
                 self.on_storage_event(cx, image, event);

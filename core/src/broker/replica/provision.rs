@@ -107,7 +107,7 @@ impl ReplicaManager {
         image: &Image,
         changes: &[Change],
     ) -> SortedSet<PartitionId> {
-        self.configure_tiering(cx, image, changes);
+        self.remote.configure(cx, image, changes);
         let (mut creating, mut configured) = (SortedSet::new(), SortedSet::new());
         // Computing a topic's config costs more than everything else about a leader or ISR change,
         // so known ones are reused.

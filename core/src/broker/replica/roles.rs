@@ -44,7 +44,8 @@ impl ReplicaManager {
         let leader = state
             .leader
             .filter(|leader| *leader != me || required!(FormerLifeLeads, is_registered(cx, image)));
-        let leader = leader.filter(|leader| *leader != me || !self.awaits_manifest(image, id));
+        let leader =
+            leader.filter(|leader| *leader != me || !self.remote.awaits_manifest(image, id));
         // A follower without a directory assignment does not fetch, so nothing is committed on its
         // account. Nor does one that is written off, so its log has records only if it is the old
         // one.
@@ -121,7 +122,7 @@ impl ReplicaManager {
             self.events.push_back(ReplicaEvent::IsrProposed { id, is_repeat: true });
         } else if state.is_recovering {
             let folder = self.table[&id].folder();
-            if self.is_first_restored_epoch(id, state.leader_epoch) {
+            if self.remote.is_first_restored_epoch(id, state.leader_epoch) {
                 cx.info(format!("{folder}: restored from the bucket up to offset {end}"));
             } else {
                 cx.warn(format!(

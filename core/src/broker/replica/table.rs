@@ -79,6 +79,14 @@ impl ReplicaTable {
         self.all.get_mut(&id)
     }
 
+    pub(super) fn log(&self, id: PartitionId) -> Option<&Log> {
+        self.get(&id)?.open_log()
+    }
+
+    pub(super) fn leader(&self, id: PartitionId) -> Option<&Leader> {
+        self.get(&id)?.leader()
+    }
+
     pub(super) fn log_mut(&mut self, id: PartitionId) -> Option<&mut Log> {
         self.get_mut(id)?.open_log_mut()
     }

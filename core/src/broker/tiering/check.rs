@@ -68,7 +68,7 @@ impl Tiering {
             return retention::delete_local(cx, replicas, id, writer);
         };
         // Retention may have deleted it meanwhile.
-        if replicas.manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
+        if replicas.remote().manifest(id).is_some_and(|manifest| manifest.lists(segment.name)) {
             probe!("a segment is found missing or corrupt before its local records are deleted");
             writer.failed_checks = failed;
             writer.lost =

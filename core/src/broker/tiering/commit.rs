@@ -102,11 +102,12 @@ fn initial_manifest(
     let is_first_bucket = cx
         .bucket_url()
         .is_some_and(|url| origin == Origin::Altered { bucket: remote::checksum(url) });
-    let is_provisional = is_first_bucket && lineage == 0 && replicas.bucket_start(id).is_none();
+    let is_provisional =
+        is_first_bucket && lineage == 0 && replicas.remote().bucket_start(id).is_none();
     let mut manifest = match found {
         Some(manifest) => manifest,
         None if is_provisional => Manifest::provisional(log.start()),
-        None => Manifest::empty(replicas.recorded_start(id)),
+        None => Manifest::empty(replicas.remote().recorded_start(id, log)),
     };
     let is_lost = manifest.rebuilt().is_some() && manifest.segments().is_empty();
     manifest.set_provisional(is_provisional && (manifest.is_provisional() || is_lost));
@@ -140,7 +141,7 @@ fn on_deposed(
     epoch: LeaderEpoch,
     newer: LeaderEpoch,
 ) -> String {
-    replicas.on_newer_manifest(id, newer);
+    replicas.remote_mut().on_newer_manifest(id, newer);
     format!(
         "rejecting writes, because the bucket has leader epoch {newer} and this broker leads in \
          epoch {epoch}"
@@ -159,7 +160,7 @@ fn warn_of_untiered(cx: &mut Context, log: &Log, end: Offset, start: Offset) {
 fn is_restoring(replicas: &ReplicaManager, id: PartitionId) -> bool {
     let is_restored =
         |origin| matches!(origin, Origin::Restored { partitions, .. } if id.index.0 < partitions);
-    replicas.tiered_topic(id).is_some_and(|topic| is_restored(topic.origin))
+    replicas.remote().topic(id).is_some_and(|topic| is_restored(topic.origin))
         && replicas.log(id).is_none_or(|log| log.end() == Offset::ZERO)
 }
 
@@ -224,7 +225,7 @@ impl Tiering {
                 let step = if is_restoring(replicas, id) {
                     Step::AwaitRestore(ManifestLoader::start(writer.dir).0)
                 } else {
-                    Step::Load(rebuilder.with_log_start(replicas.bucket_start(id)))
+                    Step::Load(rebuilder.with_log_start(replicas.remote().bucket_start(id)))
                 };
                 self.commits.insert(cx.remote(op), (attempt, step));
             } else if self.owner.is_doubted()
@@ -244,11 +245,11 @@ impl Tiering {
     /// Writes the next manifest, with the complete uploads and the new log start offset.
     fn start_update(&mut self, cx: &mut Context, replicas: &ReplicaManager, attempt: Attempt) {
         let id = attempt.id;
-        let Some(manifest) = replicas.manifest(id) else { return };
+        let Some(manifest) = replicas.remote().manifest(id) else { return };
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         writer.state = State::Committing;
         let dir = writer.dir;
-        let start = replicas.next_manifest_start(id);
+        let start = replicas.remote().next_manifest_start(replicas.table(), id);
         let complete = writer.uploads.iter().take_while(|it| it.1).map(|(segment, _)| *segment);
         // After a clean election, earlier leaders have deleted only records from before this epoch.
         let deleted = |leader: &Leader| {
@@ -360,13 +361,13 @@ impl Tiering {
         }
         if writer.loaded_from != Some(Ownership::Own) {
             if let Some(manifest) = found
-                && replicas.manifest(id).is_none()
+                && replicas.remote().manifest(id).is_none()
             {
-                replicas.set_manifest(cx, id, dir, manifest, false);
+                replicas.remote_mut().set_manifest(cx, id, dir, manifest, false);
             }
             return Ok(None);
         }
-        let ready = replicas.log(id).zip(replicas.tiered_topic(id).map(|topic| topic.origin));
+        let ready = replicas.log(id).zip(replicas.remote().topic(id).map(|topic| topic.origin));
         let Some((log, origin)) = ready.filter(|_| found.is_some() || !is_restoring(replicas, id))
         else {
             writer.failures = writer.failures.min(1);
@@ -386,19 +387,19 @@ impl Tiering {
         }
         drop_replaced(cx, &mut manifest, log, lost);
         let start = manifest.start_with(log.start());
-        let recorded = replicas.next_manifest_start(id);
+        let recorded = replicas.remote().next_manifest_start(replicas.table(), id);
         if manifest.end().max(recorded) < start {
             warn_of_untiered(cx, log, manifest.end(), start);
         }
         writer.gap = manifest.gaps(log.start()).last().filter(|gap| gap.end > start);
         writer.has_compared = relate(log, &manifest) == Relation::Continues;
         let is_blocked = !may_write || writer.refused_commits >= REFUSALS_BEFORE_DELETION;
-        replicas.set_manifest(cx, id, dir, manifest, true);
-        if is_blocked && replicas.awaits_manifest(image, id) {
+        replicas.remote_mut().set_manifest(cx, id, dir, manifest, true);
+        if is_blocked && replicas.remote().awaits_manifest(image, id) {
             probe!("a leader serves after an unclean election before it can claim the manifest");
             self.continue_manifest(cx, image, replicas, id);
         }
-        let manifest = if may_write { replicas.manifest(id) } else { None };
+        let manifest = if may_write { replicas.remote().manifest(id) } else { None };
         Ok(manifest.map(|manifest| manifest.claim(epoch, start.max(recorded))))
     }
 
@@ -415,7 +416,8 @@ impl Tiering {
         if let Some(why) = guard!(FailedCommitTrusted, outcome.err()) {
             mutant!(CommitNotRetried, return Ok(None));
             if why != RemoteFault::Exists {
-                let start = update.start().min(replicas.next_manifest_start(id));
+                let start =
+                    update.start().min(replicas.remote().next_manifest_start(replicas.table(), id));
                 self.on_refused(cx, replicas, id, start);
             }
             return Err(format!("cannot write {}: {why}", dir.manifest(update.sequence())));
@@ -434,7 +436,8 @@ impl Tiering {
     ) {
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         writer.refused_commits += 1;
-        let keys = replicas.manifest(id).map_or_default(|it| keys_below(writer.dir, it, start));
+        let keys =
+            replicas.remote().manifest(id).map_or_default(|it| keys_below(writer.dir, it, start));
         if writer.refused_commits >= REFUSALS_BEFORE_DELETION
             && self.owner.may_write(cx)
             && guard!(DeletionAwaitsWrite, !keys.is_empty())
@@ -469,8 +472,8 @@ impl Tiering {
             .drain(..update.added())
             .map(|(segment, _)| u64::from(segment.bytes))
             .sum::<u64>();
-        let dropped = replicas.update_manifest(cx, id, update);
-        let Some(manifest) = replicas.manifest(id) else { return Ok(None) };
+        let dropped = replicas.remote_mut().update_manifest(cx, id, update);
+        let Some(manifest) = replicas.remote().manifest(id) else { return Ok(None) };
         let outdated = sequences(names)
             .filter(|sequence| !manifest.needs(*sequence))
             .map(|sequence| dir.manifest(sequence));
@@ -505,7 +508,7 @@ impl Tiering {
         replicas: &mut ReplicaManager,
         id: PartitionId,
     ) -> bool {
-        let Some((log, manifest)) = replicas.log(id).zip(replicas.manifest(id)) else {
+        let Some((log, manifest)) = replicas.log(id).zip(replicas.remote().manifest(id)) else {
             return false;
         };
         let (relation, end, local_start) = (relate(log, manifest), manifest.end(), log.start());
@@ -545,7 +548,9 @@ impl Tiering {
         id: PartitionId,
         names: &[String],
     ) {
-        let (writer, Some(manifest)) = (&self.writers[&id], replicas.manifest(id)) else { return };
+        let (writer, Some(manifest)) = (&self.writers[&id], replicas.remote().manifest(id)) else {
+            return;
+        };
         let next = SegmentName { term: manifest.term(), number: writer.next_number };
         let pending = guard!(OrphanCheckTakesUploads, writer.uploads.front())
             .map_or(next, |(segment, _)| segment.name);

@@ -149,7 +149,7 @@ impl Tiering {
     }
 
     pub(crate) fn on_partition_changed(&mut self, replicas: &ReplicaManager, id: PartitionId) {
-        if replicas.tiered_topic(id).is_some() || self.writers.contains_key(&id) {
+        if replicas.remote().topic(id).is_some() || self.writers.contains_key(&id) {
             self.changed.insert(id);
         }
     }
@@ -218,7 +218,7 @@ impl Tiering {
             let mut uploaded = |cx: &Context| {
                 let row = |(id, writer): (&PartitionId, &mut Writer)| {
                     Some(Uploaded {
-                        topic: replicas.tiered_topic(*id)?.id,
+                        topic: replicas.remote().topic(*id)?.id,
                         partition: id.index,
                         by: writer.uploaded_by(cx, replicas, *id)?,
                     })
@@ -251,7 +251,7 @@ impl Tiering {
         }
         self.abandon_loads(id);
         if before.is_some() && before.map(|it| it.0) != leads.map(|it| it.0) {
-            replicas.forget_manifest(id);
+            replicas.remote_mut().forget_manifest(id);
         }
         let Some((dir, epoch)) = leads else { return drop(self.writers.remove(&id)) };
         self.last_attempt += 1;
@@ -268,14 +268,14 @@ impl Tiering {
         id: PartitionId,
     ) {
         let Some((writer, folder)) =
-            self.writers.get_mut(&id).zip(replicas.tiered_topic(id).map(|topic| topic.id))
+            self.writers.get_mut(&id).zip(replicas.remote().topic(id).map(|topic| topic.id))
         else {
             return;
         };
         let start = image.tiered_start(id);
         mutant!(RecordedStartIgnored, let start = start.filter(|s| s.leader_epoch >= writer.epoch));
         replicas.follow_recorded_start(cx, id, start, writer.is_claimed());
-        replicas.request_start(id, folder, writer.epoch, writer.is_claimed());
+        replicas.remote_mut().request_start(id, folder, writer.epoch, writer.is_claimed());
         if writer.not_before > cx.now() || replicas.log(id).is_none() {
             return;
         }
@@ -343,7 +343,9 @@ impl Tiering {
 
     fn run_task(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
         self.timers.set(cx, self.config.task_interval, Timer::Task);
-        replicas.find_lost_segments(cx, |cx, time| self.owner.was_own_during(cx, time));
+        replicas
+            .remote_mut()
+            .find_lost_segments(cx, |cx, time| self.owner.was_own_during(cx, time));
         self.update_alert(cx, replicas);
         for (id, writer) in self.writers.iter() {
             retention::roll(cx, replicas, *id);
@@ -373,8 +375,9 @@ impl Tiering {
 
     fn update_alert(&self, cx: &mut Context, replicas: &ReplicaManager) {
         let describe = |(id, writer): (&PartitionId, &Writer)| {
-            let start = replicas.log(*id).and_then(|log| replicas.log_start(*id, log));
-            let mut gaps = writer.gap.clone().into_iter().chain(replicas.lost_offsets(*id));
+            let start = replicas.log(*id).and_then(|log| replicas.remote().log_start(*id, log));
+            let mut gaps =
+                writer.gap.clone().into_iter().chain(replicas.remote().lost_offsets(*id));
             let Some(gap) = gaps.find(|gap| start.is_some_and(|start| start < gap.end)) else {
                 let is_unverified =
                     replicas.log(*id).is_some_and(|log| log.start() < writer.failed_checks.until);

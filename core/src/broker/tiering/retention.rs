@@ -38,8 +38,8 @@ pub(super) fn expire(
     else {
         return;
     };
-    let before = replicas.log_start(id, &leader.log).unwrap_or_default();
-    let start = match replicas.manifest(id).filter(|_| writer.has_compared) {
+    let before = replicas.remote().log_start(id, &leader.log).unwrap_or_default();
+    let start = match replicas.remote().manifest(id).filter(|_| writer.has_compared) {
         Some(manifest) => {
             let local = local_only_bytes(leader, manifest);
             mutant!(FailedUploadsCount, let local = local * (1 + u64::from(writer.failures)));
@@ -48,7 +48,7 @@ pub(super) fn expire(
         None => retained_without_manifest(leader, before, &partition.config, cx.time()),
     };
     let name = leader.log.name().to_owned();
-    if start > before && replicas.want_start(id, start) {
+    if start > before && replicas.remote_mut().want_start(id, start) {
         probe!("retention moves the start of a tiered log");
         cx.info(format!(
             "{name}: deleting the records from offset {before} to {start} in both tiers: \
@@ -80,7 +80,7 @@ fn retained_without_manifest(
 
 /// The topic's config with its local limits, if this broker leads the partition.
 fn local_config(replicas: &ReplicaManager, id: PartitionId) -> Option<TopicConfig> {
-    let topic = replicas.tiered_topic(id)?;
+    let topic = replicas.remote().topic(id)?;
     let partition = replicas.get(id).filter(|partition| partition.leader().is_some())?;
     Some(TopicConfig {
         retention_ms: topic.local_retention_ms,
@@ -97,15 +97,17 @@ pub(super) fn delete_local(
     writer: &mut Writer,
 ) {
     // With equal limits, only the log start offset deletes records.
-    let has_local_limit = replicas.tiered_topic(id).is_some_and(|topic| !topic.keeps_all_locally);
+    let has_local_limit = replicas.remote().topic(id).is_some_and(|topic| !topic.keeps_all_locally);
     let Some((leader, local)) =
         replicas.leader(id).filter(|_| has_local_limit).zip(local_config(replicas, id))
     else {
         return;
     };
-    let manifest = replicas.manifest(id);
+    let manifest = replicas.remote().manifest(id);
     let end = match manifest {
-        Some(manifest) if writer.is_claimed() && replicas.is_start_recorded(id) => {
+        Some(manifest)
+            if writer.is_claimed() && replicas.remote().is_start_recorded(id, &leader.log) =>
+        {
             Some(manifest.end().min(leader.high_watermark()))
         }
         Some(_) | None => None,

@@ -64,7 +64,7 @@ impl Tiering {
 
     pub(super) fn start_uploads(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
         while !self.upload_queue.order.is_empty() && self.has_room_for_transfer() {
-            if replicas.is_upload_quota_exceeded(cx) {
+            if replicas.remote().is_upload_quota_exceeded(cx) {
                 return self.timers.set_at(cx.now().rounded_up(QUOTA_PAUSE), Timer::Resume);
             }
             let id = self.upload_queue.pop().expect("it is not empty");
@@ -160,7 +160,7 @@ impl Tiering {
             return self.restart(cx, attempt.id);
         }
         let (Some(writer), Some(manifest)) =
-            (self.writers.get_mut(&attempt.id), replicas.manifest(attempt.id))
+            (self.writers.get_mut(&attempt.id), replicas.remote().manifest(attempt.id))
         else {
             return;
         };
@@ -186,7 +186,7 @@ impl Tiering {
             cx.remote(op),
             Put { attempt, name, bytes: segment.bytes.into(), started: cx.now() },
         );
-        replicas.charge_upload_quota(cx, segment.bytes.into());
+        replicas.remote_mut().charge_upload_quota(cx, segment.bytes.into());
     }
 
     pub(super) fn on_put(

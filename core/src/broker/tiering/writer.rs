@@ -155,7 +155,10 @@ impl Writer {
     fn expects_commit(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
         self.flush_at.is_some()
             && self.failures == 0
-            && replicas.manifest(id).is_some_and(|manifest| self.flush_to <= manifest.end())
+            && replicas
+                .remote()
+                .manifest(id)
+                .is_some_and(|manifest| self.flush_to <= manifest.end())
     }
 
     /// A time by which the log had no record that the bucket lacks. It advances only when this is
@@ -166,7 +169,7 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Timestamp> {
-        if let Some((leader, manifest)) = replicas.leader(id).zip(replicas.manifest(id))
+        if let Some((leader, manifest)) = replicas.leader(id).zip(replicas.remote().manifest(id))
             && self.is_claimed()
         {
             let now = (cx.wall(), leader.log.end());
@@ -195,7 +198,7 @@ impl Writer {
     ) -> Option<RemoteSegment> {
         let from = self.checked_to.max(replicas.log(id)?.start());
         let is_due = self.is_claimed() && !self.is_checking && from < self.check_until;
-        replicas.manifest(id).filter(|_| is_due)?.segments_from(from).next().copied()
+        replicas.remote().manifest(id).filter(|_| is_due)?.segments_from(from).next().copied()
     }
 
     pub(super) fn is_claimed(&self) -> bool {
@@ -204,13 +207,14 @@ impl Writer {
 
     pub(super) fn has_update(&self, replicas: &ReplicaManager, id: PartitionId) -> bool {
         let lists_deleted = || {
-            replicas
-                .manifest(id)
-                .is_some_and(|manifest| manifest.start() < replicas.next_manifest_start(id))
+            replicas.remote().manifest(id).is_some_and(|manifest| {
+                manifest.start() < replicas.remote().next_manifest_start(replicas.table(), id)
+            })
         };
         let must_delete = || {
             lists_deleted()
-                && (replicas.has_trimmed_manifest(id) || !self.expects_commit(replicas, id))
+                && (replicas.remote().has_trimmed_manifest(id)
+                    || !self.expects_commit(replicas, id))
         };
         self.state == State::Active
             && (self.uploads.front().is_some_and(|it| it.1) || self.checks_orphans || must_delete())
@@ -223,7 +227,7 @@ impl Writer {
         id: PartitionId,
     ) -> Option<(&'a Leader, Range<Offset>)> {
         let leader = replicas.leader(id).filter(|leader| leader.epoch == self.epoch)?;
-        let manifest = replicas.manifest(id)?;
+        let manifest = replicas.remote().manifest(id)?;
         let from = self
             .uploads
             .back()
@@ -233,7 +237,7 @@ impl Writer {
         // Every transaction below this has a committed marker.
         let until = leader.log.compactable(leader.high_watermark());
         mutant!(UploadPastLso, let until = leader.high_watermark());
-        (self.is_claimed() && from < until && !replicas.tiered_topic(id)?.is_copy_disabled)
+        (self.is_claimed() && from < until && !replicas.remote().topic(id)?.is_copy_disabled)
             .then_some((leader, from..until))
     }
 
@@ -273,7 +277,7 @@ impl Writer {
             .filter(|_| !self.is_loading && self.uploads.len() < UNCOMMITTED_MAX)?;
         // A read from a stalled disk would keep its share of the upload buffer.
         if cx.disks().verdict(replicas.get(id)?.dir).is_stalled
-            || replicas.manifest(id)?.segments().len() >= SEGMENTS_MAX
+            || replicas.remote().manifest(id)?.segments().len() >= SEGMENTS_MAX
         {
             return None;
         }

@@ -84,13 +84,16 @@ impl<'a> Logs<'a> {
             return Err(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
         }
         // Its log may lack what the bucket has, and a client must not reset its position for that.
-        if self.replicas.awaits_manifest(self.metadata.image(), partition.id) {
+        if self.replicas.remote().awaits_manifest(self.metadata.image(), partition.id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
         let mut source = ReadSource::of(partition, sender.rack.is_some())?;
         if sender.replica.is_none() {
-            source.start =
-                self.replicas.log_start(partition.id, source.log).unwrap_or(Offset::UNKNOWN);
+            source.start = self
+                .replicas
+                .remote()
+                .log_start(partition.id, source.log)
+                .unwrap_or(Offset::UNKNOWN);
         }
         Ok((partition, source))
     }
@@ -113,7 +116,7 @@ impl<'a> Logs<'a> {
         }) {
             return Ok(Lookup::PreferredReplica(replica));
         }
-        let lookup = match self.replicas.tiered_topic(partition.id) {
+        let lookup = match self.replicas.remote().topic(partition.id) {
             Some(_) if sender.replica.is_none() && request.offset < source.log.start() => {
                 Some(self.look_up_remote(partition, source, request)?)
             }
@@ -193,7 +196,7 @@ impl<'a> Logs<'a> {
         source: &ReadSource<'_>,
         request: &PartitionRequest,
     ) -> Result<Lookup, ErrorCode> {
-        match self.replicas.remote_read(partition.id, source.log, request.offset) {
+        match self.replicas.remote().read(partition.id, source.log, request.offset) {
             RemoteRead::Deleted => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             // Only the leader reads the bucket.
             _ if source.is_follower => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),

@@ -92,7 +92,7 @@ impl ReadPlan {
         let limit = u64::from(request.max_bytes).min(self.budget);
         let local_until = list_aborted(data, log, from, until);
         if request.offset < from
-            && let RemoteRead::Cached(block) = replicas.remote_read(id, log, request.offset)
+            && let RemoteRead::Cached(block) = replicas.remote().read(id, log, request.offset)
         {
             let offsets = request.offset..until;
             if let Some((bytes, next)) =
@@ -224,7 +224,7 @@ impl FetchHandler {
         }
         let ReadPlan { locates, remote_reads, .. } = plan;
         for (id, next) in remote_reads {
-            replicas.on_remote_read(cx, id, next);
+            replicas.remote_mut().on_read(cx, id, next);
         }
         if locates.is_empty() {
             return self.respond(cx, metadata, replicas, throttling, (token, fetch), partitions);

@@ -25,7 +25,7 @@ impl Fetch {
     ) {
         let logs = Logs { cx, metadata, replicas };
         let is_remote = |(id, request): &(PartitionId, &PartitionRequest)| {
-            let is_below_log = logs.replicas.tiered_topic(*id).is_some()
+            let is_below_log = logs.replicas.remote().topic(*id).is_some()
                 && logs.replicas.log(*id).is_some_and(|log| request.offset < log.start());
             is_below_log
                 && matches!(logs.look_up(&self.sender, Some(*id), request).0, Lookup::Remote { .. })
@@ -35,9 +35,9 @@ impl Fetch {
             requests.filter_map(|request| Some((request.id?, request))).filter(is_remote).collect();
         remote.shared_sort_by_key(|(_, request)| request.turn());
         let ((block_bytes, mut blocks), mut room) =
-            (replicas.remote_share(), self.max_bytes.max(1));
+            (replicas.remote().share(), self.max_bytes.max(1));
         for (id, request) in remote {
-            if blocks > 0 && room > 0 && replicas.request_remote(cx, id, request.offset) {
+            if blocks > 0 && room > 0 && replicas.remote_mut().request(cx, id, request.offset) {
                 (blocks, room) =
                     (blocks - 1, room.saturating_sub(block_bytes.min(request.max_bytes.into())));
             }

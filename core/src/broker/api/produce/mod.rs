@@ -327,7 +327,7 @@ impl Target {
                 return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
             }
         };
-        if replicas.is_fenced_by_bucket(partition.id, leader.epoch) {
+        if replicas.remote().is_fenced_by_bucket(partition.id, leader.epoch) {
             return Err(refused(
                 ErrorCode::NOT_LEADER_OR_FOLLOWER,
                 "the bucket has a newer leader epoch of this partition",
@@ -345,7 +345,8 @@ impl Target {
             return Err(ErrorCode::NOT_ENOUGH_REPLICAS.into());
         }
         let header = candidate.batch.header();
-        let start = replicas.log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN);
+        let start =
+            replicas.remote().log_start(partition.id, &leader.log).unwrap_or(Offset::UNKNOWN);
         // KIP-110. A finished batch may have been recompressed by the broker.
         if self.version < 7
             && header.compression() == Some(Compression::Zstd)

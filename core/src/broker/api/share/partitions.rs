@@ -205,14 +205,16 @@ impl SharePartitions {
         };
         let (partition, leader) =
             with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
-        active.window.advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
+        active
+            .window
+            .advance_to(with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default());
         let is_compacted = partition.config.cleanup.compact;
         let fetched =
             match Read::plan(leader, is_compacted, &active.window, &entry.settings, demand) {
                 None => Fetched::Nothing,
                 Some(read) if read.from < leader.log.start() => {
                     let (from, now) = (read.from, with.cx.now());
-                    let fetched = match with.replicas.remote_read(key.id, &leader.log, from) {
+                    let fetched = match with.replicas.remote().read(key.id, &leader.log, from) {
                         RemoteRead::Cached(block) => {
                             active.acquire(now, &entry.settings, demand, |it| {
                                 read.acquire_remote(block, it)
@@ -223,8 +225,8 @@ impl SharePartitions {
                     };
                     let next =
                         active.window.next_range(&entry.settings, 1).map_or(from, |(next, _)| next);
-                    with.replicas.on_remote_read(with.cx, key.id, next);
-                    with.replicas.request_remote(with.cx, key.id, next);
+                    with.replicas.remote_mut().on_read(with.cx, key.id, next);
+                    with.replicas.remote_mut().request(with.cx, key.id, next);
                     fetched
                 }
                 Some(read) => match with.replicas.tails().batches(leader.log.id(), read.from) {
@@ -289,9 +291,9 @@ impl SharePartitions {
                     );
                     return (key.id, Ok(Fetched::Reading));
                 }
-                active
-                    .window
-                    .advance_to(with.replicas.log_start(key.id, &leader.log).unwrap_or_default());
+                active.window.advance_to(
+                    with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default(),
+                );
                 Ok(active.acquire(with.cx.now(), settings, demand, |it| {
                     read.acquire_stored(&stored, it)
                 }))
@@ -520,7 +522,7 @@ impl Entry {
         let high = leader.high_watermark();
         match self.settings.reset {
             OffsetReset::Earliest => {
-                let start = with.replicas.log_start(id, &leader.log).unwrap_or_default();
+                let start = with.replicas.remote().log_start(id, &leader.log).unwrap_or_default();
                 self.activate(state_epoch, Window::starting_at(start));
             }
             // Its high watermark may be below committed records, and its log may end with
@@ -534,8 +536,13 @@ impl Entry {
             OffsetReset::ByDuration(ms) => {
                 let time = Timestamp(with.cx.time().earliest().0.saturating_sub(ms).max(0));
                 let deadline = search_deadline(with.cx, with.metadata.image(), 0);
-                let ticket =
-                    with.replicas.find_time(with.cx, id, time, Offset::ZERO..high, deadline);
+                let ticket = with.replicas.remote_mut().find_time(
+                    with.cx,
+                    id,
+                    time,
+                    Offset::ZERO..high,
+                    deadline,
+                );
                 return Some((ticket, high));
             }
         }

@@ -15,10 +15,9 @@ mod start;
 pub(crate) use cache::CachedBlock;
 pub(crate) use search::search_deadline;
 
-use super::ReplicaManager;
+use super::ReplicaTable;
 use super::events::ReplicaEvent;
 use super::quotas::Quota;
-use super::roles::is_registered;
 use crate::broker::context::{Context, Deadline};
 use cache::BlockCache;
 use klamm_config::remote::{Origin, RemoteConfig, TieredTopic};
@@ -31,6 +30,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset, Ticket, Uuid};
 use klamm_protocol::time::Instant;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ struct RemoteLog {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct RemoteLogs {
+pub(crate) struct RemoteLogs {
     topics: SortedMap<Uuid, TieredTopic>,
     logs: SortedMap<PartitionId, RemoteLog>,
     starts: start::Starts,
@@ -76,6 +76,130 @@ impl RemoteLogs {
         }
     }
 
+    pub(super) fn with<'a>(
+        &'a mut self,
+        table: &'a mut ReplicaTable,
+        events: &'a mut VecDeque<ReplicaEvent>,
+    ) -> RemoteLogsMut<'a> {
+        RemoteLogsMut { remote: self, table, events }
+    }
+
+    /// Must precede the role changes of the same metadata.
+    pub(super) fn configure(&mut self, cx: &Context, image: &Image, changes: &[Change]) {
+        if image.last_remote_id().is_none() {
+            return;
+        }
+        self.starts.is_manifest_first =
+            image.lacks_tiered_starts(cx.controller().map(|(id, _)| *id));
+        let mut has_new_defaults = false;
+        for change in changes {
+            if let Change::Configured { resource } = change {
+                has_new_defaults |= resource.kind == ResourceKind::Broker;
+                if resource.kind == ResourceKind::Topic {
+                    self.configure_topic(cx, image, &resource.name);
+                }
+            } else if let Change::TopicDeleted { topic, .. } = change {
+                self.topics.remove(topic);
+            }
+        }
+        if has_new_defaults {
+            image.tiered_topics().for_each(|(name, _)| self.configure_topic(cx, image, name));
+            self.upload_quota
+                .set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
+            self.cache
+                .set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
+        }
+    }
+
+    fn configure_topic(&mut self, cx: &Context, image: &Image, name: &str) {
+        let Some(topic) = image.topic(name) else { return };
+        match TieredTopic::new(image.properties(&Resource::topic(name)), image.layers(cx.config()))
+        {
+            Some(tiered) => self.topics.insert(topic.id, tiered),
+            None => self.topics.remove(&topic.id),
+        };
+    }
+
+    pub(crate) fn topic(&self, id: PartitionId) -> Option<&TieredTopic> {
+        // Fetches ask this several times for each partition.
+        if self.topics.is_empty() { None } else { self.topics.get(&id.topic) }
+    }
+
+    /// After an unclean election, the bucket may have records at the offsets that this log would
+    /// assign.
+    pub(crate) fn awaits_manifest(&self, image: &Image, id: PartitionId) -> bool {
+        let state =
+            self.topic(id).and_then(|_| image.partition(id)).filter(|state| state.is_recovering);
+        state.is_some_and(|state| {
+            self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch))
+        })
+    }
+
+    /// Whether the bucket has shown a leader after `epoch`. Its records would replace any that this
+    /// broker appends.
+    pub(crate) fn is_fenced_by_bucket(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.newer_epochs.get(&id).is_some_and(|newer| *newer > epoch)
+    }
+
+    pub(super) fn is_first_restored_epoch(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.topic(id).is_some_and(|topic| matches!(topic.origin, Origin::Restored { leader_epoch, .. } if leader_epoch == epoch))
+    }
+
+    fn remote_log(&self, id: PartitionId) -> Option<&RemoteLog> {
+        let dir = PartitionDir::new(self.topic(id)?.id, id.index);
+        self.logs.get(&id).filter(|log| log.dir == dir)
+    }
+
+    pub(crate) fn manifest(&self, id: PartitionId) -> Option<&Manifest> {
+        self.remote_log(id).map(|log| &log.manifest)
+    }
+
+    fn own_manifest(&self, id: PartitionId) -> Option<&Manifest> {
+        self.remote_log(id).filter(|log| log.is_own).map(|log| &log.manifest)
+    }
+
+    fn segment(&self, id: PartitionId, offset: Offset) -> Option<&RemoteSegment> {
+        self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
+    }
+
+    /// Offsets that a manifest lists, but whose object is missing or corrupt.
+    pub(crate) fn lost_offsets(&self, id: PartitionId) -> Option<Range<Offset>> {
+        self.cache.lost_offsets(id)
+    }
+
+    /// `offset` is below the start of a leader's `log`.
+    pub(crate) fn read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
+        let is_lost = self.lost_offsets(id).is_some_and(|lost| lost.contains(&offset));
+        match (self.log_start(id, log), self.segment(id, offset).filter(|_| !is_lost)) {
+            (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
+            (None, _) => RemoteRead::Pending,
+            (Some(_), None) if self.remote_log(id).is_none_or(|it| !it.is_committed) => {
+                RemoteRead::Pending
+            }
+            (Some(_), None) => RemoteRead::Gap,
+            (Some(_), Some(_)) => {
+                self.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached)
+            }
+        }
+    }
+
+    /// The size of a block, and how many of them one fetch may keep in the cache.
+    pub(crate) fn share(&self) -> (u64, usize) {
+        self.cache.share()
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.cache.awaits(ticket) || self.searches.awaits(ticket)
+    }
+
+    pub(crate) fn is_upload_quota_exceeded(&self, cx: &Context) -> bool {
+        self.upload_quota.is_exceeded(cx.now())
+    }
+
+    pub(crate) fn downloaded_bytes(&self) -> u64 {
+        self.cache.downloaded_bytes()
+    }
+
     pub(super) fn deadline(&self) -> Deadline {
         self.recheck_at.map(|at| (at, "reads from the bucket"))
     }
@@ -92,113 +216,24 @@ impl RemoteLogs {
 pub(crate) enum RemoteRead<'a> {
     Deleted,
     Cached(CachedBlock<'a>),
-    /// The manifest or the block is not here yet. `request_remote` starts the download.
+    /// The manifest or the block is not here yet. `request` starts the download.
     Pending,
     /// The records are in neither tier. They are not skipped until an operator moves the log start
     /// past them.
     Gap,
 }
 
-impl ReplicaManager {
-    /// Must precede the role changes of the same metadata.
-    pub(super) fn configure_tiering(&mut self, cx: &Context, image: &Image, changes: &[Change]) {
-        if image.last_remote_id().is_none() {
-            return;
-        }
-        let (remote, mut has_new_defaults) = (&mut self.remote, false);
-        remote.starts.is_manifest_first =
-            image.lacks_tiered_starts(cx.controller().map(|(id, _)| *id));
-        let configure = |topics: &mut SortedMap<Uuid, TieredTopic>, name: &str| {
-            let Some(topic) = image.topic(name) else { return };
-            match TieredTopic::new(
-                image.properties(&Resource::topic(name)),
-                image.layers(cx.config()),
-            ) {
-                Some(tiered) => drop(topics.insert(topic.id, tiered)),
-                None => drop(topics.remove(&topic.id)),
-            }
-        };
-        for change in changes {
-            if let Change::Configured { resource } = change {
-                has_new_defaults |= resource.kind == ResourceKind::Broker;
-                if resource.kind == ResourceKind::Topic {
-                    configure(&mut remote.topics, &resource.name);
-                }
-            } else if let Change::TopicDeleted { topic, .. } = change {
-                remote.topics.remove(topic);
-            }
-        }
-        if has_new_defaults {
-            image.tiered_topics().for_each(|(name, _)| configure(&mut remote.topics, name));
-            remote
-                .upload_quota
-                .set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
-            remote
-                .cache
-                .set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
-        }
-    }
+/// `RemoteLogs`, with what its changes reach: they wake the fetches that wait for a leader, and make
+/// it count as changed.
+pub(crate) struct RemoteLogsMut<'a> {
+    remote: &'a mut RemoteLogs,
+    table: &'a mut ReplicaTable,
+    events: &'a mut VecDeque<ReplicaEvent>,
+}
 
-    pub(crate) fn tiered_topic(&self, id: PartitionId) -> Option<&TieredTopic> {
-        // Fetches ask this several times for each partition.
-        if self.remote.topics.is_empty() { None } else { self.remote.topics.get(&id.topic) }
-    }
-
-    /// The epoch in which the metadata makes this process the leader of a tiered partition. Its log
-    /// may be closed, or wait for the manifest.
-    pub(crate) fn tiered_leadership(
-        &self,
-        cx: &Context,
-        image: &Image,
-        id: PartitionId,
-    ) -> Option<(TieredTopic, LeaderEpoch)> {
-        let (topic, state) = (self.tiered_topic(id)?, image.partition(id)?);
-        let is_current =
-            self.current_leader(id, state).epoch == state.leader_epoch && is_registered(cx, image);
-        (state.leader == Some(cx.me())
-            && is_current
-            && self.get(id).is_some()
-            && cx.bucket_url().is_some())
-        .then_some((*topic, state.leader_epoch))
-    }
-
-    /// After an unclean election, the bucket may have records at the offsets that this log would
-    /// assign.
-    pub(crate) fn awaits_manifest(&self, image: &Image, id: PartitionId) -> bool {
-        let state = self
-            .tiered_topic(id)
-            .and_then(|_| image.partition(id))
-            .filter(|state| state.is_recovering);
-        state.is_some_and(|state| {
-            self.remote_log(id).is_none_or(|it| it.verified_in != Some(state.leader_epoch))
-        })
-    }
-
+impl RemoteLogsMut<'_> {
     pub(crate) fn on_newer_manifest(&mut self, id: PartitionId, epoch: LeaderEpoch) {
         self.remote.newer_epochs.insert(id, epoch);
-    }
-
-    /// Whether the bucket has shown a leader after `epoch`. Its records would replace any that this
-    /// broker appends.
-    pub(crate) fn is_fenced_by_bucket(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        self.remote.newer_epochs.get(&id).is_some_and(|newer| *newer > epoch)
-    }
-
-    pub(super) fn is_first_restored_epoch(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        self.tiered_topic(id).is_some_and(|topic| matches!(topic.origin, Origin::Restored { leader_epoch, .. } if leader_epoch == epoch))
-    }
-
-    fn remote_log(&self, id: PartitionId) -> Option<&RemoteLog> {
-        let dir = PartitionDir::new(self.tiered_topic(id)?.id, id.index);
-        self.remote.logs.get(&id).filter(|log| log.dir == dir)
-    }
-
-    pub(crate) fn manifest(&self, id: PartitionId) -> Option<&Manifest> {
-        self.remote_log(id).map(|log| &log.manifest)
-    }
-
-    fn own_manifest(&self, id: PartitionId) -> Option<&Manifest> {
-        self.remote_log(id).filter(|log| log.is_own).map(|log| &log.manifest)
     }
 
     /// Serves reads from a manifest that was just loaded.
@@ -210,13 +245,13 @@ impl ReplicaManager {
         manifest: Manifest,
         is_own: bool,
     ) {
-        let verified_in = self.remote_log(id).and_then(|log| log.verified_in);
+        let verified_in = self.remote.remote_log(id).and_then(|log| log.verified_in);
         self.remote.cache.forget(id);
         self.remote
             .logs
             .insert(id, RemoteLog { dir, manifest, is_own, is_committed: false, verified_in });
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
-        self.wake_remote_readers(cx, id);
+        self.wake_readers(cx, id);
     }
 
     /// Applies a committed update. Returns the segments that are no longer listed.
@@ -230,22 +265,15 @@ impl ReplicaManager {
         log.is_committed = true;
         let dropped = log.manifest.apply(update);
         self.events.push_back(ReplicaEvent::LowWatermarksChanged);
-        self.wake_remote_readers(cx, id);
+        self.wake_readers(cx, id);
         dropped
     }
 
-    /// The log continues the manifest, or is being replaced by one that does.
-    pub(crate) fn on_manifest_verified(
-        &mut self,
-        cx: &mut Context,
-        image: &Image,
-        id: PartitionId,
-        epoch: LeaderEpoch,
-    ) {
+    /// The local log continues the manifest, or is being replaced by one that does.
+    pub(super) fn mark_verified(&mut self, id: PartitionId, epoch: LeaderEpoch) {
         if let Some(log) = self.remote.logs.get_mut(&id) {
             log.verified_in = Some(epoch);
         }
-        self.update_role(cx, image, id);
     }
 
     pub(crate) fn forget_manifest(&mut self, id: PartitionId) {
@@ -254,15 +282,6 @@ impl ReplicaManager {
         self.remote.newer_epochs.remove(&id);
         self.remote.cache.forget(id);
         self.table.get_mut(id);
-    }
-
-    fn remote_segment(&self, id: PartitionId, offset: Offset) -> Option<&RemoteSegment> {
-        self.manifest(id)?.segments_from(offset).next().filter(|segment| segment.base <= offset)
-    }
-
-    /// Offsets that a manifest lists, but whose object is missing or corrupt.
-    pub(crate) fn lost_offsets(&self, id: PartitionId) -> Option<Range<Offset>> {
-        self.remote.cache.lost_offsets(id)
     }
 
     /// Tries the failed downloads again. One counts as lost if the time from its first to its last
@@ -274,8 +293,9 @@ impl ReplicaManager {
     ) {
         for (id, mut loss) in std::mem::take(self.remote.cache.losses()) {
             let Some(start) = self
+                .table
                 .log(id)
-                .and_then(|log| self.log_start(id, log))
+                .and_then(|log| self.remote.log_start(id, log))
                 .filter(|start| *start < loss.offsets.end)
             else {
                 continue;
@@ -283,40 +303,21 @@ impl ReplicaManager {
             loss.is_confirmed |= has_lasted(cx, loss.since..loss.until);
             let from = start.max(loss.offsets.start);
             self.remote.cache.losses().insert(id, loss);
-            self.request_remote(cx, id, from);
-            self.wake_remote_readers(cx, id);
-        }
-    }
-
-    /// `offset` is below the start of a leader's `log`.
-    pub(crate) fn remote_read(&self, id: PartitionId, log: &Log, offset: Offset) -> RemoteRead<'_> {
-        let is_lost = self.lost_offsets(id).is_some_and(|lost| lost.contains(&offset));
-        match (self.log_start(id, log), self.remote_segment(id, offset).filter(|_| !is_lost)) {
-            (start, _) if offset < start.unwrap_or_default() => RemoteRead::Deleted,
-            (None, _) => RemoteRead::Pending,
-            (Some(_), None) if self.remote_log(id).is_none_or(|it| !it.is_committed) => {
-                RemoteRead::Pending
-            }
-            (Some(_), None) => RemoteRead::Gap,
-            (Some(_), Some(_)) => {
-                self.remote.cache.block(id, offset).map_or(RemoteRead::Pending, RemoteRead::Cached)
-            }
+            self.request(cx, id, from);
+            self.wake_readers(cx, id);
         }
     }
 
     /// Downloads the records at `offset`, unless they are local or cached. The partition then
     /// counts as changed, and its fetches are woken. Returns whether they are cached or on their
     /// way.
-    pub(crate) fn request_remote(
-        &mut self,
-        cx: &mut Context,
-        id: PartitionId,
-        offset: Offset,
-    ) -> bool {
-        let log = self.log(id).filter(|log| {
-            self.log_start(id, log).is_some_and(|start| (start..log.start()).contains(&offset))
+    pub(crate) fn request(&mut self, cx: &mut Context, id: PartitionId, offset: Offset) -> bool {
+        let log = self.table.log(id).filter(|log| {
+            self.remote
+                .log_start(id, log)
+                .is_some_and(|start| (start..log.start()).contains(&offset))
         });
-        let Some(segment) = log.and_then(|_| self.remote_segment(id, offset)).copied() else {
+        let Some(segment) = log.and_then(|_| self.remote.segment(id, offset)).copied() else {
             return false;
         };
         self.remote.cache.request(cx, (id, self.remote.logs[&id].dir), &segment, offset);
@@ -324,14 +325,10 @@ impl ReplicaManager {
         !self.remote.cache.is_paused(id)
     }
 
-    /// The size of a block, and how many of them one fetch may keep in the cache.
-    pub(crate) fn remote_share(&self) -> (u64, usize) {
-        self.remote.cache.share()
-    }
-
     /// A client has read remote records up to `next`.
-    pub(crate) fn on_remote_read(&mut self, cx: &mut Context, id: PartitionId, next: Offset) {
-        let Some((log, local_start)) = self.remote.logs.get(&id).zip(self.log(id).map(Log::start))
+    pub(crate) fn on_read(&mut self, cx: &mut Context, id: PartitionId, next: Offset) {
+        let Some((log, local_start)) =
+            self.remote.logs.get(&id).zip(self.table.log(id).map(Log::start))
         else {
             return;
         };
@@ -339,11 +336,7 @@ impl ReplicaManager {
         self.remote.schedule_recheck(cx);
     }
 
-    pub(crate) fn awaits_remote(&self, ticket: Ticket) -> bool {
-        self.remote.cache.awaits(ticket) || self.remote.searches.awaits(ticket)
-    }
-
-    pub(crate) fn on_remote(&mut self, cx: &mut Context, ticket: Ticket, outcome: RemoteOutcome) {
+    pub(crate) fn on_outcome(&mut self, cx: &mut Context, ticket: Ticket, outcome: RemoteOutcome) {
         if self.remote.searches.awaits(ticket) {
             self.on_batch_searched(cx, ticket, outcome);
         } else {
@@ -351,38 +344,30 @@ impl ReplicaManager {
             let start_of =
                 |id| logs.get(&id).map_or(Offset::ZERO, |log: &RemoteLog| log.manifest.start());
             if let Some(id) = self.remote.cache.on_downloaded(cx, ticket, outcome, start_of) {
-                self.wake_remote_readers(cx, id);
+                self.wake_readers(cx, id);
             }
         }
         self.remote.schedule_recheck(cx);
     }
 
-    pub(super) fn on_remote_timer(&mut self, cx: &mut Context) {
+    pub(super) fn on_timer(&mut self, cx: &mut Context) {
         if self.remote.recheck_at.take_if(|at| *at <= cx.now()).is_some() {
             for id in self.remote.cache.recheck(cx) {
-                self.wake_remote_readers(cx, id);
+                self.wake_readers(cx, id);
             }
             self.resume_searches(cx, None);
             self.remote.schedule_recheck(cx);
         }
     }
 
-    fn wake_remote_readers(&mut self, cx: &mut Context, id: PartitionId) {
+    fn wake_readers(&mut self, cx: &mut Context, id: PartitionId) {
         if let Some(leader) = self.table.leader_mut(id) {
             self.events.extend(leader.fetches.iter().copied().map(ReplicaEvent::FetchWoken));
         }
         self.resume_searches(cx, Some(id));
     }
 
-    pub(crate) fn is_upload_quota_exceeded(&self, cx: &Context) -> bool {
-        self.remote.upload_quota.is_exceeded(cx.now())
-    }
-
     pub(crate) fn charge_upload_quota(&mut self, cx: &Context, bytes: u64) {
         self.remote.upload_quota.charge(cx.now(), bytes);
-    }
-
-    pub(crate) fn downloaded_bytes(&self) -> u64 {
-        self.remote.cache.downloaded_bytes()
     }
 }

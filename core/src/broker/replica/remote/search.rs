@@ -3,9 +3,10 @@
 //! A search keeps only the offset below which it has found nothing. It continues from there
 //! whenever a download arrives, so eviction and local deletion cannot make it skip records.
 
+use super::{RemoteLogs, RemoteLogsMut};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
-use crate::broker::replica::{ReplicaEvent, ReplicaManager};
+use crate::broker::replica::ReplicaEvent;
 use klamm_log::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
 use klamm_log::store::{FoundTime, StoreFault};
 use klamm_log::store::{StoreOp, Stored};
@@ -60,7 +61,18 @@ pub(crate) fn search_deadline(cx: &Context, image: &Image, requested_ms: i32) ->
     cx.now().after(if requested_ms > 0 { limit.min(ms(requested_ms.into())) } else { limit })
 }
 
-impl ReplicaManager {
+impl RemoteLogs {
+    /// The number of searches by timestamp that wait for the bucket.
+    pub(crate) fn searches(&self) -> usize {
+        self.searches.waiting.len()
+    }
+
+    pub(in crate::broker::replica) fn awaits_local_search(&self, ticket: Ticket) -> bool {
+        self.searches.in_store.contains(ticket)
+    }
+}
+
+impl RemoteLogsMut<'_> {
     /// Finds the first record of `offsets` whose timestamp is at least `time`, in a partition that
     /// this broker leads. The result arrives like that of `StoreOp::FindTime`, or as
     /// `ReplicaEvent::TimeFound`.
@@ -72,9 +84,9 @@ impl ReplicaManager {
         offsets: Range<Offset>,
         deadline: Instant,
     ) -> Ticket {
-        let leader = self.leader(id).expect("the caller has found the leader");
+        let leader = self.table.leader(id).expect("the caller has found the leader");
         let (log, epoch, until) = (leader.log.id(), leader.epoch, offsets.end);
-        if self.tiered_topic(id).is_none() {
+        if self.remote.topic(id).is_none() {
             return cx.store(StoreOp::FindTime {
                 log,
                 time,
@@ -88,11 +100,6 @@ impl ReplicaManager {
             Search { ticket, id, epoch, time, from: offsets.start, until, deadline },
         );
         ticket
-    }
-
-    /// The number of searches by timestamp that wait for the bucket.
-    pub(crate) fn remote_searches(&self) -> usize {
-        self.remote.searches.waiting.len()
     }
 
     /// Continues the waiting searches of one partition, or of all.
@@ -109,7 +116,7 @@ impl ReplicaManager {
     }
 
     fn continue_search(&mut self, cx: &mut Context, mut search: Search) {
-        if self.leader(search.id).is_none_or(|leader| leader.epoch != search.epoch)
+        if self.table.leader(search.id).is_none_or(|leader| leader.epoch != search.epoch)
             || cx.now() >= search.deadline
         {
             return self.finish_search(search, Err(StoreFault::Gone));
@@ -127,17 +134,17 @@ impl ReplicaManager {
 
     fn step_search(&mut self, cx: &mut Context, search: Search) -> Next {
         let Search { id, time, from, until, .. } = search;
-        let log = self.log(id).expect("it leads");
+        let log = self.table.log(id).expect("it leads");
         if from >= log.start() {
             let op = StoreOp::FindTime { log: log.id(), time, from, until };
             self.remote.searches.in_store.submit(cx, op, search);
             return Next::Submitted;
         }
-        let Some(start) = self.log_start(id, log) else { return Next::Wait };
+        let Some(start) = self.remote.log_start(id, log) else { return Next::Wait };
         if from < start {
             return Next::Skip(start);
         }
-        let Some(remote) = self.remote_log(id) else { return Next::Wait };
+        let Some(remote) = self.remote.remote_log(id) else { return Next::Wait };
         let is_match = |segment: &&RemoteSegment| segment.max_timestamp >= time;
         let found = remote
             .manifest
@@ -222,10 +229,6 @@ impl ReplicaManager {
         }
     }
 
-    pub(in crate::broker::replica) fn awaits_local_search(&self, ticket: Ticket) -> bool {
-        self.remote.searches.in_store.contains(ticket)
-    }
-
     pub(in crate::broker::replica) fn on_local_search(
         &mut self,
         cx: &mut Context,
@@ -234,7 +237,7 @@ impl ReplicaManager {
     ) {
         let Some(search) = self.remote.searches.in_store.take(ticket) else { return };
         // The store passes over segments that are deleted while it searches.
-        if self.log(search.id).is_some_and(|log| log.start() > search.from)
+        if self.table.log(search.id).is_some_and(|log| log.start() > search.from)
             && !matches!(outcome, Err(StoreFault::Damaged { .. }))
         {
             return self.continue_search(cx, search);
