@@ -72,9 +72,8 @@ impl<'a> View<'a> {
     /// to another directory.
     pub fn touched(&self) -> impl Iterator<Item = &'a Partition> + use<'a> {
         let table = self.broker.replicas.table();
-        table.touched().chain(
-            self.broker.replicas.moving().filter(|partition| !table.is_touched(partition.id)),
-        )
+        let moving = self.broker.replicas.moves().targets().map(|(id, _)| &table[&id]);
+        table.touched().chain(moving.filter(|partition| !table.is_touched(partition.id)))
     }
 
     /// Whether the replica has become leader since `Broker::forget_touched`, even if only for a
@@ -220,7 +219,7 @@ impl<'a> View<'a> {
     pub fn are_appends_paused(&self, partition: &Partition) -> bool {
         let (replicas, id) = (&self.broker.replicas, partition.id);
         partition.leader().is_some_and(|leader| {
-            replicas.are_appends_paused(id)
+            replicas.moves().are_appends_paused(id)
                 || replicas.remote().is_fenced_by_bucket(id, leader.epoch)
         })
     }
@@ -286,7 +285,7 @@ impl<'a> View<'a> {
         self.partitions()
             .filter(move |p| p.dir == dir)
             .map(|p| p.id)
-            .chain(self.broker.replicas.switching_to(dir))
+            .chain(self.broker.replicas.moves().switching_to(dir))
     }
 
     /// The voters of the metadata quorum, according to the local log.

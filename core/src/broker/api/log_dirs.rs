@@ -106,7 +106,8 @@ fn describe_dir(
             false,
         )
     });
-    let future = replicas.future_logs(dir).map(|(p, log)| {
+    let future = replicas.moves().future_logs(dir).map(|(id, log)| {
+        let p = &replicas.table()[&id];
         (p, Some(log), p.open_log().map_or(0, |current| current.end().0 - log.end().0), true)
     });
     let mut topics: SortedMap<&str, Vec<DescribeLogDirsPartition>> = SortedMap::new();

@@ -203,7 +203,7 @@ impl ReplicaFetchers {
         if diverges {
             return self.on_divergence(cx, image, replicas, leader, id, data);
         }
-        if !batches.is_empty() && replicas.are_appends_paused(id) {
+        if !batches.is_empty() && replicas.moves().are_appends_paused(id) {
             probe!("a follower waits for the end of a move to another directory");
             return self.delay_partition(cx, leader, id);
         }

@@ -18,6 +18,7 @@
 //! Kafka's controller knows neither `UNOPENED` nor `KEPT`, so it gets neither.
 
 use super::roles::min_isr;
+use super::stale_logs::has_no_log;
 use super::{Call, METADATA, ReplicaManager, Timer};
 use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::io::Lane;
@@ -98,7 +99,7 @@ impl ReplicaManager {
             Role::Opening | Role::Offline { loss: Loss::DiskFull | Loss::Replaceable, .. } => None,
             Role::Offline { loss: Loss::Log, .. } => {
                 let has_nothing_to_keep =
-                    self.has_no_log(cx, partition) && state.has_only_former_members(me);
+                    has_no_log(cx, &self.storage, partition) && state.has_only_former_members(me);
                 (is_dispensable || has_nothing_to_keep).then_some(directory::LOST)
             }
             // The replica has no usable log, but no failed directory tells the controller so, and
@@ -271,7 +272,7 @@ impl ReplicaManager {
             let yields_to_any_replica = partition.config.unclean_election
                 && matches!(partition.role, Role::Offline { .. })
                 && !self.states.get(*id).lacks_snapshots();
-            let has_log = !self.has_no_log(cx, partition)
+            let has_log = !has_no_log(cx, &self.storage, partition)
                 && !matches!(partition.role, Role::Offline { loss: Loss::Directory, .. });
             // `KEPT` is sent together with another directory.
             let (dir, second) = match *dir {

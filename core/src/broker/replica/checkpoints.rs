@@ -12,7 +12,7 @@ use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
-use klamm_log::store::StoreOp;
+use klamm_log::store::{StoreFault, StoreOp};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
@@ -94,7 +94,7 @@ impl ReplicaManager {
             self.write_checkpoint(cx, dir, CheckpointFile::LogStarts);
         }
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
-        self.save_pending_moves(cx);
+        self.pending_moves.save(cx, &self.moves);
         self.storage.retry_risks();
     }
 
@@ -128,9 +128,10 @@ impl ReplicaManager {
                 here.filter(is_known).map(|p| (p.folder(), p.high_watermark())).collect()
             }
             CheckpointFile::LogStarts => {
-                let future = self.moves.complete_logs(dir).filter_map(|(_, log)| {
-                    Some((log.name().to_owned(), start_to_checkpoint(log)?))
-                });
+                let future = self
+                    .moves
+                    .complete_logs(dir)
+                    .filter_map(|log| Some((log.name().to_owned(), start_to_checkpoint(log)?)));
                 here.filter_map(|partition| self.start_entry(partition)).chain(future).collect()
             }
         };
@@ -162,7 +163,13 @@ impl ReplicaManager {
         is_saved: bool,
     ) {
         if file == CheckpointFile::LogStarts {
-            self.commit_checkpointed_moves(cx, image, dir, is_saved);
+            if is_saved {
+                self.moves.switch_checkpointed(cx, &mut self.storage, dir);
+            } else {
+                for id in self.moves.awaiting_checkpoint(dir) {
+                    self.fail_move(cx, image, id, &StoreFault::Full);
+                }
+            }
             self.resume_replacements(cx);
             self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         }

@@ -30,7 +30,7 @@ pub(super) struct Compaction {
 
 impl ReplicaManager {
     pub(crate) fn may_compact(&self, id: PartitionId) -> bool {
-        required!(MoveWhileCompacting, !self.moves.contains(id))
+        required!(MoveWhileCompacting, self.moves.target(id).is_none())
     }
 
     /// Whether a replica may still have to fetch offsets below `until`. A leader knows that before

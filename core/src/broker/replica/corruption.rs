@@ -3,6 +3,7 @@
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::{METADATA, ReplicaManager};
 use crate::broker::context::{Context, StoreOutcome};
+use klamm_log::log::Log;
 use klamm_log::partition::Corruption;
 use klamm_log::store::{StoreFault, Stored};
 use klamm_metadata::controller::Image;
@@ -10,38 +11,43 @@ use klamm_protocol::id::{Offset, PartitionId};
 use klamm_protocol::probe;
 use klamm_protocol::wire::batch::Batch;
 
+/// Finds the first batch whose base offset or leader epoch cannot be right. The checksum covers
+/// neither, since leaders overwrite them.
+pub(super) fn find_corrupt_header(
+    log: &Log,
+    from: Offset,
+    batches: &[Batch],
+) -> Option<StoreFault> {
+    let mut next = from;
+    for (at, header) in batches.iter().map(Batch::header).enumerate() {
+        // A read can start within a batch. Only compaction leaves gaps.
+        let is_too_low = header.base_offset < next && (at > 0 || header.next_offset() <= from);
+        if is_too_low || (header.base_offset > next && !log.has_gaps()) {
+            return Some(StoreFault::Damaged {
+                at: next,
+                why: format!("the batch there has base offset {}", header.base_offset),
+            });
+        }
+        if !log.epochs().matches_batch(header) {
+            return Some(StoreFault::Damaged {
+                at: next,
+                why: format!("the batch there has the wrong leader epoch, {}", header.leader_epoch),
+            });
+        }
+        next = header.next_offset();
+    }
+    None
+}
+
 impl ReplicaManager {
-    /// Finds the first batch whose base offset or leader epoch cannot be right. The checksum covers
-    /// neither, since leaders overwrite them.
+    /// See the function of that name. Only an online log is checked.
     pub(crate) fn find_corrupt_header(
         &self,
         id: PartitionId,
         from: Offset,
         batches: &[Batch],
     ) -> Option<StoreFault> {
-        let log = self.log(id)?;
-        let mut next = from;
-        for (at, header) in batches.iter().map(Batch::header).enumerate() {
-            // A read can start within a batch. Only compaction leaves gaps.
-            let is_too_low = header.base_offset < next && (at > 0 || header.next_offset() <= from);
-            if is_too_low || (header.base_offset > next && !log.has_gaps()) {
-                return Some(StoreFault::Damaged {
-                    at: next,
-                    why: format!("the batch there has base offset {}", header.base_offset),
-                });
-            }
-            if !log.epochs().matches_batch(header) {
-                return Some(StoreFault::Damaged {
-                    at: next,
-                    why: format!(
-                        "the batch there has the wrong leader epoch, {}",
-                        header.leader_epoch
-                    ),
-                });
-            }
-            next = header.next_offset();
-        }
-        None
+        find_corrupt_header(self.log(id)?, from, batches)
     }
 
     /// Turns batches that were loaded for replay into a fault if their offsets or epochs are

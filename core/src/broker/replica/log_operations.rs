@@ -3,6 +3,7 @@
 
 use super::events::{MetadataLogEvent, ReplicaEvent};
 use super::provision::ReplicaSpec;
+use super::stale_logs::has_no_log;
 use super::state::{Event, LogState};
 use super::{METADATA, Operation, ReplicaManager};
 use crate::broker::context::{Context, Phase, StoreOutcome};
@@ -423,7 +424,7 @@ impl ReplicaManager {
         let affected: Vec<PartitionId> = self
             .table
             .values()
-            .filter(|p| p.dir == dir && !self.has_no_log(cx, p))
+            .filter(|p| p.dir == dir && !has_no_log(cx, &self.storage, p))
             .map(|p| p.id)
             .collect();
         for id in &affected {

@@ -12,10 +12,10 @@ mod append;
 mod assignments;
 mod at_risk;
 mod by_topic;
-mod catch_up;
 mod checkpoints;
 mod compaction;
 mod corruption;
+mod dir_changes;
 mod epoch_saves;
 mod events;
 mod handover;
@@ -25,7 +25,6 @@ mod lost_logs;
 mod moves;
 mod newer_leaders;
 mod offset_query;
-mod pending_moves;
 mod producer_limits;
 mod provision;
 mod quotas;
@@ -123,11 +122,6 @@ enum Operation {
         incarnation: u32,
         base: Offset,
     },
-    Move {
-        id: PartitionId,
-        number: u64,
-        step: moves::Step,
-    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,7 +188,7 @@ pub(crate) struct ReplicaManager {
     assignments: assignments::Assignments,
     compaction: compaction::Compaction,
     moves: moves::Moves,
-    pending_moves: pending_moves::PendingMoves,
+    pending_moves: moves::PendingMoves,
     newer_leaders: SortedMap<PartitionId, CurrentLeader>,
     sequence_gaps: sequence_gaps::SequenceGaps,
     /// Until when a leader proposes no larger ISR, because the controller has kept a demoted
@@ -228,7 +222,7 @@ impl ReplicaManager {
             assignments: assignments::Assignments::default(),
             compaction: compaction::Compaction::default(),
             moves: moves::Moves::default(),
-            pending_moves: pending_moves::PendingMoves::default(),
+            pending_moves: moves::PendingMoves::default(),
             newer_leaders: SortedMap::new(),
             sequence_gaps: sequence_gaps::SequenceGaps::default(),
             deferred_expansions: SortedMap::new(),
@@ -278,6 +272,10 @@ impl ReplicaManager {
 
     pub(crate) fn table(&self) -> &ReplicaTable {
         &self.table
+    }
+
+    pub(crate) fn moves(&self) -> &moves::Moves {
+        &self.moves
     }
 
     pub(crate) fn quotas(&self) -> &quotas::Quotas {
@@ -432,6 +430,7 @@ impl ReplicaManager {
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
         self.operations.contains(ticket)
             || self.storage.awaits(ticket)
+            || self.moves.awaits(ticket)
             || self.remote.awaits_local_search(ticket)
     }
 
@@ -446,7 +445,13 @@ impl ReplicaManager {
             if self.remote.awaits_local_search(ticket) {
                 return self.remote_mut().on_local_search(cx, ticket, outcome);
             }
-            if let Some(event) = self.storage.on_stored(cx, ticket, outcome) {
+            if self.moves.awaits(ticket) {
+                let step =
+                    self.moves.on_stored(cx, &mut self.storage, &self.table, ticket, outcome);
+                if let Some((id, next)) = step {
+                    self.continue_move(cx, image, id, next);
+                }
+            } else if let Some(event) = self.storage.on_stored(cx, ticket, outcome) {
                 self.on_storage_event(cx, image, event);
             }
             return;
@@ -454,9 +459,6 @@ impl ReplicaManager {
         match operation {
             Operation::Log { id, operation } => {
                 self.on_log_operation(cx, image, id, operation, outcome)
-            }
-            Operation::Move { id, number, step } => {
-                self.on_move_step(cx, image, id, number, step, outcome)
             }
             Operation::Write { id, incarnation }
             | Operation::Sync { id, incarnation }
@@ -518,7 +520,9 @@ impl ReplicaManager {
             }
             StorageEvent::StaleLogsNotSaved { moves, fault } => {
                 for (id, number) in moves {
-                    self.fail_move(cx, image, id, number, &fault);
+                    if self.moves.is_current(id, number) {
+                        self.fail_move(cx, image, id, &fault);
+                    }
                 }
                 self.pause_moves(cx);
             }
@@ -540,7 +544,7 @@ impl ReplicaManager {
 
     /// Asserts the invariants of every replica that may have changed since `forget_touched`.
     pub(crate) fn check(&self, cx: &Context, image: &Image) {
-        self.check_moves(cx);
+        self.moves.check(cx, &self.storage, &self.table);
         self.tails.check();
         for partition in self.table.touched() {
             self.states.check(partition);

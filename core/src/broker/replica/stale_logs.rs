@@ -8,7 +8,7 @@
 use super::ReplicaManager;
 use super::assignments::assigned_dir;
 use crate::broker::context::Context;
-use crate::broker::storage::{AfterSave, StaleLog};
+use crate::broker::storage::{AfterSave, LogManager, StaleLog};
 use klamm_log::partition::{Loss, Partition, Role};
 use klamm_metadata::controller::{Image, directory};
 use klamm_protocol::id::PartitionId;
@@ -19,7 +19,7 @@ impl ReplicaManager {
     pub(super) fn on_stale_logs_saved(&mut self, cx: &mut Context, image: &Image, step: AfterSave) {
         match step {
             AfterSave::CreateFutureLog { partition, number } => {
-                self.create_future_log(cx, partition, number)
+                self.moves.create_future_log(cx, partition, number)
             }
             AfterSave::SwitchToFutureLog { partition, number } => {
                 self.switch_to_future_log(cx, image, partition, number)
@@ -50,7 +50,7 @@ impl ReplicaManager {
         // created.
         let is_still_assigned = !cx.status().has_caught_up()
             || (is_in_assigned_dir(cx, image, log) && !self.provisioning.is_blocked(&log.folder));
-        if self.is_future_log(cx, log) {
+        if self.moves.is_future_log(log) {
             probe!("a move restarts in the place of a deleted future log");
         } else if self.storage.stale().is_deleting(log) {
             probe!("a move is cancelled while the previous future log is being deleted");
@@ -153,18 +153,18 @@ impl ReplicaManager {
         )
     }
 
-    /// Whether a replica has no log at all: it moved out of `partition.dir`, and the new log was
-    /// lost.
-    pub(super) fn has_no_log(&self, cx: &Context, partition: &Partition) -> bool {
-        matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Replaceable, .. })
-            && self.storage.stale().contains(&stale_entry(cx, partition, partition.dir))
-    }
-
     fn is_only_record_of_replica(&self, cx: &Context, log: &StaleLog) -> bool {
-        self.table
-            .of_topic(log.topic)
-            .any(|partition| partition.folder() == log.folder && self.has_no_log(cx, partition))
+        self.table.of_topic(log.topic).any(|partition| {
+            partition.folder() == log.folder && has_no_log(cx, &self.storage, partition)
+        })
     }
+}
+
+/// Whether a replica has no log at all: it moved out of `partition.dir`, and the new log was
+/// lost.
+pub(super) fn has_no_log(cx: &Context, storage: &LogManager, partition: &Partition) -> bool {
+    matches!(partition.role, Role::Offline { loss: Loss::Log | Loss::Replaceable, .. })
+        && storage.stale().contains(&stale_entry(cx, partition, partition.dir))
 }
 
 /// The entry that would mark the replica's log in `dir` as stale.

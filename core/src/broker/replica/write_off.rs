@@ -21,6 +21,7 @@
 
 use super::offset_query::LogBound;
 use super::provision::ReplicaSpec;
+use super::stale_logs::has_no_log;
 use super::state::{Event, LogState};
 use super::{Call, Operation, ReplicaManager, Timer, is_metadata_current};
 use crate::broker::config::ms;
@@ -203,7 +204,7 @@ impl ReplicaManager {
         id: PartitionId,
     ) {
         let Some((leader, epoch)) = self.replication_source(cx, image, id) else { return };
-        if self.has_no_log(cx, &self.table[&id]) {
+        if has_no_log(cx, &self.storage, &self.table[&id]) {
             probe!("a replica whose log is gone gets a new one");
             let Partition { topic, config, .. } = self.remove_replica(id).expect("it has a source");
             self.create_when_unblocked(cx, image, &ReplicaSpec { id, topic, config });

@@ -333,7 +333,7 @@ impl Target {
                 "the bucket has a newer leader epoch of this partition",
             ));
         }
-        if replicas.are_appends_paused(partition.id) {
+        if replicas.moves().are_appends_paused(partition.id) {
             probe!("a producer waits for the end of a move to another directory");
             // The same error as a moment later, during the switch.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());

@@ -152,9 +152,11 @@ fn the_copy_has_the_leader_epochs_whose_batches_are_gone() {
 fn a_corrupt_header_fails_the_move_instead_of_leaving_a_gap() {
     for corrupt in [batch(1, 64), batch(0, 0), batch(3, 0)] {
         let source = Recovered { has_gaps: true, ..log(0, 4, &[(0, 0)]) };
-        let Moved { mut f, .. } =
-            Moved::new(source, &[batch(0, 0), corrupt, batch(2, 0), batch(3, 0)]);
-        assert_eq!((f.replicas.get(T0).unwrap().dir, f.replicas.moving().count()), (DirId(0), 0));
+        let Moved { f, .. } = Moved::new(source, &[batch(0, 0), corrupt, batch(2, 0), batch(3, 0)]);
+        assert_eq!(
+            (f.replicas.get(T0).unwrap().dir, f.replicas.moves.targets().count()),
+            (DirId(0), 0)
+        );
         assert_eq!(f.replicas.corrupt_replicas(), [T0]);
     }
 }

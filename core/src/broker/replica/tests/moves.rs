@@ -22,7 +22,7 @@ fn moving() -> Fixture {
 }
 
 fn run_until_switching(f: &mut Fixture) {
-    while f.replicas.switching_to(DirId(1)).next().is_none() {
+    while f.replicas.moves.switching_to(DirId(1)).next().is_none() {
         assert!(f.flush_one(), "the move is stuck");
         f.check();
     }
@@ -59,7 +59,10 @@ fn a_failed_move_leaves_the_replica_in_place() {
     f.flush_one();
     f.complete(|op| matches!(op, StoreOp::Create { dir: DirId(1), .. }), Err(StoreFault::Full));
     f.flush();
-    assert_eq!((f.replicas.get(T0).unwrap().dir, f.replicas.moving().count()), (DirId(0), 0));
+    assert_eq!(
+        (f.replicas.get(T0).unwrap().dir, f.replicas.moves.targets().count()),
+        (DirId(0), 0)
+    );
     assert!(f.replicas.leader(T0).is_some() && f.replicas.storage.stale().iter().next().is_none());
 }
 
