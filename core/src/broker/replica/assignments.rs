@@ -27,8 +27,7 @@ use klamm_metadata::controller::{Image, directory};
 use klamm_protocol::Response;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, Offset, Uuid};
+use klamm_protocol::id::{BrokerId, Offset, PartitionId, Uuid};
 use klamm_protocol::wire::api::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, DirectoryData, PartitionData, TopicData,
 };

@@ -12,8 +12,7 @@ use crate::broker::storage::Risk;
 use klamm_log::partition::Partition;
 use klamm_log::partition::follower::Follower;
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::Offset;
-use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{Offset, PartitionId};
 
 /// Whether the ISRs in the metadata refer to this process, and not to an earlier one that may have
 /// had more records.

@@ -3,8 +3,7 @@
 
 use klamm_log::partition::Partition;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::id::{PartitionId, PartitionIndex, Uuid};
 use std::ops::{Bound, Index, RangeBounds as _};
 
 /// A topic has an array for each range of this many partitions, so that a high index takes little

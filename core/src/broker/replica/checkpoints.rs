@@ -15,8 +15,7 @@ use klamm_log::partition::Partition;
 use klamm_log::store::{StoreFault, StoreOp};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{DirId, Offset};
+use klamm_protocol::id::{DirId, Offset, PartitionId};
 use std::time::Duration;
 
 /// How long the start of a tiered log waits for its checkpoint, for each replica of the broker. It

@@ -8,8 +8,7 @@ use super::{METADATA, ReplicaManager};
 use crate::broker::context::{Context, Phase};
 use klamm_log::log::{FileKind, Log, SmallFile};
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::DirId;
-use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, PartitionId};
 use klamm_protocol::probe;
 
 const IN_FLIGHT_MAX: usize = 2;

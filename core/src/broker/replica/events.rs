@@ -7,8 +7,7 @@
 use klamm_log::partition::leader::ProduceWait;
 use klamm_log::store::{FoundTime, StoreFault};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, Offset, Ticket, Uuid};
+use klamm_protocol::id::{BrokerId, Offset, PartitionId, Ticket, Uuid};
 use klamm_protocol::request::Token;
 use std::sync::Arc;
 

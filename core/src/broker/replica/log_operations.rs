@@ -12,12 +12,10 @@ use crate::broker::storage::CheckpointFile;
 use klamm_log::log::{Log, Recovered};
 use klamm_log::partition::follower::Follower;
 use klamm_log::partition::{LogOperation, Owner, Partition, Role};
-use klamm_log::store::StoreFault;
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::store::{StoreFault, StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset};
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionId};
 use klamm_protocol::probe;
 
 const CORRUPTION_ADVICE: &str = "Its files are kept until another replica can replace them. If \

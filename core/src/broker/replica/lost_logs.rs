@@ -14,8 +14,7 @@ use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, StaleLog};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::DirId;
-use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{DirId, PartitionId};
 use klamm_protocol::{guard, probe};
 
 /// The replicas for which startup found no log after the loss of a directory, with their folder

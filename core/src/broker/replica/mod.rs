@@ -67,8 +67,9 @@ use klamm_log::store::Stored;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{CallId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Ticket, Uuid};
+use klamm_protocol::id::{
+    CallId, DirId, LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, Ticket, Uuid,
+};
 use klamm_protocol::time::Instant;
 use klamm_protocol::{guard, required};
 use std::collections::VecDeque;

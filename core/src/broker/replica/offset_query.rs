@@ -5,8 +5,7 @@ use crate::broker::context::{CallOutcome, Context};
 use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionId};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,

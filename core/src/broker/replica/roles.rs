@@ -11,8 +11,7 @@ use klamm_log::partition::leader::{Commit, Leader, ProduceWait};
 use klamm_log::partition::{Loss, Owner, Partition, PreviousLeadership, Role};
 use klamm_metadata::controller::{Image, directory, image};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionId};
 use klamm_protocol::request::Token;
 use klamm_protocol::{guard, mutant, probe, required};
 

@@ -9,8 +9,7 @@ use super::ReplicaManager;
 use klamm_log::partition::Role;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::id::{PartitionId, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::probe;
 use klamm_protocol::wire::batch::BatchHeader;
 

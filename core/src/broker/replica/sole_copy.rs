@@ -11,8 +11,7 @@ use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::BrokerId;
-use klamm_protocol::id::PartitionId;
+use klamm_protocol::id::{BrokerId, PartitionId};
 use klamm_protocol::{guard, probe};
 
 impl ReplicaManager {

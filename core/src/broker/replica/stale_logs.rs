@@ -11,8 +11,7 @@ use crate::broker::context::Context;
 use crate::broker::storage::{AfterSave, LogManager, StaleLog};
 use klamm_log::partition::{Loss, Partition, Role};
 use klamm_metadata::controller::{Image, directory};
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{DirId, PartitionIndex, Uuid};
+use klamm_protocol::id::{DirId, PartitionId, PartitionIndex, Uuid};
 use klamm_protocol::{guard, probe, required};
 
 impl ReplicaManager {

@@ -9,8 +9,7 @@ use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;
 use klamm_log::partition::{Owner, Partition};
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::Uuid;
+use klamm_protocol::id::{PartitionId, Uuid};
 use std::ops::Deref;
 use std::sync::Arc;
 

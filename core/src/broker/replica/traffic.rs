@@ -4,8 +4,7 @@ use super::ReplicaManager;
 use crate::broker::context::Context;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, Uuid};
+use klamm_protocol::id::{BrokerId, PartitionId, Uuid};
 use std::fmt;
 
 /// The traffic of a topic's local partitions since startup.

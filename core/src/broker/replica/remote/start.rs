@@ -12,8 +12,7 @@ use crate::broker::replica::{ReplicaEvent, ReplicaTable};
 use klamm_config::remote::RemoteTopicId;
 use klamm_log::log::Log;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionId};
 use klamm_protocol::wire::api::broker_heartbeat::{KlammStartRequest, KlammTieredStart};
 
 /// The most requests in one heartbeat, which may have 1,000 array entries in all.

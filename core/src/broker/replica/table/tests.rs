@@ -1,7 +1,6 @@
 use super::ReplicaTable;
 use crate::broker::fixture::{Fixture, ME, TOPIC, partition, topic};
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::PartitionIndex;
+use klamm_protocol::id::{PartitionId, PartitionIndex};
 
 fn id(index: i32) -> PartitionId {
     PartitionId { topic: TOPIC, index: PartitionIndex(index) }

@@ -4,8 +4,7 @@ use crate::broker::context::Phase;
 use crate::broker::fixture::{Fixture, ME, PEER, TOPIC, batch, catches, partition, topic};
 use klamm_log::log::Log;
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{Offset, PartitionIndex, Ticket};
+use klamm_protocol::id::{Offset, PartitionId, PartitionIndex, Ticket};
 use klamm_protocol::probe::Mutation;
 
 fn id(index: i32) -> PartitionId {

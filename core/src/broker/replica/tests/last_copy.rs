@@ -8,8 +8,7 @@ use crate::broker::fixture::{
 use klamm_log::log::Recovered;
 use klamm_log::log::producers::SNAPSHOTS_LOST;
 use klamm_log::log::repair::marker_path;
-use klamm_log::store::StoreFault;
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::store::{StoreFault, StoreOp, Stored};
 use klamm_metadata::controller::{Record, directory};
 use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
