@@ -20,7 +20,7 @@ use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
 /// What a log is to start with. It is kept until the log is online again.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Restart {
     /// The batch that straddles the leader's log start offset, and that offset.
     first: Option<(Batch, Offset)>,
@@ -54,7 +54,7 @@ impl ReplicaManager {
     }
 
     /// Gives a follower's empty log the producers that its leader has sent. Unless there are none,
-    /// the log is suspended until they are durable.
+    /// the log is closed until they are durable.
     pub(crate) fn adopt_producers(
         &mut self,
         cx: &mut Context,

@@ -28,7 +28,7 @@
 //! | Fact | Begins | Ends |
 //! |---|---|---|
 //! | corruption | a read of the online log fails | the log is replaced, or truncated below it |
-//! | repaired | startup finds the marker of a repair | the replica is elected, or its log replaced |
+//! | repaired | startup finds the marker of a repair | it is elected, or its log is replaced |
 //! | replaced segments | `Replace`, or startup finds them | the last one is deleted |
 //!
 //! What must be known before a replica exists is on disk, by folder name: whether a log may have

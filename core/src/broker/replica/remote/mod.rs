@@ -222,8 +222,8 @@ pub(crate) enum RemoteRead<'a> {
     Gap,
 }
 
-/// `RemoteLogs`, with what its changes reach: they wake the fetches that wait for a leader, and make
-/// it count as changed.
+/// `RemoteLogs`, with what its changes reach: they wake the fetches that wait for a leader, and
+/// make it count as changed.
 pub(crate) struct RemoteLogsMut<'a> {
     remote: &'a mut RemoteLogs,
     table: &'a mut ReplicaTable,

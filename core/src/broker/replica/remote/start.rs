@@ -137,7 +137,7 @@ impl RemoteLogsMut<'_> {
     }
 
     /// Takes the start that the metadata has for a partition that this broker leads. With
-    /// `is_claimed`, this leader has committed the manifest. Returns the new start of the local log.
+    /// `is_claimed`, this leader has committed the manifest. Returns the local log's new start.
     pub(in crate::broker::replica) fn record_start(
         &mut self,
         cx: &mut Context,
