@@ -2,7 +2,7 @@
 //! outbox.
 //!
 //! `Context` holds no partitions, no metadata and no component. Each component keeps its own
-//! [`Timers`], [`Operations`] and [`Calls`].
+//! [`Timers`], [`Operations`], [`Calls`] and [`StateFile`]s.
 
 mod alerts;
 mod bucket;
@@ -11,6 +11,7 @@ mod cluster_time;
 mod disks;
 mod operations;
 mod security;
+mod state_file;
 mod status;
 mod timers;
 
@@ -20,6 +21,7 @@ pub(crate) use cluster_time::{ClusterTime, Jump};
 pub(crate) use disks::{Disks, Verdict, Write};
 pub(crate) use operations::{Operations, StoreOutcome};
 pub use security::SecurityCounts;
+pub(crate) use state_file::{StateFile, Version};
 pub(crate) use status::{Phase, Status};
 pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 

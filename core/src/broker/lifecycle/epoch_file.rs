@@ -3,7 +3,7 @@
 
 use super::Lifecycle;
 use crate::broker::config::{RecoveredNode, SmallFiles};
-use crate::broker::context::{Context, StoreOutcome};
+use crate::broker::context::{Context, StateFile, StoreOutcome, Version};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::lists_lost_tails;
 use klamm_log::files::EPOCH_FILE;
@@ -11,7 +11,6 @@ use klamm_log::files::encode_epoch;
 use klamm_log::files::ran_with_fsync;
 use klamm_log::log::repair::NO_EPOCH;
 use klamm_log::store::StoreFault;
-use klamm_log::store::StoreOp;
 use klamm_metadata::controller::image::Registration;
 use klamm_protocol::id::Ticket;
 use klamm_protocol::{guard, probe};
@@ -25,11 +24,11 @@ pub(super) struct EpochFile {
     has_crashed: bool,
     /// The file was there at startup, and may name an epoch.
     was_found: bool,
-    /// The last write, while it is in flight.
-    write: Option<Ticket>,
-    /// The first write after a registration has not completed.
-    is_new: bool,
-    is_saved: bool,
+    /// The epoch that the file is to have.
+    current: Option<i64>,
+    /// The first write after a registration, until it has ended.
+    first_write: Option<Version>,
+    file: StateFile,
 }
 
 impl EpochFile {
@@ -40,9 +39,9 @@ impl EpochFile {
             was_found: files
                 .get(EPOCH_FILE)
                 .is_some_and(|bytes| !bytes.starts_with(NO_EPOCH.as_bytes())),
-            write: None,
-            is_new: false,
-            is_saved: false,
+            current: None,
+            first_write: None,
+            file: StateFile::default(),
         }
     }
 
@@ -65,21 +64,18 @@ impl EpochFile {
     /// The broker does not ask to be unfenced before the epoch is on disk. The next process could
     /// not prove to have kept what it is then assigned.
     pub(super) fn blocks_heartbeats(&self) -> bool {
-        self.is_new
+        self.first_write.is_some()
     }
 
     pub(super) fn save_new(&mut self, cx: &mut Context, epoch: i64) {
-        (self.is_new, self.is_saved) = (true, false);
-        self.save(cx, epoch);
+        self.current = Some(epoch);
+        self.first_write = Some(self.file.mark_changed());
+        self.write(cx);
     }
 
-    fn save(&mut self, cx: &mut Context, epoch: i64) {
-        let bytes = encode_epoch(epoch, cx.config().durability);
-        self.write = Some(cx.store(StoreOp::Save {
-            dir: cx.quorum_config().dir,
-            name: EPOCH_FILE.to_owned(),
-            bytes,
-        }));
+    fn write(&mut self, cx: &mut Context) {
+        self.file
+            .write(cx, EPOCH_FILE, |cx| Some(encode_epoch(self.current?, cx.config().durability)));
     }
 
     /// This process has lost nothing, so it presents its own epoch when it registers again.
@@ -89,9 +85,11 @@ impl EpochFile {
 
     /// Removes the file if data may have been lost since it was written. Otherwise a clean shutdown
     /// before the next registration would make it valid again. A removal works even on a full disk.
-    pub(super) fn withdraw_if_unclean(&self, cx: &mut Context) {
+    pub(super) fn withdraw_if_unclean(&mut self, cx: &mut Context) {
         if self.previous.is_none() && guard!(LossForgotten, self.was_found) {
-            cx.store(StoreOp::Remove { dir: cx.quorum_config().dir, name: EPOCH_FILE.to_owned() });
+            self.current = None;
+            self.file.mark_changed();
+            self.write(cx);
         }
     }
 }
@@ -103,7 +101,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.epoch_file.write == Some(ticket)
+        self.epoch_file.file.awaits(ticket)
     }
 
     /// Heartbeats start even if the disk is full. A restart would then count as unclean, but
@@ -114,22 +112,20 @@ impl Lifecycle {
         replicas: &mut ReplicaManager,
         outcome: &StoreOutcome,
     ) {
-        (self.epoch_file.write, self.epoch_file.is_saved) = (None, outcome.is_ok());
+        let written = self.epoch_file.file.on_stored(outcome);
+        self.epoch_file.write(cx);
         if *outcome == Err(StoreFault::Full) {
             replicas.on_disk_full(cx, cx.quorum_config().dir);
         }
-        if std::mem::take(&mut self.epoch_file.is_new) {
+        if self.epoch_file.first_write.take_if(|first| *first <= written).is_some() {
             self.heartbeat_now(cx);
         }
     }
 
     pub(crate) fn on_disk_space_recovered(&mut self, cx: &mut Context) {
-        if let Some(epoch) = cx.status().broker_epoch()
-            && !self.epoch_file.is_saved
-            && !self.epoch_file.is_new
-        {
+        if cx.status().broker_epoch().is_some() && self.epoch_file.file.retry() {
             probe!("a broker saves its epoch when its disk has room again");
-            self.epoch_file.save(cx, epoch);
+            self.epoch_file.write(cx);
         }
     }
 }

@@ -100,7 +100,7 @@ impl Lifecycle {
         cx.status_mut().set_phase(Phase::Joining);
         replicas.quotas_mut().configure(cx, image);
         self.epoch_file.withdraw_if_unclean(cx);
-        replicas.storage().save_dir_ids(cx);
+        replicas.save_dir_ids(cx);
         self.timers.set(cx, Duration::ZERO, Timer::RegisterController);
         // With an empty metadata log this runs before the first input, when the time is not known
         // yet. Log recovery must not count as waiting.

@@ -111,7 +111,9 @@ impl LogMaintenance {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.cleaner.awaits(ticket) || self.scrubber.awaits(ticket)
+        self.cleaner.awaits(ticket)
+            || self.scrubber.awaits(ticket)
+            || self.scrubber.awaits_save(ticket)
     }
 
     pub(crate) fn on_stored(
@@ -124,6 +126,8 @@ impl LogMaintenance {
     ) {
         if self.scrubber.awaits(ticket) {
             self.scrubber.on_read(cx, image, replicas, outcome);
+        } else if self.scrubber.awaits_save(ticket) {
+            self.scrubber.on_saved(cx, &outcome);
         } else if let Some(pause) = self.cleaner.on_cleaned(cx, image, replicas, outcome) {
             self.timers.set(cx, pause, Timer::ResumeCleaner);
         }

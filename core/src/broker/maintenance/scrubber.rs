@@ -6,7 +6,7 @@
 //! ended when the turn began. What is appended meanwhile waits for the next pass.
 
 use crate::broker::config::ms;
-use crate::broker::context::{Context, Phase, StoreOutcome};
+use crate::broker::context::{Context, Phase, StateFile, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use klamm_log::log::Log;
 use klamm_log::partition::{Partition, Role};
@@ -127,7 +127,10 @@ pub(super) struct Scrubber {
     /// The intervals that have been spent waiting since the last successful read.
     retries: u32,
     next_pass: Instant,
+    /// What the file is to have.
+    saved: Option<Position>,
     has_file: bool,
+    file: StateFile,
     next_save: Instant,
     bytes: u64,
     passes: u64,
@@ -161,16 +164,27 @@ impl Scrubber {
 
     /// Nothing waits for the write. If it fails, a later one takes its place.
     fn save_position(&mut self, cx: &mut Context) {
-        let (dir, name) = (cx.quorum_config().dir, POSITION_FILE.to_owned());
-        let op = match self.position {
-            Some(position) if self.next_save <= cx.now() => {
-                StoreOp::Save { dir, name, bytes: position.encode().into() }
-            }
-            None if self.has_file => StoreOp::Remove { dir, name },
-            Some(_) | None => return,
-        };
-        cx.store(op);
-        (self.has_file, self.next_save) = (self.position.is_some(), cx.now().after(SAVE_INTERVAL));
+        let is_due =
+            if self.position.is_some() { self.next_save <= cx.now() } else { self.has_file };
+        if is_due {
+            (self.saved, self.has_file) = (self.position, self.position.is_some());
+            self.next_save = cx.now().after(SAVE_INTERVAL);
+            self.file.mark_changed();
+            self.write_position(cx);
+        }
+    }
+
+    fn write_position(&mut self, cx: &mut Context) {
+        self.file.write(cx, POSITION_FILE, |_| Some(self.saved?.encode().into()));
+    }
+
+    pub(super) fn awaits_save(&self, ticket: Ticket) -> bool {
+        self.file.awaits(ticket)
+    }
+
+    pub(super) fn on_saved(&mut self, cx: &mut Context, outcome: &StoreOutcome) {
+        self.file.on_stored(outcome);
+        self.write_position(cx);
     }
 
     /// Ends the turns that are complete, and starts a read if the budget allows.

@@ -85,10 +85,6 @@ enum Operation {
     VerifySnapshot {
         id: SnapshotId,
     },
-    /// Saves the recovery floor of a corrupt log, which then restarts at `at`.
-    SaveRecoveryFloor {
-        at: Offset,
-    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -364,7 +360,7 @@ impl MetadataManager {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.operations.contains(ticket)
+        self.operations.contains(ticket) || self.recovery.awaits(ticket)
     }
 
     pub(crate) fn on_stored(
@@ -394,8 +390,8 @@ impl MetadataManager {
             Some(Operation::VerifySnapshot { id }) => {
                 self.on_snapshot_read_back(cx, replicas, id, outcome)
             }
-            Some(Operation::SaveRecoveryFloor { at }) => {
-                self.on_recovery_floor_saved(cx, replicas, at, &outcome)
+            None if self.recovery.awaits(ticket) => {
+                self.on_recovery_floor_saved(cx, replicas, &outcome)
             }
             None => {}
         }

@@ -5,15 +5,14 @@
 //!   found while running: roll the segment ─► snapshot the image in memory ─► delete the log below the snapshot
 //! ```
 
-use super::{MetadataManager, Operation};
+use super::MetadataManager;
 use crate::broker::config::SmallFiles;
-use crate::broker::context::{Context, Phase, StoreOutcome};
+use crate::broker::context::{Context, Phase, StateFile, StoreOutcome, Version};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::log::Log;
 use klamm_log::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
-use klamm_log::store::StoreOp;
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::{LeaderEpoch, Offset};
+use klamm_protocol::id::{LeaderEpoch, Offset, Ticket};
 use klamm_protocol::probe;
 
 pub(super) const CHOOSE_COPY: &str = "To keep this node's changes, stop all nodes, delete the *.log and *.checkpoint files in \
@@ -29,6 +28,9 @@ pub(super) struct Recovery {
     synced: Option<(LeaderEpoch, Offset)>,
     /// The segments below this offset hold a corrupt batch, and are to be replaced by a snapshot.
     corrupt_below: Option<Offset>,
+    file: StateFile,
+    /// Where the log restarts once that version of the file is durable.
+    restart: Option<(Version, Offset)>,
 }
 
 impl Recovery {
@@ -36,7 +38,15 @@ impl Recovery {
     pub(super) fn new(files: &SmallFiles) -> Self {
         let [floor, synced] = [RECOVERY_FLOOR_FILE, SYNCED_METADATA]
             .map(|name| files.get(name).and_then(|bytes| decode_tail(bytes)));
-        Self { floor, synced, corrupt_below: None }
+        Self { floor, synced, corrupt_below: None, file: StateFile::default(), restart: None }
+    }
+
+    fn write(&mut self, cx: &mut Context) {
+        self.file.write(cx, RECOVERY_FLOOR_FILE, |_| self.floor.map(encode_tail));
+    }
+
+    pub(super) fn awaits(&self, ticket: Ticket) -> bool {
+        self.file.awaits(ticket)
     }
 
     pub(super) fn floor(&self) -> Option<(LeaderEpoch, Offset)> {
@@ -82,22 +92,23 @@ impl MetadataManager {
              the quorum",
             floor.1
         ));
-        let save = StoreOp::Save {
-            dir: cx.quorum_config().dir,
-            name: RECOVERY_FLOOR_FILE.to_owned(),
-            bytes: encode_tail(floor),
-        };
-        self.operations.submit(cx, save, Operation::SaveRecoveryFloor { at });
+        self.recovery.restart = Some((self.recovery.file.mark_changed(), at));
+        self.recovery.write(cx);
     }
 
-    /// The floor is durable, so the log can be dropped.
+    /// The log can be dropped once its floor is durable.
     pub(super) fn on_recovery_floor_saved(
         &mut self,
         cx: &mut Context,
         replicas: &mut ReplicaManager,
-        at: Offset,
         outcome: &StoreOutcome,
     ) {
+        let written = self.recovery.file.on_stored(outcome);
+        self.recovery.write(cx);
+        let Some((_, at)) = self.recovery.restart.take_if(|(version, _)| *version <= written)
+        else {
+            return;
+        };
         if let Err(fault) = outcome {
             return cx.halt_on_metadata(format!(
                 "the recovery floor of the metadata log cannot be saved: {fault}"
@@ -127,10 +138,8 @@ impl MetadataManager {
         if tail.durable == tail.end {
             self.recovery.floor = None;
             cx.info(format!("re-replicated the metadata log up to offset {}", tail.end));
-            cx.store(StoreOp::Remove {
-                dir: cx.quorum_config().dir,
-                name: RECOVERY_FLOOR_FILE.to_owned(),
-            });
+            self.recovery.file.mark_changed();
+            self.recovery.write(cx);
         }
         false
     }

@@ -38,7 +38,7 @@ impl ReplicaManager {
         // A compaction rewrites the same files.
         self.save_missing_indexes(cx, |replicas, id| !replicas.is_compacting(id));
         self.prune_risks(cx, image);
-        self.storage.retry_risks();
+        self.storage.retry_state_files();
         // The files of a directory that has gone offline no longer block a name.
         self.unblock_after_checkpoints(cx, image);
     }
@@ -76,7 +76,7 @@ impl ReplicaManager {
 
     /// Writes the files that the current input has outdated.
     pub(crate) fn flush_checkpoints(&mut self, cx: &mut Context) {
-        self.storage.write_risks(cx);
+        self.storage.write_state_files(cx);
         while let Some((dir, file)) = self.storage.pop_outdated_checkpoint() {
             self.write_checkpoint(cx, dir, file);
         }
@@ -94,7 +94,7 @@ impl ReplicaManager {
         }
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.pending_moves.save(cx, &self.moves);
-        self.storage.retry_risks();
+        self.storage.retry_state_files();
     }
 
     /// Writes the producer snapshot of each wanted log, and the transaction index of its active
@@ -173,6 +173,10 @@ impl ReplicaManager {
             self.events.push_back(ReplicaEvent::LowWatermarksChanged);
         }
         self.unblock_after_checkpoints(cx, image);
+    }
+
+    pub(crate) fn save_dir_ids(&mut self, cx: &mut Context) {
+        self.storage.save_dir_ids(cx);
     }
 
     /// Records that a small file could not be written to `dir` for lack of space.

@@ -432,6 +432,7 @@ impl ReplicaManager {
         self.operations.contains(ticket)
             || self.storage.awaits(ticket)
             || self.moves.awaits(ticket)
+            || self.pending_moves.awaits(ticket)
             || self.remote.awaits_local_search(ticket)
     }
 
@@ -452,6 +453,8 @@ impl ReplicaManager {
                 if let Some((id, next)) = step {
                     self.continue_move(cx, image, id, next);
                 }
+            } else if self.pending_moves.awaits(ticket) {
+                self.pending_moves.on_stored(cx, &outcome);
             } else if let Some(event) = self.storage.on_stored(cx, ticket, outcome) {
                 self.on_storage_event(cx, image, event);
             }

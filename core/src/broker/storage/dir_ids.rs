@@ -8,7 +8,6 @@ use bytes::Bytes;
 use klamm_config::LogDir;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::EPOCH_FILE;
-use klamm_log::store::StoreOp;
 use klamm_protocol::id::Uuid;
 
 /// The last line of the file, from the loss of a directory until the logs that were lost with it
@@ -37,6 +36,11 @@ fn encode(dirs: &[LogDir]) -> Bytes {
         .into()
 }
 
+fn content(cx: &Context, has_lost_dir: bool) -> Bytes {
+    let last_line = if has_lost_dir { LOST_LINE } else { "" };
+    [&encode(&cx.config().dirs)[..], last_line.as_bytes()].concat().into()
+}
+
 /// Whether an earlier process may have had a directory that is not among `dirs`.
 pub(super) fn has_lost_dir(dirs: &[LogDir], files: &SmallFiles) -> bool {
     // Without both files, the directory of the metadata log is new itself.
@@ -61,16 +65,16 @@ impl LogManager {
 
     /// Writes the file if it was outdated at startup. A node that has only ever had one directory
     /// needs none, since it cannot start without it.
-    pub(crate) fn save_dir_ids(&self, cx: &mut Context) {
-        let last_line = if self.has_lost_dir { LOST_LINE } else { "" };
-        let bytes = Bytes::from([&encode(&cx.config().dirs)[..], last_line.as_bytes()].concat());
+    pub(crate) fn save_dir_ids(&mut self, cx: &mut Context) {
+        let bytes = content(cx, self.has_lost_dir);
         if self.dir_ids_on_disk.as_ref().map_or(self.dirs.len() > 1, |on_disk| *on_disk != bytes) {
-            cx.store(StoreOp::Save {
-                dir: cx.quorum_config().dir,
-                name: DIR_IDS_FILE.to_owned(),
-                bytes,
-            });
+            self.dir_ids_file.mark_changed();
+            self.write_dir_ids(cx);
         }
+    }
+
+    pub(super) fn write_dir_ids(&mut self, cx: &mut Context) {
+        self.dir_ids_file.write(cx, DIR_IDS_FILE, |cx| Some(content(cx, self.has_lost_dir)));
     }
 }
 

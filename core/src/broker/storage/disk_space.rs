@@ -177,7 +177,7 @@ impl LogManager {
             cx.info(format!(
                 "log directory {path} has free space again: accepting produce requests"
             ));
-            self.save_dir_ids(cx);
+            self.dir_ids_file.retry();
         }
     }
 }

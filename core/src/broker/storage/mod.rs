@@ -17,7 +17,7 @@ pub(crate) use dir_ids::restore_dir_ids;
 pub(crate) use stale_logs::{AfterSave, StaleLog, StaleLogs};
 
 use super::config::{RecoveredNode, SmallFiles};
-use super::context::{Context, Deadline, Operations, StoreOutcome, Timers};
+use super::context::{Context, Deadline, Operations, StateFile, StoreOutcome, Timers};
 use bytes::Bytes;
 use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::STALE_LOGS_FILE;
@@ -52,8 +52,6 @@ enum Operation {
         dir: DirId,
         file: CheckpointFile,
     },
-    SaveStaleLogs,
-    SaveRisks,
     Delete {
         folder: String,
     },
@@ -80,12 +78,15 @@ pub(crate) struct LogManager {
     dirs: Vec<Directory>,
     folders: folders::Folders,
     stale: StaleLogs,
-    catch_up: catch_up::CatchUpFile,
+    stale_file: StateFile,
+    risks: catch_up::Risks,
+    risks_file: StateFile,
     /// Checkpoint files to write at the end of the current input. Each covers a whole directory, so
     /// changes are batched.
     outdated_checkpoints: SortedSet<(DirId, CheckpointFile)>,
     /// The contents of `DIR_IDS_FILE` at startup.
     dir_ids_on_disk: Option<Bytes>,
+    dir_ids_file: StateFile,
     /// A directory was replaced or removed, and the logs that were lost with it are not recorded
     /// yet.
     has_lost_dir: bool,
@@ -110,9 +111,12 @@ impl LogManager {
                 .get(STALE_LOGS_FILE)
                 .map(|bytes| StaleLogs::decode(&String::from_utf8_lossy(bytes)))
                 .unwrap_or_default(),
-            catch_up: catch_up::CatchUpFile::default(),
+            stale_file: StateFile::default(),
+            risks: catch_up::Risks::default(),
+            risks_file: StateFile::default(),
             outdated_checkpoints: SortedSet::new(),
             dir_ids_on_disk: files.get(DIR_IDS_FILE).cloned(),
+            dir_ids_file: StateFile::default(),
             has_lost_dir: dir_ids::has_lost_dir(&cx.config().dirs, files),
             next_log: recovered
                 .dirs
@@ -210,7 +214,20 @@ impl LogManager {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.operations.contains(ticket)
+        let files = [&self.stale_file, &self.risks_file, &self.dir_ids_file];
+        self.operations.contains(ticket) || files.iter().any(|file| file.awaits(ticket))
+    }
+
+    /// Lets `write_state_files` repeat the failed writes that nothing waits for.
+    pub(crate) fn retry_state_files(&mut self) {
+        self.risks_file.retry();
+        self.dir_ids_file.retry();
+    }
+
+    /// Called at the end of each input, so that one write covers all its changes.
+    pub(crate) fn write_state_files(&mut self, cx: &mut Context) {
+        self.write_risks(cx);
+        self.write_dir_ids(cx);
     }
 
     pub(crate) fn on_stored(
@@ -219,14 +236,16 @@ impl LogManager {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) -> Option<StorageEvent> {
+        if self.stale_file.awaits(ticket) {
+            return Some(self.on_stale_logs_written(cx, outcome));
+        } else if self.risks_file.awaits(ticket) {
+            self.risks_file.on_stored(&outcome);
+        } else if self.dir_ids_file.awaits(ticket) {
+            self.dir_ids_file.on_stored(&outcome);
+        }
         match self.operations.take(ticket)? {
             Operation::Checkpoint { dir, file } => {
                 Some(self.on_checkpoint_written(dir, file, outcome.is_ok()))
-            }
-            Operation::SaveStaleLogs => Some(self.on_stale_logs_written(cx, outcome)),
-            Operation::SaveRisks => {
-                self.on_risks_written(outcome.is_ok());
-                None
             }
             Operation::Delete { folder } => {
                 self.release_folder(&folder).then_some(StorageEvent::FolderReleased(folder))

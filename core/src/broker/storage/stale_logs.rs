@@ -8,7 +8,7 @@
 //! the directory is back. See docs/internals/adr/0006.
 
 use super::{LogManager, Operation, StorageEvent};
-use crate::broker::context::{Context, StoreOutcome};
+use crate::broker::context::{Context, StoreOutcome, Version};
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::log::FoundDir;
 use klamm_log::store::StoreFault;
@@ -57,10 +57,8 @@ pub(crate) struct StaleLogs {
     spared: Vec<(StaleLog, LogId)>,
     /// Deletions in flight. A restarted move reuses the entry of the previous attempt.
     deleting: SortedMap<StaleLog, usize>,
-    /// The steps that wait for the write in flight.
-    writing: Option<Vec<AfterSave>>,
-    /// The steps that wait for the next write.
-    waiting: Vec<AfterSave>,
+    /// The steps that wait for a version of the file, oldest first.
+    waiting: Vec<(Version, AfterSave)>,
 }
 
 impl StaleLogs {
@@ -275,24 +273,18 @@ impl LogManager {
 
     /// Writes the current entries. `then` comes back in `StorageEvent::StaleLogsSaved`.
     pub(crate) fn save_stale_logs(&mut self, cx: &mut Context, then: Option<AfterSave>) {
-        self.stale.waiting.extend(then);
-        if self.stale.writing.is_some() {
-            return;
-        }
-        self.stale.writing = Some(std::mem::take(&mut self.stale.waiting));
-        let save = StoreOp::Save {
-            dir: cx.quorum_config().dir,
-            name: STALE_LOGS_FILE.to_owned(),
-            bytes: self.stale.encode().into(),
-        };
-        self.operations.submit(cx, save, Operation::SaveStaleLogs);
+        let version = self.stale_file.mark_changed();
+        self.stale.waiting.extend(then.map(|step| (version, step)));
+        self.write_stale_logs(cx);
     }
 
-    /// Writes the file if a step waits for it.
     pub(crate) fn retry_stale_logs(&mut self, cx: &mut Context) {
-        if !self.stale.waiting.is_empty() {
-            self.save_stale_logs(cx, None);
-        }
+        self.stale_file.retry();
+        self.write_stale_logs(cx);
+    }
+
+    fn write_stale_logs(&mut self, cx: &mut Context) {
+        self.stale_file.write(cx, STALE_LOGS_FILE, |_| Some(self.stale.encode().into()));
     }
 
     pub(super) fn on_stale_logs_written(
@@ -300,20 +292,19 @@ impl LogManager {
         cx: &mut Context,
         outcome: StoreOutcome,
     ) -> StorageEvent {
-        let steps = self.stale.writing.take().unwrap_or_default();
+        let written = self.stale_file.on_stored(&outcome);
         let Err(fault) = outcome else {
-            self.retry_stale_logs(cx);
-            return StorageEvent::StaleLogsSaved(steps);
+            self.write_stale_logs(cx);
+            let steps = self.stale.waiting.extract_if(.., |(version, _)| *version <= written);
+            return StorageEvent::StaleLogsSaved(steps.map(|(_, step)| step).collect());
         };
         probe!("the stale log file could not be saved");
         let mut moves = Vec::new();
-        for step in steps {
-            if let AfterSave::CreateFutureLog { partition, number } = step {
-                moves.push((partition, number));
-            } else {
-                self.stale.waiting.push(step);
-            }
-        }
+        self.stale.waiting.retain(|(version, step)| {
+            let AfterSave::CreateFutureLog { partition, number } = *step else { return true };
+            moves.extend((*version <= written).then_some((partition, number)));
+            *version > written
+        });
         StorageEvent::StaleLogsNotSaved { moves, fault }
     }
 }

@@ -1,12 +1,12 @@
 use super::{AfterSave, CheckpointFile, LogManager, StaleLog, StorageEvent};
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, StoreOutcome};
-use crate::broker::fixture::{TOPIC, batch, config_with_dirs, dir_id, found_log, recovered};
+use crate::broker::fixture::{T0, TOPIC, batch, config_with_dirs, dir_id, found_log, recovered};
 use crate::broker::{Effect, RecoveredNode};
-use klamm_log::files::STALE_LOGS_FILE;
+use klamm_log::files::{DIR_IDS_FILE, STALE_LOGS_FILE};
 use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::HIGH_WATERMARKS_FILE;
-use klamm_log::store::{StoreOp, Stored};
+use klamm_log::store::{StoreFault, StoreOp, Stored};
 use klamm_protocol::id::{DirId, LogId, Offset, Ticket};
 use klamm_protocol::testing::panics;
 
@@ -137,6 +137,46 @@ fn a_log_that_was_durably_marked_as_stale_is_deleted_at_the_next_startup() {
     );
     assert!(t.storage.claim("t-0").is_empty());
     assert_eq!(t.complete(Ok(Stored::Done)).0, StoreOp::Delete { log: LogId(1), aside: false });
+}
+
+#[test]
+fn a_change_of_the_stale_logs_during_a_write_is_saved_even_if_nothing_waits_for_it() {
+    let mut t = Test::empty();
+    t.storage.save_stale_logs(&mut t.cx, None);
+    t.storage.save_stale_logs(&mut t.cx, None);
+    assert_eq!(t.complete(Ok(Stored::Done)).0, t.complete(Ok(Stored::Done)).0);
+    assert_eq!(t.ops(), []);
+}
+
+#[test]
+fn a_failed_write_of_the_stale_logs_fails_new_moves_and_keeps_the_other_steps() {
+    let mut t = Test::empty();
+    let start = |number| AfterSave::CreateFutureLog { partition: T0, number };
+    t.storage.save_stale_logs(&mut t.cx, Some(AfterSave::ForgetLostDir));
+    t.storage.save_stale_logs(&mut t.cx, Some(start(1)));
+    for moves in [vec![], vec![(T0, 1)]] {
+        let expected = StorageEvent::StaleLogsNotSaved { moves, fault: StoreFault::Full };
+        assert_eq!(t.complete(Err(StoreFault::Full)).1, Some(expected));
+        t.storage.retry_stale_logs(&mut t.cx);
+    }
+    t.storage.save_stale_logs(&mut t.cx, Some(start(2)));
+    for step in [AfterSave::ForgetLostDir, start(2)] {
+        assert_eq!(t.complete(Ok(Stored::Done)).1, Some(StorageEvent::StaleLogsSaved(vec![step])));
+    }
+}
+
+#[test]
+fn the_directory_ids_are_written_again_only_after_a_failure() {
+    let mut t = Test::new(2, recovered(Vec::new(), &[]));
+    t.storage.save_dir_ids(&mut t.cx);
+    for outcome in [Err(StoreFault::Full), Ok(Stored::Done)] {
+        assert!(
+            matches!(t.complete(outcome).0, StoreOp::Save { name, .. } if name == DIR_IDS_FILE)
+        );
+        t.storage.retry_state_files();
+        t.storage.write_state_files(&mut t.cx);
+    }
+    assert_eq!(t.ops(), []);
 }
 
 #[test]

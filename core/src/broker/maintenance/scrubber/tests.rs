@@ -63,6 +63,7 @@ impl Test {
             f.op(|op| matches!(op, StoreOp::Save { name, .. } | StoreOp::Remove { name, .. } if name == POSITION_FILE))
         {
             *file = if let StoreOp::Save { bytes, .. } = op { bytes } else { Bytes::new() };
+            scrubber.on_saved(&mut f.cx, &Ok(Stored::Done));
         }
         (log.0, from.0)
     }

@@ -5,11 +5,10 @@
 //! stale log file.
 
 use super::Moves;
-use crate::broker::context::Context;
+use crate::broker::context::{Context, StateFile, StoreOutcome};
 use klamm_log::files::PENDING_MOVES_FILE;
-use klamm_log::store::StoreOp;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{PartitionId, PartitionIndex, Uuid};
+use klamm_protocol::id::{PartitionId, PartitionIndex, Ticket, Uuid};
 
 type Targets = SortedMap<PartitionId, Uuid>;
 
@@ -18,6 +17,7 @@ pub(crate) struct PendingMoves {
     /// The moves of the previous process that have not been requested again yet.
     interrupted: Targets,
     saved: Targets,
+    file: StateFile,
 }
 
 impl PendingMoves {
@@ -56,19 +56,28 @@ impl PendingMoves {
     pub(crate) fn save(&mut self, cx: &mut Context, moves: &Moves) {
         let active = moves.targets().map(|(id, dir)| (id, cx.dir(dir).id));
         let all: Targets = self.interrupted().into_iter().chain(active).collect();
-        if all == self.saved {
-            return;
+        if all != self.saved {
+            self.saved = all;
+            self.file.mark_changed();
         }
-        let (dir, name) = (cx.quorum_config().dir, PENDING_MOVES_FILE.to_owned());
-        let text: String = all
-            .iter()
-            .map(|(id, target)| format!("{} {} {target}\n", id.topic, id.index))
-            .collect();
-        cx.store(if all.is_empty() {
-            StoreOp::Remove { dir, name }
-        } else {
-            StoreOp::Save { dir, name, bytes: text.into() }
+        self.file.retry();
+        self.write(cx);
+    }
+
+    fn write(&mut self, cx: &mut Context) {
+        let line = |(id, to): (&PartitionId, &Uuid)| format!("{} {} {to}\n", id.topic, id.index);
+        self.file.write(cx, PENDING_MOVES_FILE, |_| {
+            let text: String = self.saved.iter().map(line).collect();
+            (!text.is_empty()).then(|| text.into())
         });
-        self.saved = all;
+    }
+
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.file.awaits(ticket)
+    }
+
+    pub(crate) fn on_stored(&mut self, cx: &mut Context, outcome: &StoreOutcome) {
+        self.file.on_stored(outcome);
+        self.write(cx);
     }
 }

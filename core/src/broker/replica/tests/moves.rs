@@ -4,7 +4,8 @@ use crate::broker::RecoveredNode;
 use crate::broker::fixture::{Fixture, ME, T0, TOPIC, batch, config_with_dirs, partition, topic};
 use crate::broker::replica::state::LogState;
 use crate::broker::storage::StaleLog;
-use klamm_log::store::{StoreFault, StoreOp};
+use klamm_log::files::PENDING_MOVES_FILE;
+use klamm_log::store::{StoreFault, StoreOp, Stored};
 use klamm_protocol::Request;
 use klamm_protocol::id::{DirId, Offset};
 use klamm_protocol::testing::panics;
@@ -50,6 +51,19 @@ fn a_shutdown_during_the_switch_saves_the_files_of_the_current_log() {
     run_until_switching(&mut f);
     f.replicas.save_for_shutdown(&mut f.cx);
     assert!(f.op(|op| matches!(op, StoreOp::Save { dir: DirId(0), name, .. } if name.ends_with("1.snapshot"))).is_some());
+}
+
+#[test]
+fn a_failed_write_of_the_pending_moves_is_repeated() {
+    let is_save =
+        |op: &StoreOp| matches!(op, StoreOp::Save { name, .. } if name == PENDING_MOVES_FILE);
+    let mut f = moving();
+    for outcome in [Err(StoreFault::Full), Ok(Stored::Done)] {
+        f.replicas.on_pending_moves_timer(&mut f.cx, &f.image);
+        f.complete(is_save, outcome);
+    }
+    f.replicas.on_pending_moves_timer(&mut f.cx, &f.image);
+    assert_eq!(f.op(is_save), None);
 }
 
 #[test]
