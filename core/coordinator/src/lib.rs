@@ -6,5 +6,9 @@
 #![warn(missing_docs)]
 
 pub mod groups;
+pub mod runtime;
 pub mod share;
+mod topics;
 pub mod transaction;
+
+pub use topics::Topics;

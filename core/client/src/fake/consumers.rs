@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::broker::Log;
-use klamm_coordinator::groups::decision::Decision;
-use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig, Topics};
+use klamm_coordinator::Topics;
+use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig};
+use klamm_coordinator::runtime::Decision;
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now, Timestamp};

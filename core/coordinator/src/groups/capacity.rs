@@ -10,7 +10,7 @@ use super::pending::pending_bytes;
 use super::records::Event;
 use super::shard::Shard;
 use super::{Coordinator, Slot};
-use crate::groups::decision::Decision;
+use crate::runtime::Decision;
 use klamm_config::limits::{Limit, Limits, share_of_new};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;

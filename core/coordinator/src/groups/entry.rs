@@ -1,14 +1,15 @@
 //! A group of any type with its offsets, and the operations that do not depend on the group
 //! protocol.
 
+use super::Token;
 use super::capacity::GROUP_BYTES;
 use super::consumer;
 use super::group::{CONSUMER, ExpirationBase, Group, State};
 use super::offsets::Offsets;
 use super::share::ShareGroup;
 use super::streams::StreamsGroup;
-use super::{Mark, Token};
 use crate::groups::group::GroupResponse;
+use crate::runtime::Mark;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::time::{Instant, Timestamp};
 

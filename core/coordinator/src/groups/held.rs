@@ -2,7 +2,8 @@
 //! if it is not. The responses themselves are computed elsewhere.
 
 use super::group::{GroupResponse, JoinError, JoinResult};
-use super::{Coordinator, Mark, Timer};
+use super::{Coordinator, Timer};
+use crate::runtime::Mark;
 use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;

@@ -16,7 +16,8 @@ use super::group::{
 };
 use super::held::{Body, join_error_response};
 use super::records::Event;
-use super::{Caller, Coordinator, Topics};
+use super::{Caller, Coordinator};
+use crate::Topics;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};

@@ -11,11 +11,9 @@
 //! `poll_decision`. It never accesses a log, and knows only the offsets that are passed to it.
 
 mod admin;
-pub(crate) mod appends;
 mod capacity;
 pub mod consumer;
 mod consumers;
-pub mod decision;
 mod dump;
 mod entry;
 pub mod group;
@@ -32,14 +30,12 @@ mod share;
 mod streams;
 #[cfg(test)]
 mod tests;
-mod topics;
 mod transactional;
 
-pub use appends::Mark;
 pub use lifecycle::Rebuilt;
 pub use share::ShareTask;
-pub use topics::Topics;
 
+use crate::runtime::Decision;
 use consumer::Assignor;
 use entry::{AnyGroup, GroupEntry};
 use group::{Context, Outcome};
@@ -221,7 +217,7 @@ pub struct Coordinator {
     next_held: u64,
     next_load: u64,
     timers: SortedSet<(Instant, Timer)>,
-    decisions: VecDeque<decision::Decision>,
+    decisions: VecDeque<Decision>,
 }
 
 impl Coordinator {
@@ -259,7 +255,7 @@ impl Coordinator {
     }
 
     /// Returns the next decision. Drain it after every call to the coordinator.
-    pub fn poll_decision(&mut self) -> Option<decision::Decision> {
+    pub fn poll_decision(&mut self) -> Option<Decision> {
         self.decisions.pop_front()
     }
 
@@ -356,7 +352,7 @@ impl Coordinator {
             return;
         }
         let mark = self.shard_mut(at).replay_planned(events);
-        self.decisions.push_back(decision::Decision::Append {
+        self.decisions.push_back(Decision::Append {
             partition: at,
             mark,
             batch: batch_of(now, events).finish(Identity::NONE),
@@ -381,7 +377,7 @@ impl Coordinator {
     }
 
     fn reply(&mut self, token: Token, body: Response) {
-        self.decisions.push_back(decision::Decision::Reply { token, body });
+        self.decisions.push_back(Decision::Reply { token, body });
     }
 }
 

@@ -1,7 +1,6 @@
 //! The groups of one partition of `__consumer_offsets`: replays records and tracks which appends
 //! are committed. Requests are handled elsewhere.
 
-use super::appends::{InFlightAppends, Mark};
 use super::consumer::{self, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Snapshot};
@@ -9,6 +8,7 @@ use super::pending::PendingOffsets;
 use super::records::Event;
 use super::share::ShareChange;
 use super::streams::StreamsChange;
+use crate::runtime::appends::{InFlightAppends, Mark};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{PartitionIndex, ProducerId};
 use klamm_protocol::mutant;

@@ -3,7 +3,9 @@
 
 use super::held::Body;
 use super::records::Event;
-use super::{Caller, Coordinator, Slot, Topics};
+use super::{Caller, Coordinator, Slot};
+use crate::Topics;
+use crate::runtime::{Decision, Mark};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Sequence};
 use klamm_protocol::time::Now;
@@ -100,14 +102,14 @@ impl Coordinator {
         at: PartitionIndex,
         identity: Identity,
         events: Vec<Event>,
-    ) -> super::Mark {
+    ) -> Mark {
         let batch = super::batch_of(now, &events).finish_transactional(identity);
         let shard = self.shard_mut(at);
         let mark = shard.appends.plan();
         for event in events {
             shard.add_pending(identity.id, event, mark);
         }
-        self.decisions.push_back(super::decision::Decision::Append { partition: at, mark, batch });
+        self.decisions.push_back(Decision::Append { partition: at, mark, batch });
         mark
     }
 

@@ -8,9 +8,10 @@
 use super::protocol;
 use super::shard::{Capacity, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
-use crate::groups::appends::InFlightAppends;
-use crate::groups::decision::Decision;
-use crate::groups::{Mark, partition_for};
+use crate::groups::partition_for;
+use crate::runtime::Decision;
+use crate::runtime::Mark;
+use crate::runtime::appends::InFlightAppends;
 use klamm_config::Layers;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits, share_of_new};

@@ -2,8 +2,8 @@
 
 use super::shard::Shard;
 use super::{Event, Status, Timer, TransactionCoordinator};
-use crate::groups::Mark;
-use crate::groups::decision::Decision;
+use crate::runtime::Decision;
+use crate::runtime::Mark;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::time::Now;
 use klamm_protocol::wire::batch::Batch;

@@ -21,8 +21,8 @@ pub use rules::{Operation, Reply};
 pub(crate) use state::Transaction;
 pub use state::{Partitions, Producer, Status};
 
-use crate::groups::Mark;
-use crate::groups::decision::Decision;
+use crate::runtime::Decision;
+use crate::runtime::Mark;
 use klamm_config::Layers;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits};

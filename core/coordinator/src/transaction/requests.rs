@@ -4,8 +4,8 @@
 use super::rules::{Rules, Step};
 use super::shard::AfterCommit;
 use super::{Event, Operation, Part, Reply, Timer, Transaction, TransactionCoordinator};
-use crate::groups::Mark;
-use crate::groups::decision::Decision;
+use crate::runtime::Decision;
+use crate::runtime::Mark;
 use klamm_config::limits::share_of_new;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;

@@ -1,7 +1,7 @@
 //! The transactional ids in one partition of `__transaction_state`.
 
 use super::state::Transaction;
-use crate::groups::appends::{InFlightAppends, Mark};
+use crate::runtime::appends::{InFlightAppends, Mark};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::batch::Batch;

@@ -6,10 +6,10 @@ use crate::broker::config::ms;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
 use klamm_config::Properties;
-use klamm_coordinator::groups::decision::Decision;
-use klamm_coordinator::groups::{
-    Caller, Client, Coordinator, GroupConfig, Mark, ShareTask, Topics,
-};
+use klamm_coordinator::Topics;
+use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig, ShareTask};
+use klamm_coordinator::runtime::Decision;
+use klamm_coordinator::runtime::Mark;
 use klamm_metadata::controller::{Change, Image};
 use klamm_metadata::security::acl::{Operation, ResourceType};
 use klamm_metadata::security::{Authorizer, Identity};

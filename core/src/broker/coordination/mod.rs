@@ -22,8 +22,8 @@ pub(crate) use transactions::{
 
 use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Timers};
 use super::replica::{Leadership, ReplicaManager};
-use klamm_coordinator::groups::Mark;
-use klamm_coordinator::groups::decision::Decision;
+use klamm_coordinator::runtime::Decision;
+use klamm_coordinator::runtime::Mark;
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};

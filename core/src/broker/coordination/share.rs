@@ -4,8 +4,9 @@
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
 use crate::broker::replica::ReplicaManager;
-use klamm_coordinator::groups::decision::Decision;
-use klamm_coordinator::groups::{Mark, partition_for};
+use klamm_coordinator::groups::partition_for;
+use klamm_coordinator::runtime::Decision;
+use klamm_coordinator::runtime::Mark;
 use klamm_coordinator::share::{ShareCoordinator, protocol};
 use klamm_metadata::controller::Image;
 use klamm_protocol::Request;

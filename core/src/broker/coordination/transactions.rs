@@ -3,8 +3,9 @@
 
 use super::{CoordinatorRuntime, StateMachine};
 use crate::broker::context::{Context, Deadline};
-use klamm_coordinator::groups::decision::Decision;
-use klamm_coordinator::groups::{Mark, partition_for};
+use klamm_coordinator::groups::partition_for;
+use klamm_coordinator::runtime::Decision;
+use klamm_coordinator::runtime::Mark;
 use klamm_coordinator::transaction::{Config, Event, TransactionCoordinator};
 use klamm_metadata::controller::{Image, is_kafka};
 use klamm_protocol::guard;

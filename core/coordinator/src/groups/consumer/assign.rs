@@ -2,7 +2,7 @@
 
 use super::member::{PartitionSet, Subscription};
 use super::subscriptions::Matches;
-use crate::groups::Topics;
+use crate::Topics;
 use crate::groups::group::MemberId;
 use klamm_protocol::assign::{Assignor as Algorithm, Member};
 use klamm_protocol::collections::{SortedMap, SortedSet};

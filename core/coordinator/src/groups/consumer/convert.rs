@@ -8,7 +8,7 @@ use super::member::{
     Classic, Current, Member, MemberState, OwnedPartitions, PartitionSet, Subscription, parts,
 };
 use super::{Change, Epoch, Group};
-use crate::groups::Topics;
+use crate::Topics;
 use crate::groups::group::{
     CONSUMER, Group as ClassicGroup, Member as ClassicMember, MemberId, Snapshot, SnapshotMember,
 };

@@ -41,8 +41,9 @@ pub(crate) use leave::Leave;
 pub use member::{Classic, Current, MemberState, OwnedPartitions, PartitionSet, Subscription};
 pub(crate) use member::{Member, parts};
 
+use super::GroupConfig;
 use super::group::{MemberId, Sessions};
-use super::{GroupConfig, Topics};
+use crate::Topics;
 use batching::LastAssignment;
 use change::Owners;
 use klamm_protocol::collections::{SortedMap, SortedSet};

@@ -4,7 +4,7 @@
 //! Matches are not cached: the caller passes the current topics.
 
 use super::member::Subscription;
-use crate::groups::Topics;
+use crate::Topics;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::pattern::{Matcher, SHARES_MAX, TOO_COMPLEX};
 

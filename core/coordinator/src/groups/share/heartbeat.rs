@@ -2,13 +2,14 @@
 
 use super::operations::Request;
 use super::{ShareChange, ShareGroup, records};
+use crate::Topics;
 use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
 use crate::groups::consumer::share::ShareHeartbeat;
 use crate::groups::consumer::{ApiError, Leave, Member};
 use crate::groups::consumers::described;
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
-use crate::groups::{Caller, Coordinator, Topics};
+use crate::groups::{Caller, Coordinator};
 use klamm_config::share::MEMBER_ID_MAX;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::guard;

@@ -12,11 +12,12 @@ pub(super) mod records;
 pub(super) use operations::Operations;
 pub use operations::ShareTask;
 
+use super::Coordinator;
 use super::capacity::ENTRY_BYTES;
 use super::consumer::{self, ApiError, Change};
 use super::entry::{AnyGroup, GroupEntry};
-use super::{Coordinator, Topics};
-use crate::groups::decision::Decision;
+use crate::Topics;
+use crate::runtime::Decision;
 use klamm_config::share::GROUP_ID_MAX;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;

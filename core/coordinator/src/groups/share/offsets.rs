@@ -2,8 +2,9 @@
 
 use super::operations::{Request, busy};
 use super::{ShareChange, ShareGroup};
+use crate::Topics;
 use crate::groups::consumer::ApiError;
-use crate::groups::{Caller, Coordinator, Topics};
+use crate::groups::{Caller, Coordinator};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;

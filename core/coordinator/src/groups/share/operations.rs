@@ -8,10 +8,12 @@
 //! or deletion repeats the operation.
 
 use super::{Partitions, ShareChange};
+use crate::Topics;
 use crate::groups::capacity::Growth;
 use crate::groups::consumer::ApiError;
 use crate::groups::held::Body;
-use crate::groups::{Caller, Coordinator, Mark, Timer, Topics};
+use crate::groups::{Caller, Coordinator, Timer};
+use crate::runtime::Mark;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;

@@ -3,7 +3,7 @@
 use super::StreamsGroup;
 use super::tasks::Role;
 use super::topology::Topology;
-use crate::groups::Topics;
+use crate::Topics;
 use crate::groups::consumer::PartitionSet;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::wire::api::streams_group_heartbeat::{

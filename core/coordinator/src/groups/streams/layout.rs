@@ -5,8 +5,9 @@
 //! coordinator changes to the other program.
 
 use super::topology::Topology;
+use crate::Topics;
 use crate::groups::consumer::metadata_hash;
-use crate::groups::{Topics, java_hash};
+use crate::groups::java_hash;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreatableTopicConfig};
 use klamm_protocol::wire::api::streams_group_heartbeat::{

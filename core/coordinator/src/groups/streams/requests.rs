@@ -4,13 +4,14 @@
 use super::heartbeat::Plan;
 use super::layout::Layout;
 use super::{StreamsChange, StreamsGroup, records, tasks};
+use crate::Topics;
 use crate::groups::consumer::{ApiError, Change, Context};
-use crate::groups::decision::Decision;
 use crate::groups::entry::{AnyGroup, GroupEntry};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
 use crate::groups::records::Event;
-use crate::groups::{Caller, Coordinator, GroupConfig, Slot, Topics};
+use crate::groups::{Caller, Coordinator, GroupConfig, Slot};
+use crate::runtime::Decision;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::probe;

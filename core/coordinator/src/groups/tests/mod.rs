@@ -7,8 +7,9 @@ mod random;
 mod shards;
 mod streams;
 
-use super::decision::Decision;
 use super::*;
+use crate::Topics;
+use crate::runtime::Mark;
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;

@@ -6,7 +6,7 @@ use crate::broker::api::Origin;
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::api::errors::{Rejected, standard_message};
 use crate::broker::api::produce;
-use klamm_coordinator::groups::Topics;
+use klamm_coordinator::Topics;
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_metadata::security::acl::{Operation as Op, ResourceType};
 use klamm_protocol::Request;

@@ -23,7 +23,7 @@ use crate::broker::coordination::{Persister, Results};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use klamm_config::share::{ShareConfig, ShareSettings};
-use klamm_coordinator::groups::Topics as _;
+use klamm_coordinator::Topics as _;
 use klamm_coordinator::share::{Demand, Holder, ShareKey, Window};
 use klamm_metadata::controller::Image;
 use klamm_metadata::security::Identity;
