@@ -1,11 +1,11 @@
-//! The cluster metadata that the group coordinator depends on.
+//! The cluster metadata that the coordinators depend on.
 
 use klamm_config::Properties;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::{Resource, ResourceKind};
 use klamm_protocol::id::Uuid;
 
-/// The coordinator's view of topics and group configs.
+/// A coordinator's view of topics and group configs.
 pub trait Topics {
     /// The id and partition count of the topic with this name.
     fn by_name(&self, name: &str) -> Option<(Uuid, i32)>;

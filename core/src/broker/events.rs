@@ -134,6 +134,7 @@ impl Broker {
             self.refresh_limits();
             self.refresh_expirations();
         }
+        self.transactions.on_metadata_changed(self.metadata.image());
         let Self { cx, replicas, metadata, api, .. } = self;
         match event {
             MetadataEvent::Loaded => {

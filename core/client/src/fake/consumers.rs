@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::broker::Log;
 use klamm_coordinator::Topics;
 use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig};
-use klamm_coordinator::runtime::Decision;
+use klamm_coordinator::runtime::{Decision, Lifecycle};
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now, Timestamp};
@@ -69,13 +69,7 @@ impl Consumers {
             ..GroupConfig::default()
         };
         let mut coordinator = Coordinator::new(config, 7);
-        coordinator.start_loading(
-            at(0),
-            OFFSETS_PARTITION,
-            Offset::ZERO,
-            Offset::ZERO,
-            Offset::ZERO,
-        );
+        coordinator.load(at(0), OFFSETS_PARTITION, 1, Offset::ZERO..Offset::ZERO, Offset::ZERO);
         Self { coordinator, end: Offset::ZERO, asked: 0 }
     }
 

@@ -6,7 +6,7 @@ use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Member, MemberId, State};
 use super::held::Body;
 use super::records::Event;
-use super::{Caller, Coordinator, Slot};
+use super::{Caller, Coordinator};
 use crate::runtime::Mark;
 use bytes::Bytes;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -55,7 +55,7 @@ impl Coordinator {
             groups.push(DescribedGroup { group_id, ..described });
         }
         let response = DescribeGroupsResponse { groups, ..DescribeGroupsResponse::default() };
-        self.hold(now, caller.token, Body::Describe(response), needs);
+        self.respond(now, caller.token, Body::Describe(response), needs);
     }
 
     /// Charges the description of a group to a response's allowance.
@@ -80,22 +80,18 @@ impl Coordinator {
             .collect();
         let types: BTreeSet<String> =
             body.types_filter.iter().map(|kind| kind.trim().to_lowercase()).collect();
+        let is_among = |names: &BTreeSet<String>, name: &str| {
+            names.is_empty() || names.contains(&name.to_lowercase())
+        };
+        let wanted = |group: &AnyGroup| {
+            is_among(&types, group.type_name()) && is_among(&states, group.state_name())
+        };
         let mut response = ListGroupsResponse::default();
-        for slot in self.slots.values() {
-            let Slot::Active(shard) = slot else {
-                response = ListGroupsResponse {
-                    error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
-                    ..ListGroupsResponse::default()
-                };
-                break;
-            };
-            let is_among = |names: &BTreeSet<String>, name: &str| {
-                names.is_empty() || names.contains(&name.to_lowercase())
-            };
-            let wanted = |group: &AnyGroup| {
-                is_among(&types, group.type_name()) && is_among(&states, group.state_name())
-            };
-            let listed = shard.groups.iter().filter(|(_, entry)| wanted(&entry.group));
+        if self.runtime.is_loading_any() {
+            response.error_code = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+        } else {
+            let all = self.runtime.active_shards().flat_map(|shard| &shard.groups);
+            let listed = all.filter(|(_, entry)| wanted(&entry.group));
             response.groups.extend(listed.map(|(id, entry)| list_group(id, &entry.group)));
         }
         self.reply(caller.token, response.into());
@@ -135,7 +131,7 @@ impl Coordinator {
             });
         }
         let response = DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() };
-        self.hold(now, caller.token, Body::DeleteGroups(response), needs);
+        self.respond(now, caller.token, Body::DeleteGroups(response), needs);
     }
 
     fn delete_group(&mut self, now: Now, group: &str) -> Result<(), ErrorCode> {

@@ -5,12 +5,11 @@
 //! lowered, or after a failover) keep working. Sizes include the group id once per record that
 //! would be written, which also bounds the tombstones that deleting a group writes.
 
+use super::Coordinator;
 use super::consumer::ApiError;
 use super::pending::pending_bytes;
 use super::records::Event;
 use super::shard::Shard;
-use super::{Coordinator, Slot};
-use crate::runtime::Decision;
 use klamm_config::limits::{Limit, Limits, share_of_new};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -152,12 +151,7 @@ impl Coordinator {
 
     /// What each loaded shard uses of the limits.
     pub fn used(&self) -> impl Iterator<Item = (Limit, usize)> {
-        self.slots
-            .values()
-            .filter_map(|slot| {
-                if let Slot::Active(shard) = slot { Some(shard_usage(shard)) } else { None }
-            })
-            .flatten()
+        self.runtime.active_shards().flat_map(shard_usage)
     }
 
     /// Like [`Self::check_capacity`], but also logs a rejection.
@@ -179,7 +173,7 @@ impl Coordinator {
                 "rejecting new members or offsets of group {group:?}: {full}; delete unused \
                  groups or raise the limit"
             );
-            self.decisions.push_back(Decision::Warn(text));
+            self.runtime.warn(text);
         }
     }
 
@@ -198,9 +192,8 @@ impl Coordinator {
 
     /// The number of groups and their estimated bytes.
     pub(super) fn usage(&self) -> (usize, usize) {
-        self.slots.values().fold((0, 0), |(groups, bytes), slot| match slot {
-            Slot::Active(shard) => (groups + shard.groups.len(), bytes + shard.bytes()),
-            Slot::Loading(_) => (groups, bytes),
+        self.runtime.active_shards().fold((0, 0), |(groups, bytes), shard| {
+            (groups + shard.groups.len(), bytes + shard.bytes())
         })
     }
 }

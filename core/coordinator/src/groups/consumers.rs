@@ -11,7 +11,7 @@ use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group as ClassicGroup, MemberId};
 use super::held::Body;
 use super::records::Event;
-use super::{Caller, Coordinator, GroupConfig, Slot};
+use super::{Caller, Coordinator, GroupConfig};
 use crate::Topics;
 use crate::runtime::Mark;
 use klamm_config::consumer_groups::Timeouts;
@@ -63,7 +63,7 @@ impl Coordinator {
             // group's latest append.
             Ok((at, (group, response))) => {
                 let last_append = self.shard(at).last_append(&group);
-                self.hold(now, token, Body::Heartbeat(response), [(at, last_append)]);
+                self.respond(now, token, Body::Heartbeat(response), [(at, last_append)]);
             }
             Err(ApiError { error: error_code, message }) => {
                 let response = ConsumerGroupHeartbeatResponse {
@@ -227,9 +227,7 @@ impl Coordinator {
         id: &str,
         call: impl FnOnce(&mut consumer::Group, consumer::Context<'_>) -> T,
     ) -> T {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
-            unreachable!("the shard is active")
-        };
+        let shard = self.runtime.shard_mut(at);
         let entry = shard.groups.get_mut(id).expect("the caller found it");
         let AnyGroup::Consumer(group) = &mut entry.group else {
             unreachable!("the caller found a consumer group")
@@ -336,7 +334,7 @@ impl Coordinator {
             });
         }
         let response = describe::ConsumerGroupDescribeResponse { groups, ..Default::default() };
-        self.hold(now, caller.token, Body::DescribeConsumers(response), needs);
+        self.respond(now, caller.token, Body::DescribeConsumers(response), needs);
     }
 
     fn describe_one(

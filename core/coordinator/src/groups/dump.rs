@@ -6,7 +6,7 @@ use super::entry::{AnyGroup, GroupEntry};
 use super::group::State;
 use super::offsets::Offsets;
 use super::records::{self, Event};
-use super::{Coordinator, Slot, share, streams};
+use super::{Coordinator, share, streams};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::wire::record::Payload;
@@ -15,7 +15,7 @@ impl Coordinator {
     /// The groups of a loaded shard, with their offsets and, for share groups, their topics.
     /// Offsets of open transactions are excluded.
     pub fn offsets_in(&self, at: PartitionIndex) -> Option<Vec<(&str, &Offsets, SortedSet<Uuid>)>> {
-        let Slot::Active(shard) = self.slots.get(&at)? else { return None };
+        let shard = self.runtime.active(at).ok()?;
         let shared =
             |entry: &GroupEntry| entry.share().map(share::ShareGroup::topics).unwrap_or_default();
         Some(
@@ -25,7 +25,7 @@ impl Coordinator {
 
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
-        let Slot::Active(shard) = self.slots.get(&at)? else { return None };
+        let shard = self.runtime.active(at).ok()?;
         let mut events = Vec::new();
         let mut others = Vec::new();
         for (id, entry) in &shard.groups {

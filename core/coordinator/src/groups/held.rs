@@ -1,16 +1,15 @@
 //! Responses that are held until the state they report is committed, and their conversion to errors
 //! if it is not. The responses themselves are computed elsewhere.
 
+use super::Coordinator;
 use super::group::{GroupResponse, JoinError, JoinResult};
-use super::{Coordinator, Timer};
-use crate::runtime::Mark;
+use crate::runtime::{Failure, Lifecycle, Mark};
 use klamm_protocol::Response;
-use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::probe;
 use klamm_protocol::request::Token;
-use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
 use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeResponse, DescribedGroup as DescribedConsumers,
@@ -34,10 +33,11 @@ use klamm_protocol::wire::api::streams_group_describe::{
 use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatResponse;
 use klamm_protocol::wire::api::sync_group::SyncGroupResponse;
 use klamm_protocol::wire::api::txn_offset_commit::TxnOffsetCommitResponse;
+use std::sync::Arc;
 
 /// A response that may have to be held.
 #[derive(Clone, Debug)]
-pub(super) enum Body {
+pub enum Body {
     Join(JoinGroupResponse),
     Sync(SyncGroupResponse),
     Leave(LeaveGroupResponse),
@@ -58,89 +58,36 @@ pub(super) enum Body {
     DescribeStreamsGroups(StreamsGroupDescribeResponse),
 }
 
-/// A response that waits for records to be committed.
+/// What waits for a group's records to be committed.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
-    token: Token,
-    body: Body,
-    /// The appends that are not committed yet.
-    needs: SortedMap<PartitionIndex, Mark>,
-    until: Instant,
+pub enum Waiter {
+    Response(Token, Body),
+    /// The operation of a share group, whose intent is in these records.
+    ShareOperation(Arc<str>),
 }
 
 impl Coordinator {
     /// Responds once all appends in `needs` are committed.
-    pub(super) fn hold(
+    pub(super) fn respond(
         &mut self,
         now: Now,
         token: Token,
         body: Body,
         needs: impl IntoIterator<Item = (PartitionIndex, Mark)>,
     ) {
-        let mut unmet: SortedMap<PartitionIndex, Mark> = SortedMap::new();
-        for (at, mark) in needs {
-            if !self.shard(at).appends.is_committed(mark) {
-                let most = unmet.entry(at).or_insert(mark);
-                *most = mark.max(*most);
-            }
-        }
-        if unmet.is_empty() {
-            return self.reply(token, body.into());
-        }
-        let id = self.next_held;
-        self.next_held += 1;
-        for (at, mark) in &unmet {
-            self.shard_mut(*at).waits.insert((*mark, id));
-        }
-        let until = now.at.after(self.config.commit_timeout);
-        self.timers.insert((until, Timer::Held(id)));
-        self.held.insert(id, Held { token, body, needs: unmet, until });
+        let deadline = now.at.after(self.config.commit_timeout);
+        self.hold(Waiter::Response(token, body), needs, Some(deadline));
     }
 
-    /// Notes that the append that a response waited for in this partition is committed.
-    pub(super) fn on_append_committed(&mut self, id: u64, partition: PartitionIndex) {
-        let held = self.held.get_mut(&id).expect("a waiting response is held");
-        held.needs.remove(&partition);
-        if held.needs.is_empty() {
-            let held = self.take(id);
-            self.reply(held.token, held.body.into());
+    /// Sends a retriable error instead of a held response.
+    pub(super) fn fail_response(&mut self, token: Token, mut body: Body, failure: Failure) {
+        if failure == Failure::TimedOut {
+            probe!("a held response timed out before its records were committed");
         }
-    }
-
-    /// Fails a held response with a retriable error, because the high watermark did not advance in
-    /// time.
-    pub(super) fn on_held_timeout(&mut self, id: u64) {
-        probe!("a held response timed out before its records were committed");
         // Old consumers treat no other `OffsetFetch` error as retriable (KAFKA-17267).
-        let is_fetch = matches!(
-            self.held.get(&id).expect("the timer has a held response").body,
-            Body::Fetch(..)
-        );
-        let error = if is_fetch {
-            ErrorCode::NOT_COORDINATOR
-        } else {
-            ErrorCode::COORDINATOR_NOT_AVAILABLE
-        };
-        self.fail(id, error);
-    }
-
-    /// Sends an error instead of the held response.
-    pub(super) fn fail(&mut self, id: u64, error: ErrorCode) {
-        let mut held = self.take(id);
-        held.body.fail(error);
-        self.reply(held.token, held.body.into());
-    }
-
-    fn take(&mut self, id: u64) -> Held {
-        let held = self.held.remove(&id).expect("the response is held");
-        self.timers.remove(&(held.until, Timer::Held(id)));
-        for (at, mark) in &held.needs {
-            // The shard may have just been unloaded.
-            if let Some(super::Slot::Active(shard)) = self.slots.get_mut(at) {
-                shard.waits.remove(&(*mark, id));
-            }
-        }
-        held
+        let is_fetch = matches!(body, Body::Fetch(..));
+        body.fail(if is_fetch { ErrorCode::NOT_COORDINATOR } else { failure.code() });
+        self.reply(token, body.into());
     }
 
     /// Sends a `JoinGroup` or `SyncGroup` response. An error reports no state, so it is not held.
@@ -155,7 +102,7 @@ impl Coordinator {
             matches!(response, GroupResponse::Join(Ok(_)) | GroupResponse::Sync(Ok(_)));
         let body = Body::member(response);
         if is_success {
-            self.hold(now, token, body, [needs])
+            self.respond(now, token, body, [needs])
         } else {
             self.reply(token, body.into())
         }

@@ -1,30 +1,22 @@
-//! The lifecycle of a shard: election, loading, high watermark updates, timers and unloading.
-//! Requests are handled elsewhere.
+//! What the group coordinator does when a shard is loaded or unloaded, or a timer expires. Requests
+//! are handled elsewhere.
 
+use super::Coordinator;
 use super::consumers::tombstones;
 use super::entry::{AnyGroup, GroupEntry};
-use super::held::Body;
-use super::records::{self, Event};
+use super::held::{Body, Waiter};
+use super::records::Event;
 use super::shard::Shard;
-use super::{Coordinator, Slot, Timer, share, streams};
 use crate::Topics;
-use crate::runtime::Decision;
-use crate::runtime::Mark;
+use crate::runtime::{Failure, Runtime, StateMachine, Wait, rebuild};
 use klamm_config::limits::Limit;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
+use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::probe;
-use klamm_protocol::time::{Now, Timestamp};
-use klamm_protocol::wire::Malformed;
-use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_protocol::wire::record::{Payload, Records};
-use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::batch::Batch;
 use std::time::Duration;
-
-/// The maximum size of one batch's records when they are read back. This coordinator writes them
-/// uncompressed.
-const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// The minimum interval between expiration checks, each of which scans every group.
 const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
@@ -32,16 +24,12 @@ const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
 /// The maximum number of records per append in bulk deletions.
 const EVENTS_MAX: usize = 1000;
 
-/// A shard whose records are being read.
-#[derive(Clone, Debug)]
-pub(super) struct Loading {
-    run: u64,
-    end: Offset,
-    shard: Box<Shard>,
-    /// Topics that were deleted during the load.
-    deleted: Vec<(String, Uuid)>,
-    /// The number of unreadable records.
-    unreadable: u64,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    /// A group's session or rebalance timeout, and when it is due.
+    Group(PartitionIndex, String, Instant),
+    /// The periodic check for expired offsets.
+    Expiry(PartitionIndex),
 }
 
 /// The groups rebuilt from records of `__consumer_offsets`, for comparing a log with its compacted
@@ -54,118 +42,98 @@ impl Rebuilt {
     /// log has no record of it.
     #[must_use]
     pub fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Self {
-        let mut loading = Loading::new(0, Offset::ZERO);
-        for batch in batches {
-            loading.replay(batch);
-        }
-        let mut groups = loading.shard.groups;
+        let mut groups = rebuild::<Shard>(batches).groups;
         groups.retain(|_, entry| *entry != GroupEntry::new(Timestamp::NONE));
         Self(groups)
+    }
+}
+
+impl StateMachine for Coordinator {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    type Shard = Shard;
+    type Timer = Timer;
+    type Waiter = Waiter;
+
+    fn runtime(&self) -> &Runtime<Self> {
+        &self.runtime
+    }
+
+    fn runtime_mut(&mut self) -> &mut Runtime<Self> {
+        &mut self.runtime
+    }
+
+    fn on_loading(&mut self, _: Now, partitions: i32) {
+        self.set_partitions(partitions);
+    }
+
+    fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
+        let next_expiry = now.at.after(self.config.retention_check);
+        self.runtime.set_timer(next_expiry, Timer::Expiry(at));
+        let shard = self.shard_mut(at);
+        shard.next_expiry = next_expiry;
+        let deleted_topics = std::mem::take(&mut shard.deleted_topics);
+        let groups: Vec<String> = shard.groups.keys().cloned().collect();
+        for group in groups {
+            self.resume(now, at, &group);
+        }
+        for (topic, id) in deleted_topics {
+            self.delete_topic_offsets(now, at, &topic, id);
+        }
+    }
+
+    fn on_unloaded(&mut self, at: PartitionIndex, shard: Shard) {
+        probe!("a coordinator's shard was dropped");
+        self.runtime.cancel_timer(shard.next_expiry, Timer::Expiry(at));
+        for (group, entry) in &shard.groups {
+            if let Some(due) = entry.due {
+                self.runtime.cancel_timer(due, Timer::Group(at, group.clone(), due));
+            }
+            for (token, response) in entry.group.waiting() {
+                self.reply(token, Body::member(response).into());
+            }
+        }
+    }
+
+    fn on_timer(&mut self, now: Now, timer: Timer, topics: &dyn Topics) {
+        match timer {
+            Timer::Group(at, group, due) => self.on_group_timer(now, at, &group, due, topics),
+            Timer::Expiry(at) => self.expire(now, at),
+        }
+    }
+
+    fn complete(&mut self, waiter: Waiter) {
+        match waiter {
+            Waiter::Response(token, body) => self.reply(token, body.into()),
+            Waiter::ShareOperation(group) => self.start_share_task(group),
+        }
+    }
+
+    fn fail(&mut self, wait: Wait<Waiter>, failure: Failure) {
+        match wait.waiter {
+            Waiter::Response(token, body) => self.fail_response(token, body, failure),
+            Waiter::ShareOperation(group) => self.fail_share_operation(group, failure.code()),
+        }
+    }
+
+    fn sort(waits: &mut [Wait<Waiter>], has_failed: bool) {
+        if has_failed {
+            waits.sort_by_key(|wait| match &wait.waiter {
+                Waiter::Response(..) => None,
+                Waiter::ShareOperation(group) => Some(group.clone()),
+            });
+        }
     }
 }
 
 impl Coordinator {
     /// What a shard with these batches would use of the limits.
     pub fn used_by_log(batches: impl Iterator<Item = Batch>) -> [(Limit, usize); 3] {
-        let mut loading = Loading::new(0, Offset::ZERO);
-        for batch in batches {
-            loading.replay(&batch);
-        }
-        super::capacity::shard_usage(&loading.shard)
+        super::capacity::shard_usage(&rebuild(batches))
     }
 
-    /// Starts loading a partition of `__consumer_offsets` that this broker now leads. Its log spans
-    /// `start..end` and is committed up to `high`.
-    pub fn start_loading(
-        &mut self,
-        now: Now,
-        partition: PartitionIndex,
-        start: Offset,
-        end: Offset,
-        high: Offset,
-    ) {
-        self.unload(partition);
-        self.next_load += 1;
-        let mut loading = Loading::new(self.next_load, end);
-        loading.shard.appends.set_high_watermark(high);
-        self.load(now, partition, loading, start);
-    }
-
-    fn load(&mut self, now: Now, partition: PartitionIndex, loading: Loading, from: Offset) {
-        if from >= loading.end {
-            return self.activate(now, partition, loading);
-        }
-        self.decisions.push_back(Decision::Load {
-            partition,
-            run: loading.run,
-            from,
-            until: loading.end,
-        });
-        self.slots.insert(partition, Slot::Loading(loading));
-    }
-
-    /// Whether the partition is being loaded. None of its records may be removed until the load
-    /// ends.
-    #[must_use]
-    pub fn is_loading(&self, partition: PartitionIndex) -> bool {
-        matches!(self.slots.get(&partition), Some(Slot::Loading(_)))
-    }
-
-    /// Whether the partition is loaded or being loaded.
-    #[must_use]
-    pub fn has_shard(&self, partition: PartitionIndex) -> bool {
-        self.slots.contains_key(&partition)
-    }
-
-    /// Handles the result of a read. `batches` is empty if no records remain.
-    pub fn on_read(&mut self, now: Now, partition: PartitionIndex, run: u64, batches: &[Batch]) {
-        let Some(Slot::Loading(loading)) = self.slots.get_mut(&partition) else { return };
-        if loading.run != run {
-            return;
-        }
-        for batch in batches {
-            loading.replay(batch);
-        }
-        let next = batches.last().map_or(loading.end, |batch| batch.header().next_offset());
-        let Some(Slot::Loading(loading)) = self.slots.remove(&partition) else {
-            unreachable!("checked above")
-        };
-        self.load(now, partition, loading, next);
-    }
-
-    /// Abandons the load after a failed read, so the partition is not served. Returns `false` if
-    /// that load was obsolete.
-    pub fn on_read_failed(&mut self, partition: PartitionIndex, run: u64) -> bool {
-        let is_current = matches!(self.slots.get(&partition), Some(Slot::Loading(loading)) if loading.run == run);
-        if is_current {
-            self.slots.remove(&partition);
-        }
-        is_current
-    }
-
-    /// Finishes a load: starts the sessions and begins serving requests.
-    fn activate(&mut self, now: Now, partition: PartitionIndex, loading: Loading) {
-        let Loading { end, mut shard, deleted, unreadable, .. } = loading;
-        if unreadable > 0 {
-            self.decisions.push_back(Decision::Warn(format!(
-                "skipping {unreadable} unreadable records in __consumer_offsets-{partition}"
-            )));
-        }
-        shard.appends.loaded_up_to(end);
-        shard.next_expiry = now.at.after(self.config.retention_check);
-        self.timers.insert((shard.next_expiry, Timer::Expiry(partition)));
-        let groups: Vec<String> = shard.groups.keys().cloned().collect();
-        self.slots.insert(partition, Slot::Active(shard));
-        for group in groups {
-            self.resume(now, partition, &group);
-        }
-        for (topic, id) in deleted {
-            self.delete_topic_offsets(now, partition, &topic, id);
-        }
-    }
-
+    /// Starts the sessions of a loaded group.
     fn resume(&mut self, now: Now, partition: PartitionIndex, group: &str) {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
+        let shard = self.runtime.shard_mut(partition);
         match shard.groups.get_mut(group).map(|entry| &mut entry.group) {
             Some(AnyGroup::Consumer(consumers)) => {
                 consumers.on_loaded(now.at, &self.config, |_| true)
@@ -181,102 +149,28 @@ impl Coordinator {
         self.schedule(partition, group);
     }
 
-    /// Notes that the append `mark` is in the log and ends at `end`.
-    pub fn on_appended(&mut self, partition: PartitionIndex, mark: Mark, end: Offset) {
-        if let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) {
-            shard.appends.set_end_offset(mark, end);
-            self.release(partition);
+    fn on_group_timer(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        group: &str,
+        due: Instant,
+        topics: &dyn Topics,
+    ) {
+        // A group that was deleted or changed its type leaves a stale timer, which can outlive the
+        // shard.
+        if self.runtime.active(at).is_err() {
+            return;
         }
-    }
-
-    /// Handles an advance of the high watermark.
-    pub fn on_committed(&mut self, partition: PartitionIndex, high: Offset) {
-        match self.slots.get_mut(&partition) {
-            Some(Slot::Active(shard)) => {
-                shard.appends.set_high_watermark(high);
-                self.release(partition);
-            }
-            Some(Slot::Loading(loading)) => loading.shard.appends.set_high_watermark(high),
-            None => {}
+        let entry = self.shard_mut(at).groups.get_mut(group);
+        let Some(entry) = entry.filter(|entry| entry.due == Some(due)) else { return };
+        entry.due = None;
+        match entry.group {
+            AnyGroup::Classic(_) => self.on_group(now, at, group, |group, ctx| group.tick(ctx)),
+            AnyGroup::Consumer(_) => self.expire_consumer_members(now, at, group, topics),
+            AnyGroup::Share(_) => self.expire_share_members(now, at, group, topics),
+            AnyGroup::Streams(_) => self.expire_streams_members(now, at, group, topics),
         }
-    }
-
-    fn release(&mut self, partition: PartitionIndex) {
-        for held in self.shard_mut(partition).released() {
-            self.on_append_committed(held, partition);
-        }
-        self.release_share_tasks(partition);
-    }
-
-    /// Unloads a shard because the leadership ended or an append was lost, which invalidates its
-    /// state. All waiting requests fail, so their clients rediscover the coordinator.
-    pub fn unload(&mut self, partition: PartitionIndex) {
-        // Queued appends were planned against the state that is being dropped.
-        self.decisions.retain(|decision| !matches!(decision, Decision::Append { partition: of, .. } if *of == partition));
-        let Some(Slot::Active(shard)) = self.slots.remove(&partition) else { return };
-        probe!("a coordinator's shard was dropped");
-        self.timers.remove(&(shard.next_expiry, Timer::Expiry(partition)));
-        for (group, entry) in &shard.groups {
-            if let Some(due) = entry.due {
-                self.timers.remove(&(due, Timer::Group(partition, group.clone())));
-            }
-            for (token, response) in entry.group.waiting() {
-                self.reply(token, Body::member(response).into());
-            }
-        }
-        for (_, held) in &shard.waits {
-            self.fail(*held, ErrorCode::NOT_COORDINATOR);
-        }
-        self.fail_share_operations(partition);
-    }
-
-    /// Fires the expired timers.
-    pub fn tick(&mut self, now: Now, topics: &dyn Topics) {
-        while let Some((at, _)) = self.timers.first()
-            && *at <= now.at
-        {
-            let (at, due) = self.timers.pop_first().expect("checked above");
-            match due {
-                Timer::Group(partition, group) => {
-                    // A group that was deleted or changed its type leaves a stale timer, which can
-                    // outlive the shard.
-                    let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else {
-                        continue;
-                    };
-                    let Some(entry) =
-                        shard.groups.get_mut(&group).filter(|entry| entry.due == Some(at))
-                    else {
-                        continue;
-                    };
-                    entry.due = None;
-                    match entry.group {
-                        AnyGroup::Classic(_) => {
-                            self.on_group(now, partition, &group, |group, ctx| group.tick(ctx))
-                        }
-                        AnyGroup::Consumer(_) => {
-                            self.expire_consumer_members(now, partition, &group, topics)
-                        }
-                        AnyGroup::Share(_) => {
-                            self.expire_share_members(now, partition, &group, topics)
-                        }
-                        AnyGroup::Streams(_) => {
-                            self.expire_streams_members(now, partition, &group, topics)
-                        }
-                    }
-                }
-                Timer::Expiry(partition) => self.expire(now, partition),
-                Timer::Held(held) => self.on_held_timeout(held),
-                Timer::ShareOperation(group) => {
-                    self.fail_share_operation(group, ErrorCode::COORDINATOR_NOT_AVAILABLE)
-                }
-            }
-        }
-    }
-
-    /// Sets by how many milliseconds the wall clock may be ahead. Expiration waits that much
-    /// longer.
-    pub fn set_uncertainty(&mut self, ms: i64) {
-        self.uncertainty_ms = ms;
     }
 
     /// Deletes expired offsets, and groups that have neither members nor offsets.
@@ -286,7 +180,7 @@ impl Coordinator {
         for entry in self.shard_mut(partition).groups.values_mut() {
             entry.on_expiration_check(now.wall);
         }
-        let earliest = Timestamp(now.wall.0.saturating_sub(self.uncertainty_ms));
+        let earliest = self.runtime.earliest_time(now);
         let Shard { groups, pending, .. } = self.shard(partition);
         let mut streams_groups = Vec::new();
         for (group, entry) in groups {
@@ -328,12 +222,12 @@ impl Coordinator {
         }
         let next = now.at.after(pause);
         self.shard_mut(partition).next_expiry = next;
-        self.timers.insert((next, Timer::Expiry(partition)));
+        self.runtime.set_timer(next, Timer::Expiry(partition));
     }
 
     /// Deletes all offsets of a deleted topic.
     pub fn topic_deleted(&mut self, now: Now, topic: &str, id: Uuid) {
-        for partition in self.slots.keys().copied().collect::<Vec<_>>() {
+        for partition in self.runtime.partitions().collect::<Vec<_>>() {
             self.delete_topic_offsets(now, partition, topic, id);
         }
     }
@@ -341,11 +235,10 @@ impl Coordinator {
     /// A topic with the same name may have been created since and have offsets, so the id is
     /// compared too.
     fn delete_topic_offsets(&mut self, now: Now, partition: PartitionIndex, topic: &str, id: Uuid) {
-        let shard = match self.slots.get_mut(&partition) {
-            Some(Slot::Active(shard)) => shard,
-            Some(Slot::Loading(loading)) => return loading.deleted.push((topic.to_owned(), id)),
-            None => return,
-        };
+        if self.runtime.is_loading(partition) {
+            return self.shard_mut(partition).deleted_topics.push((topic.to_owned(), id));
+        }
+        let shard = self.shard(partition);
         let mut events = Vec::new();
         for (group, partition) in shard.pending.of_topic(topic, id) {
             // A committed offset gets its tombstone below, unless it belongs to a newer topic and
@@ -376,46 +269,5 @@ impl Coordinator {
         for events in events.chunks(EVENTS_MAX) {
             self.write(now, partition, events);
         }
-    }
-}
-
-impl Loading {
-    fn new(run: u64, end: Offset) -> Self {
-        Self { run, end, shard: Box::default(), deleted: Vec::new(), unreadable: 0 }
-    }
-
-    fn replay(&mut self, batch: &Batch) {
-        let header = batch.header();
-        if header.is_control() {
-            if let Some(marker) = Marker::of(batch) {
-                self.shard.end_transaction(marker.producer, marker.is_commit, Mark::LOADED);
-            }
-            return;
-        }
-        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else {
-            self.unreadable += 1;
-            return;
-        };
-        for record in records {
-            if !record.is_ok_and(|record| self.replay_record(header, &record.payload).is_ok()) {
-                self.unreadable += 1;
-            }
-        }
-    }
-
-    fn replay_record(&mut self, header: &BatchHeader, payload: &Payload) -> Result<(), Malformed> {
-        if let Some((group, change)) = share::records::decode(payload)? {
-            self.shard.replay_share(&group, &[change], Mark::LOADED);
-        } else if let Some((group, change)) = streams::records::decode(payload)? {
-            self.shard.replay_streams(&group, &[change], Mark::LOADED);
-        }
-        match records::decode(payload)? {
-            Some(event) if header.is_transactional() => {
-                self.shard.add_pending(header.producer_id, event, Mark::LOADED)
-            }
-            Some(event) => self.shard.replay_loaded(&event),
-            None => {}
-        }
-        Ok(())
     }
 }

@@ -241,7 +241,7 @@ impl Coordinator {
             ..LeaveGroupResponse::default()
         });
         let needs = found.ok().map(|at| (at, self.shard(at).last_append(&body.group_id)));
-        self.hold(now, caller.token, response, needs);
+        self.respond(now, caller.token, response, needs);
     }
 
     /// The partition of a classic group or consumer group; `missing` if there is none.

@@ -1,14 +1,8 @@
 //! The group coordinator: groups and their offsets, rebuilt from the records of
 //! `__consumer_offsets`, with one shard per partition.
 //!
-//! **Plan → append → replay → reply.** A request plans records against the current state. They are
-//! passed to the broker to append, and replayed immediately. The response is held until the high
-//! watermark has passed the last append that changed the state it reports. If an append is lost or
-//! the leadership ends, the shard's state is dropped and reloaded from the log before it serves
-//! requests again. A classic heartbeat reports no new state, so it never waits.
-//!
-//! The coordinator does no I/O: it acts only when called, and its decisions come out of
-//! `poll_decision`. It never accesses a log, and knows only the offsets that are passed to it.
+//! It runs on `crate::runtime`. A response about a group is held until the group's latest append is
+//! committed. A classic heartbeat reports no new state, so it never waits.
 
 mod admin;
 mod capacity;
@@ -35,11 +29,10 @@ mod transactional;
 pub use lifecycle::Rebuilt;
 pub use share::ShareTask;
 
-use crate::runtime::Decision;
+use crate::runtime::Runtime;
 use consumer::Assignor;
 use entry::{AnyGroup, GroupEntry};
 use group::{Context, Outcome};
-use held::Held;
 use klamm_config::BrokerConfig;
 use klamm_config::Layers;
 use klamm_config::Properties;
@@ -48,20 +41,15 @@ use klamm_config::limits::Limits;
 use klamm_config::share::ShareConfig;
 use klamm_config::streams::StreamsConfig;
 use klamm_protocol::Response;
-use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now, Throttle};
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity};
-use lifecycle::Loading;
+use klamm_protocol::time::{Now, Throttle};
+use lifecycle::Timer;
 use records::Event;
 use shard::Shard;
-use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The identity of a client, as admin tools display it.
@@ -177,26 +165,6 @@ impl Default for GroupConfig {
     }
 }
 
-/// A timer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
-    /// A group's session or rebalance timeout.
-    Group(PartitionIndex, String),
-    /// The periodic check for expired offsets.
-    Expiry(PartitionIndex),
-    /// The timeout of a held response.
-    Held(u64),
-    /// The intent of a share group's operation was not committed in time.
-    ShareOperation(Arc<str>),
-}
-
-/// A partition of `__consumer_offsets` that this broker leads.
-#[derive(Clone, Debug)]
-enum Slot {
-    Loading(Loading),
-    Active(Box<Shard>),
-}
-
 /// The coordinator of all groups whose partitions this broker leads.
 #[derive(Clone, Debug)]
 pub struct Coordinator {
@@ -208,16 +176,9 @@ pub struct Coordinator {
     /// Throttles the warnings about limits.
     warnings: Throttle,
     rng: Rng,
-    slots: SortedMap<PartitionIndex, Slot>,
     /// Incremented whenever topics change.
     topics_version: u64,
-    /// How far the true time may be before `Now::wall`.
-    uncertainty_ms: i64,
-    held: SortedMap<u64, Held>,
-    next_held: u64,
-    next_load: u64,
-    timers: SortedSet<(Instant, Timer)>,
-    decisions: VecDeque<Decision>,
+    runtime: Runtime<Self>,
 }
 
 impl Coordinator {
@@ -232,14 +193,8 @@ impl Coordinator {
             streams: StreamsConfig::new(&Properties::new()),
             warnings: Throttle::default(),
             rng: rng::stream(seed, "groups"),
-            slots: SortedMap::new(),
             topics_version: 0,
-            uncertainty_ms: 0,
-            held: SortedMap::new(),
-            next_held: 0,
-            next_load: 0,
-            timers: SortedSet::new(),
-            decisions: VecDeque::new(),
+            runtime: Runtime::default(),
         }
     }
 
@@ -254,21 +209,10 @@ impl Coordinator {
         }
     }
 
-    /// Returns the next decision. Drain it after every call to the coordinator.
-    pub fn poll_decision(&mut self) -> Option<Decision> {
-        self.decisions.pop_front()
-    }
-
-    /// When to call `tick`.
-    #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
-    }
-
     /// Sets the partition count of `__consumer_offsets`. Ignored while this broker leads any of its
     /// partitions, because groups would map to different shards.
     pub fn set_partitions(&mut self, partitions: i32) {
-        if self.slots.is_empty() {
+        if self.runtime.partitions().next().is_none() {
             self.config.partitions = partitions;
         }
     }
@@ -283,28 +227,19 @@ impl Coordinator {
     /// The group's partition, if its shard is loaded.
     fn active_partition(&self, group: &str) -> Result<PartitionIndex, ErrorCode> {
         let at = self.partition_of(group);
-        match self.slots.get(&at) {
-            Some(Slot::Active(_)) => Ok(at),
-            Some(Slot::Loading(_)) => {
-                probe!("a group request arrived while its shard was loading");
-                Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
-            }
-            None => Err(ErrorCode::NOT_COORDINATOR),
+        let found = self.runtime.active(at).map(|_| at);
+        if found == Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) {
+            probe!("a group request arrived while its shard was loading");
         }
+        found
     }
 
     fn shard(&self, at: PartitionIndex) -> &Shard {
-        match self.slots.get(&at) {
-            Some(Slot::Active(shard)) => shard,
-            Some(Slot::Loading(_)) | None => unreachable!("the shard is active"),
-        }
+        self.runtime.shard(at)
     }
 
     fn shard_mut(&mut self, at: PartitionIndex) -> &mut Shard {
-        match self.slots.get_mut(&at) {
-            Some(Slot::Active(shard)) => shard,
-            Some(Slot::Loading(_)) | None => unreachable!("the shard is active"),
-        }
+        self.runtime.shard_mut(at)
     }
 
     fn group_entry(&self, at: PartitionIndex, group: &str) -> Option<&GroupEntry> {
@@ -321,9 +256,7 @@ impl Coordinator {
         call: impl FnOnce(&mut group::Group, &mut Context<'_>) -> T,
     ) -> T {
         let mut out = Outcome::default();
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
-            unreachable!("the shard is active")
-        };
+        let shard = self.runtime.shard_mut(at);
         let entry = shard.groups.get_mut(group).expect("the caller found it");
         let AnyGroup::Classic(called) = &mut entry.group else {
             unreachable!("the caller found a classic group")
@@ -351,33 +284,28 @@ impl Coordinator {
         if events.is_empty() {
             return;
         }
-        let mark = self.shard_mut(at).replay_planned(events);
-        self.decisions.push_back(Decision::Append {
-            partition: at,
-            mark,
-            batch: batch_of(now, events).finish(Identity::NONE),
-        });
+        let mark = self.runtime.append(now, at, events.iter().map(records::encode));
+        self.shard_mut(at).replay_planned(events, mark);
     }
 
     /// Updates the group's timer to its current deadline.
     fn schedule(&mut self, at: PartitionIndex, group: &str) {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else { return };
-        let Some(entry) = shard.groups.get_mut(group) else { return };
+        let Some(entry) = self.shard_mut(at).groups.get_mut(group) else { return };
         let due = entry.group.deadline();
         if due == entry.due {
             return;
         }
         let before = std::mem::replace(&mut entry.due, due);
         if let Some(before) = before {
-            self.timers.remove(&(before, Timer::Group(at, group.to_owned())));
+            self.runtime.cancel_timer(before, Timer::Group(at, group.to_owned(), before));
         }
         if let Some(due) = due {
-            self.timers.insert((due, Timer::Group(at, group.to_owned())));
+            self.runtime.set_timer(due, Timer::Group(at, group.to_owned(), due));
         }
     }
 
     fn reply(&mut self, token: Token, body: Response) {
-        self.decisions.push_back(Decision::Reply { token, body });
+        self.runtime.reply(token, body);
     }
 }
 
@@ -393,12 +321,4 @@ pub fn partition_for(key: &str, partitions: i32) -> PartitionIndex {
 fn java_hash(text: &str) -> i32 {
     text.encode_utf16()
         .fold(0_i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
-}
-
-fn batch_of(now: Now, events: &[Event]) -> BatchBuilder {
-    let mut builder = BatchBuilder::new(Compression::None, None);
-    for event in events {
-        builder.push(now.wall, &records::encode(event));
-    }
-    builder
 }

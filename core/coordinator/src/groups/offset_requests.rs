@@ -58,7 +58,7 @@ impl Coordinator {
             }
             needs = Some((at, self.shard(at).last_append(&body.group_id)));
         }
-        self.hold(now, caller.token, Body::Commit(response), needs);
+        self.respond(now, caller.token, Body::Commit(response), needs);
     }
 
     /// The response to a commit, and the events of the offsets that it accepts. `validated` is the
@@ -278,7 +278,7 @@ impl Coordinator {
         } else {
             single_group_response(version, groups.remove(0))
         };
-        self.hold(now, caller.token, Body::Fetch(response, version), needs);
+        self.respond(now, caller.token, Body::Fetch(response, version), needs);
     }
 
     /// KIP-447: a consumer must not start from an offset that an open transaction may be about to
@@ -461,7 +461,7 @@ impl Coordinator {
         };
         self.write(now, at, &events);
         let last_append = self.shard(at).last_append(&body.group_id);
-        self.hold(now, caller.token, Body::DeleteOffsets(response), [(at, last_append)]);
+        self.respond(now, caller.token, Body::DeleteOffsets(response), [(at, last_append)]);
     }
 
     fn plan_delete(

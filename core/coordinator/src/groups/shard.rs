@@ -1,33 +1,58 @@
-//! The groups of one partition of `__consumer_offsets`: replays records and tracks which appends
-//! are committed. Requests are handled elsewhere.
+//! The groups of one partition of `__consumer_offsets`: replays records, and tracks the latest
+//! append of each group. Requests are handled elsewhere.
 
 use super::consumer::{self, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Snapshot};
 use super::pending::PendingOffsets;
-use super::records::Event;
-use super::share::ShareChange;
-use super::streams::StreamsChange;
-use crate::runtime::appends::{InFlightAppends, Mark};
-use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{PartitionIndex, ProducerId};
+use super::records::{self, Event};
+use super::share::{self, ShareChange};
+use super::streams::{self, StreamsChange};
+use crate::runtime::{CoordinatorShard, Mark};
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::mutant;
 use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::wire::Malformed;
+use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::wire::record::Payload;
+use klamm_protocol::wire::records::marker::Marker;
 
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shard {
+pub struct Shard {
     pub(super) groups: SortedMap<String, GroupEntry>,
     /// Estimated memory of `groups`.
     bytes: usize,
     /// The latest append that deleted a group.
     pub(super) last_deletion: Mark,
     pub(super) pending: PendingOffsets,
-    pub(super) appends: InFlightAppends,
-    /// The ids of the coordinator's held responses, by the append that each waits for.
-    pub(super) waits: SortedSet<(Mark, u64)>,
+    /// Topics that were deleted during the load.
+    pub(super) deleted_topics: Vec<(String, Uuid)>,
     /// The time of the next expiration check, as registered in the coordinator's timers.
     pub(super) next_expiry: Instant,
+}
+
+impl CoordinatorShard for Shard {
+    fn replay_record(&mut self, header: &BatchHeader, record: &Payload) -> Result<(), Malformed> {
+        if let Some((group, change)) = share::records::decode(record)? {
+            self.replay_share(&group, &[change], Mark::LOADED);
+        } else if let Some((group, change)) = streams::records::decode(record)? {
+            self.replay_streams(&group, &[change], Mark::LOADED);
+        }
+        match records::decode(record)? {
+            Some(event) if header.is_transactional() => {
+                self.add_pending(header.producer_id, event, Mark::LOADED)
+            }
+            Some(event) => self.replay_loaded(&event),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn replay_marker(&mut self, marker: Marker) {
+        self.end_transaction(marker.producer, marker.is_commit, Mark::LOADED);
+    }
 }
 
 impl Shard {
@@ -72,14 +97,12 @@ impl Shard {
         self.groups.get(group).map_or(self.last_deletion, |entry| entry.last_append)
     }
 
-    /// Replays planned events, and returns the mark of the append that will contain them.
-    pub(super) fn replay_planned(&mut self, events: &[Event]) -> Mark {
-        let mark = self.appends.plan();
+    /// Replays the planned events of the append `mark`.
+    pub(super) fn replay_planned(&mut self, events: &[Event], mark: Mark) {
         for event in events {
             self.pending.supersede(event);
         }
         self.replay_all(events, mark);
-        mark
     }
 
     fn replay_all(&mut self, events: &[Event], mark: Mark) {
@@ -111,7 +134,7 @@ impl Shard {
     }
 
     /// Replays a record that was loaded from the log.
-    pub(super) fn replay_loaded(&mut self, event: &Event) {
+    fn replay_loaded(&mut self, event: &Event) {
         if let Event::Group { group, value: Some(snapshot) } = event {
             return self.restore(group, snapshot);
         }
@@ -249,17 +272,5 @@ impl Shard {
             entry.group = AnyGroup::Classic(Group::new(Timestamp::NONE));
             entry.last_append = mark;
         }
-    }
-
-    /// Removes and returns the held responses whose append in this shard is committed.
-    pub(super) fn released(&mut self) -> Vec<u64> {
-        let mut released = Vec::new();
-        while let Some((mark, held)) = self.waits.first().copied()
-            && self.appends.is_committed(mark)
-        {
-            self.waits.pop_first();
-            released.push(held);
-        }
-        released
     }
 }

@@ -2,10 +2,10 @@
 //! verified that the transaction is open.
 
 use super::held::Body;
-use super::records::Event;
-use super::{Caller, Coordinator, Slot};
+use super::records::{self, Event};
+use super::{Caller, Coordinator};
 use crate::Topics;
-use crate::runtime::{Decision, Mark};
+use crate::runtime::Mark;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Sequence};
 use klamm_protocol::time::Now;
@@ -68,7 +68,7 @@ impl Coordinator {
                 })
                 .collect(),
         });
-        self.hold(
+        self.respond(
             now,
             caller.token,
             Body::TxnCommit(TxnOffsetCommitResponse {
@@ -103,22 +103,21 @@ impl Coordinator {
         identity: Identity,
         events: Vec<Event>,
     ) -> Mark {
-        let batch = super::batch_of(now, &events).finish_transactional(identity);
+        let payloads = events.iter().map(records::encode);
+        let mark = self.runtime.append_transactional(now, at, identity, payloads);
         let shard = self.shard_mut(at);
-        let mark = shard.appends.plan();
         for event in events {
             shard.add_pending(identity.id, event, mark);
         }
-        self.decisions.push_back(Decision::Append { partition: at, mark, batch });
         mark
     }
 
     /// A marker has been appended to a loaded partition, and ends at `end`.
     pub fn on_marker(&mut self, partition: PartitionIndex, marker: Marker, end: Offset) {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&partition) else { return };
-        let mark = shard.appends.plan();
-        shard.end_transaction(marker.producer, marker.is_commit, mark);
-        self.on_appended(partition, mark, end);
+        if self.runtime.active(partition).is_ok() {
+            let mark = self.runtime.note_append(partition, end);
+            self.shard_mut(partition).end_transaction(marker.producer, marker.is_commit, mark);
+        }
     }
 }
 

@@ -16,8 +16,8 @@ pub enum Decision {
         /// The response.
         body: Response,
     },
-    /// Append a batch to this partition of `__consumer_offsets`, then call `on_appended` with its
-    /// end offset, or `unload` on failure.
+    /// Append a batch to this partition of the coordinator's topic, then call `on_appended` with
+    /// its end offset, or `unload` on failure.
     Append {
         /// The shard's partition.
         partition: PartitionIndex,

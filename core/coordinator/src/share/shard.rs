@@ -2,11 +2,15 @@
 //! operation, and replays records.
 
 use super::state::{self, ShareKey, State, StateOp, StateResult};
+use crate::runtime::CoordinatorShard;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::Malformed;
+use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::share::{
     ShareSnapshotKey, ShareSnapshotValue, ShareStateRecord, ShareUpdateValue,
 };
@@ -40,9 +44,23 @@ pub(super) struct Capacity {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shard {
+pub struct Shard {
     entries: SortedMap<ShareKey, Entry>,
     bytes: usize,
+    /// The records in the log, apart from those that are being pruned.
+    pub(super) records: usize,
+    /// Whether it has appended snapshots that are not committed yet.
+    pub(super) is_pruning: bool,
+}
+
+impl CoordinatorShard for Shard {
+    fn replay_record(&mut self, _: &BatchHeader, record: &Payload) -> Result<(), Malformed> {
+        self.records += 1;
+        if let Some(record) = ShareStateRecord::decode(record)? {
+            self.replay(&record);
+        }
+        Ok(())
+    }
 }
 
 impl Shard {

@@ -1,14 +1,13 @@
 //! The transaction coordinator: transactional ids and their transactions, as the records of
 //! `__transaction_state` rebuild them.
 //!
-//! Like the group coordinator, it applies a change at once, has it appended, and responds only when
-//! the state that it reports is committed. A transaction is decided when its `Prepare` record is
-//! committed. Then its markers are written, and a `Complete` record lets the next one begin.
+//! It runs on `crate::runtime`. A transaction is decided when its `Prepare` record is committed.
+//! Then its markers are written, and a `Complete` record lets the next one begin.
 //!
 //! It knows no wire messages and no partition leaders: the broker submits [`Operation`]s and
 //! carries out [`Event`]s.
 
-mod loading;
+mod lifecycle;
 mod requests;
 mod rules;
 mod shard;
@@ -21,24 +20,23 @@ pub use rules::{Operation, Reply};
 pub(crate) use state::Transaction;
 pub use state::{Partitions, Producer, Status};
 
-use crate::runtime::Decision;
-use crate::runtime::Mark;
+use crate::runtime::{Lifecycle, Mark, Runtime, WaitId, rebuild};
 use klamm_config::Layers;
 use klamm_config::broker::number;
 use klamm_config::limits::{Limit, Limits};
-use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, ProducerId};
 use klamm_protocol::request::Token;
-use klamm_protocol::time::{Instant, Now, Throttle};
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::time::{Now, Throttle};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::transaction;
 use klamm_protocol::{mutant, probe};
-use loading::Loading;
+use lifecycle::Timer;
 use requests::Waiter;
 use rules::Rules;
-use shard::{AfterCommit, Entry, Shard};
+use shard::{Entry, Shard};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,33 +107,18 @@ pub enum Event {
     Unloaded(PartitionIndex),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Timer {
-    Transaction(PartitionIndex, Arc<str>),
-    Request(u64),
-    Expiration(PartitionIndex),
-}
-
 /// The coordinator of the partitions of `__transaction_state` that this broker leads.
 #[derive(Clone, Debug)]
 pub struct TransactionCoordinator {
     config: Config,
     is_v2: bool,
-    /// How far the true time may be before `Now::wall`.
-    uncertainty_ms: i64,
     spare_id: Option<ProducerId>,
-    loading: SortedMap<PartitionIndex, Loading>,
-    next_load: u64,
-    shards: SortedMap<PartitionIndex, Shard>,
-    waiters: SortedMap<u64, Waiter>,
-    next_waiter: u64,
-    /// The waiters whose operation is repeated when their id's transaction is complete.
-    blocked: SortedSet<(Arc<str>, u64)>,
-    timers: SortedSet<(Instant, Timer)>,
+    /// The operations that are repeated when their id's transaction is complete.
+    blocked: SortedSet<(Arc<str>, WaitId)>,
     warnings: Throttle,
     timeout_warnings: Throttle,
-    decisions: VecDeque<Decision>,
     events: VecDeque<Event>,
+    runtime: Runtime<Self>,
 }
 
 impl TransactionCoordinator {
@@ -144,25 +127,13 @@ impl TransactionCoordinator {
         Self {
             config,
             is_v2: false,
-            uncertainty_ms: 0,
             spare_id: None,
-            loading: SortedMap::new(),
-            next_load: 0,
-            shards: SortedMap::new(),
-            waiters: SortedMap::new(),
-            next_waiter: 0,
             blocked: SortedSet::new(),
-            timers: SortedSet::new(),
             warnings: Throttle::default(),
             timeout_warnings: Throttle::default(),
-            decisions: VecDeque::new(),
             events: VecDeque::new(),
+            runtime: Runtime::default(),
         }
-    }
-
-    /// Returns the next decision. Drain it after every call.
-    pub fn poll_decision(&mut self) -> Option<Decision> {
-        self.decisions.pop_front()
     }
 
     /// Returns the next event. Drain it after every call.
@@ -182,31 +153,27 @@ impl TransactionCoordinator {
 
     /// The transactional ids of the loaded shards, committed or not.
     pub fn transactions(&self) -> impl Iterator<Item = (&str, &Transaction)> {
-        self.shards.values().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn))
+        self.runtime.active_shards().flat_map(Shard::entries).map(|(id, entry)| (&**id, &entry.txn))
     }
 
     /// The number of these ids.
     pub fn id_count(&self) -> usize {
-        self.shards.values().map(Shard::len).sum()
+        self.runtime.active_shards().map(Shard::len).sum()
     }
 
     /// Their estimated memory.
     pub fn bytes(&self) -> usize {
-        self.shards.values().map(Shard::bytes).sum()
+        self.runtime.active_shards().map(Shard::bytes).sum()
     }
 
     /// The estimated memory of a shard with these batches.
     pub fn bytes_of_log(batches: impl Iterator<Item = Batch>) -> usize {
-        let mut shard = Shard::default();
-        for batch in batches {
-            shard.replay(&batch);
-        }
-        shard.bytes()
+        rebuild::<Shard>(batches).bytes()
     }
 
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
-        let entries = self.shards.get(&at)?.entries();
+        let entries = self.runtime.active(at).ok()?.entries();
         Some(
             entries
                 .map(|(id, entry)| {
@@ -218,7 +185,7 @@ impl TransactionCoordinator {
 
     /// The transactions that have begun and are not complete.
     pub fn open_transactions(&self) -> impl Iterator<Item = &Transaction> {
-        self.shards.values().flat_map(Shard::open).map(|(_, txn)| txn)
+        self.runtime.active_shards().flat_map(Shard::open).map(|(_, txn)| txn)
     }
 
     /// Applies changed memory limits.
@@ -233,7 +200,7 @@ impl TransactionCoordinator {
 
     /// Whether any shard is being loaded.
     pub fn is_loading_any(&self) -> bool {
-        !self.loading.is_empty()
+        self.runtime.is_loading_any()
     }
 
     /// All markers of `Event::WriteMarkers` are committed.
@@ -249,32 +216,12 @@ impl TransactionCoordinator {
         self.unblock(now, id);
     }
 
-    /// When to call `tick`.
-    pub fn deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
-    }
-
-    /// Fires the expired timers of transactions, requests and transactional ids.
-    pub fn tick(&mut self, now: Now) {
-        while self.deadline().is_some_and(|at| at <= now.at) {
-            match self.timers.pop_first().expect("there is a deadline").1 {
-                Timer::Transaction(at, id) => self.abort_timed_out(now, at, &id),
-                Timer::Request(waiter) => self.time_out(waiter),
-                Timer::Expiration(at) => self.expire(now, at),
-            }
-        }
-    }
-
     fn entry(&self, at: PartitionIndex, id: &str) -> Option<&Entry> {
-        self.shards.get(&at)?.get(id)
+        self.runtime.active(at).ok()?.get(id)
     }
 
     fn entry_mut(&mut self, at: PartitionIndex, id: &str) -> Option<&mut Entry> {
-        self.shards.get_mut(&at)?.get_mut(id)
-    }
-
-    fn shard(&mut self, at: PartitionIndex) -> &mut Shard {
-        self.shards.get_mut(&at).expect("the shard is loaded")
+        self.runtime.shard_mut(at).get_mut(id)
     }
 
     fn abort_timed_out(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>) {
@@ -289,7 +236,7 @@ impl TransactionCoordinator {
                 "aborting the transaction of {name:?} (producer id {producer}): it timed out \
                  after {timeout_ms} ms"
             );
-            self.decisions.push_back(Decision::Warn(text));
+            self.runtime.warn(text);
         }
         self.write(now, at, id, next);
     }
@@ -297,22 +244,10 @@ impl TransactionCoordinator {
     /// Applies a new state, and has it appended.
     fn write(&mut self, now: Now, at: PartitionIndex, id: &Arc<str>, mut txn: Transaction) {
         txn.updated = now.wall;
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        builder.push(now.wall, &transaction::encode(id, Some(&txn.to_value())));
-        let mark = self.append(at, builder);
+        let mark = self.runtime.append(now, at, [transaction::encode(id, Some(&txn.to_value()))]);
         let timeout = self.entry(at, id).and_then(|entry| entry.timeout);
-        self.shard(at).insert(id.clone(), Entry { txn, mark, timeout });
+        self.runtime.shard_mut(at).insert(id.clone(), Entry { txn, mark, timeout });
         self.schedule(now, at, id);
-    }
-
-    fn append(&mut self, at: PartitionIndex, records: BatchBuilder) -> Mark {
-        let mark = self.shard(at).appends.plan();
-        self.decisions.push_back(Decision::Append {
-            partition: at,
-            mark,
-            batch: records.finish(Identity::NONE),
-        });
-        mark
     }
 
     /// Arranges what follows from the state of an id: its timeout, or its markers.
@@ -329,73 +264,49 @@ impl TransactionCoordinator {
                 let timeout = now.at.after(Duration::from_millis(
                     u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0),
                 ));
-                self.timers.insert((timeout, Timer::Transaction(at, id.clone())));
+                self.runtime.set_timer(timeout, Timer::Transaction(at, id.clone()));
                 self.entry_mut(at, id).expect("the id exists").timeout = Some(timeout);
             }
             (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, Some(timeout)) => {
-                self.timers.remove(&(timeout, Timer::Transaction(at, id.clone())));
+                self.runtime.cancel_timer(timeout, Timer::Transaction(at, id.clone()));
                 self.entry_mut(at, id).expect("the id exists").timeout = None;
             }
         }
         if matches!(status, Status::Prepare { .. }) {
             mutant!(MarkersBeforeCommit, let mark = Mark::LOADED);
-            self.shard(at).waits.insert((mark, AfterCommit::WriteMarkers(id.clone())));
+            self.hold(Waiter::Markers(at, id.clone()), [(at, mark)], None);
         }
     }
 
-    /// Carries out what has waited for the committed appends of a shard.
-    fn release(&mut self, at: PartitionIndex) {
-        while let Some(after) = self.shard(at).pop_committed() {
-            match after {
-                AfterCommit::Respond(waiter) => self.respond(waiter),
-                AfterCommit::WriteMarkers(id) => {
-                    let txn = &self
-                        .entry(at, &id)
-                        .expect("an id stays until its markers are written")
-                        .txn;
-                    let is_commit = txn.status == Status::Prepare { is_commit: true };
-                    let partitions = txn.partitions.clone();
-                    let decided = Decided {
-                        shard: at,
-                        producer: txn.producer,
-                        is_commit,
-                        is_v2: txn.is_v2,
-                        partitions,
-                        id,
-                    };
-                    self.events.push_back(Event::WriteMarkers(decided));
-                }
-            }
-        }
-    }
-
-    /// Sets by how many milliseconds the wall clock may be ahead. Expiration waits that much
-    /// longer.
-    pub fn set_uncertainty(&mut self, ms: i64) {
-        self.uncertainty_ms = ms;
+    /// Has the markers of a transaction written, whose decision is committed.
+    fn write_markers(&mut self, at: PartitionIndex, id: Arc<str>) {
+        let txn = &self.entry(at, &id).expect("an id stays until its markers are written").txn;
+        let decided = Decided {
+            shard: at,
+            producer: txn.producer,
+            is_commit: txn.status == Status::Prepare { is_commit: true },
+            is_v2: txn.is_v2,
+            partitions: txn.partitions.clone(),
+            id,
+        };
+        self.events.push_back(Event::WriteMarkers(decided));
     }
 
     /// Deletes the ids that have been unused for `transactional.id.expiration.ms`.
     fn expire(&mut self, now: Now, at: PartitionIndex) {
-        let before = now
-            .wall
-            .0
-            .saturating_sub(self.uncertainty_ms)
-            .saturating_sub(self.config.expiration_ms);
+        let before = self.runtime.earliest_time(now).0.saturating_sub(self.config.expiration_ms);
         let expired = self
+            .runtime
             .shard(at)
             .entries()
             .filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
         let ids: Vec<_> = expired.map(|(id, _)| id.clone()).take(TOMBSTONES_MAX).collect();
         if !ids.is_empty() {
             probe!("a transactional id expires");
-            let mut builder = BatchBuilder::new(Compression::None, None);
+            let tombstones = ids.iter().map(|id| transaction::encode(id, None));
+            let mark = self.runtime.append(now, at, tombstones);
             for id in &ids {
-                builder.push(now.wall, &transaction::encode(id, None));
-            }
-            let mark = self.append(at, builder);
-            for id in &ids {
-                self.shard(at).remove(id, mark);
+                self.runtime.shard_mut(at).remove(id, mark);
             }
         }
         // Many ids may expire together. Requests are served between the steps.
@@ -404,6 +315,6 @@ impl TransactionCoordinator {
         } else {
             self.config.expiration_check
         };
-        self.timers.insert((now.at.after(pause), Timer::Expiration(at)));
+        self.runtime.set_timer(now.at.after(pause), Timer::Expiration(at));
     }
 }

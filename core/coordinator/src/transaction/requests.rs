@@ -2,10 +2,8 @@
 //! held until the state that they report is committed.
 
 use super::rules::{Rules, Step};
-use super::shard::AfterCommit;
-use super::{Event, Operation, Part, Reply, Timer, Transaction, TransactionCoordinator};
-use crate::runtime::Decision;
-use crate::runtime::Mark;
+use super::{Event, Operation, Part, Reply, Transaction, TransactionCoordinator};
+use crate::runtime::{Failure, Lifecycle, WaitId};
 use klamm_config::limits::share_of_new;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
@@ -17,19 +15,22 @@ use std::time::Duration;
 /// How long a response waits for its state to be committed.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An operation that has no response yet.
 #[derive(Clone, Debug)]
-enum Stage {
-    Blocked(Operation),
-    Held(Mark, Result<Reply, ErrorCode>),
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Waiter {
+pub struct Request {
     part: Part,
     shard: PartitionIndex,
     id: Arc<str>,
-    deadline: Instant,
-    stage: Stage,
+}
+
+#[derive(Clone, Debug)]
+pub enum Waiter {
+    /// Waits for the previous transaction to complete.
+    Blocked(Request, Operation),
+    /// Waits for the commit of the state that it reports.
+    Response(Request, Result<Reply, ErrorCode>),
+    /// The markers of an id's transaction wait for the commit of its decision.
+    Markers(PartitionIndex, Arc<str>),
 }
 
 impl TransactionCoordinator {
@@ -51,48 +52,27 @@ impl TransactionCoordinator {
             ErrorCode::INVALID_REQUEST
         } else if is_timeout_invalid {
             ErrorCode::INVALID_TRANSACTION_TIMEOUT
-        } else if self.is_loading(at) {
-            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
-        } else if !self.has_shard(at) {
-            ErrorCode::NOT_COORDINATOR
+        } else if let Err(code) = self.runtime.active(at) {
+            code
         } else {
-            return self.run(
-                now,
-                Waiter {
-                    part,
-                    shard: at,
-                    id: id.into(),
-                    deadline: now.at.after(max_wait),
-                    stage: Stage::Blocked(operation),
-                },
-            );
+            let request = Request { part, shard: at, id: id.into() };
+            return self.run(now, request, operation, Some(now.at.after(max_wait)));
         };
         self.events.push_back(Event::Completed(part, Err(code)));
     }
 
-    fn run(&mut self, now: Now, mut waiter: Waiter) {
-        let at = waiter.shard;
-        let id = waiter.id.clone();
-        if let Stage::Blocked(operation) = &waiter.stage
-            && let Some(outcome) = self.apply(now, at, &id, operation).transpose()
-        {
-            let mark = self.shard(at).mark_of(&id);
-            if self.shard(at).appends.is_committed(mark) {
-                return self.events.push_back(Event::Completed(waiter.part, outcome));
-            }
-            waiter.stage = Stage::Held(mark, outcome);
-            waiter.deadline = now.at.after(COMMIT_TIMEOUT);
+    /// If the operation is blocked, it fails at `deadline`.
+    fn run(&mut self, now: Now, request: Request, operation: Operation, deadline: Option<Instant>) {
+        let at = request.shard;
+        let id = request.id.clone();
+        if let Some(outcome) = self.apply(now, at, &id, &operation).transpose() {
+            let needs = [(at, self.runtime.shard(at).mark_of(&id))];
+            let deadline = now.at.after(COMMIT_TIMEOUT);
+            self.hold(Waiter::Response(request, outcome), needs, Some(deadline));
+        } else {
+            let wait = self.runtime.park(at, Waiter::Blocked(request, operation), deadline);
+            self.blocked.insert((id, wait));
         }
-        self.next_waiter += 1;
-        let number = self.next_waiter;
-        match waiter.stage {
-            Stage::Blocked(_) => self.blocked.insert((id, number)),
-            Stage::Held(mark, _) => {
-                self.shard(at).waits.insert((mark, AfterCommit::Respond(number)))
-            }
-        };
-        self.timers.insert((waiter.deadline, Timer::Request(number)));
-        self.waiters.insert(number, waiter);
     }
 
     /// `None` if the operation is blocked.
@@ -103,7 +83,7 @@ impl TransactionCoordinator {
         id: &Arc<str>,
         operation: &Operation,
     ) -> Result<Option<Reply>, ErrorCode> {
-        let known = self.shards[&at].get(id).map(|entry| &entry.txn);
+        let known = self.runtime.shard(at).get(id).map(|entry| &entry.txn);
         let Step { write, reply } =
             Rules { wall: now.wall, is_v2: self.is_v2, spare_id: &mut self.spare_id }
                 .apply(known, operation)?;
@@ -131,10 +111,10 @@ impl TransactionCoordinator {
         }
         if self.warnings.allows(now.at) {
             let id = &id[..id.floor_char_boundary(256)];
-            self.decisions.push_back(Decision::Warn(format!(
+            self.runtime.warn(format!(
                 "rejecting transactional id {id:?}: transaction.coordinator.max.bytes ({limit}) \
                  reached; reuse ids, lower transactional.id.expiration.ms or raise the limit"
-            )));
+            ));
         }
         // librdkafka retries any error of InitProducerId, but fails the transaction if it cannot
         // add a partition for lack of quota.
@@ -148,58 +128,42 @@ impl TransactionCoordinator {
     /// Repeats the operations that have waited for an id's transaction to complete, in the order of
     /// their arrival.
     pub(super) fn unblock(&mut self, now: Now, id: &Arc<str>) {
-        for number in self
-            .blocked
-            .range((id.clone(), 0)..=(id.clone(), u64::MAX))
-            .map(|(_, number)| *number)
-            .collect::<Vec<_>>()
-        {
-            let waiter = self.take(number);
-            self.run(now, waiter);
+        let of_id = (id.clone(), WaitId::MIN)..=(id.clone(), WaitId::MAX);
+        let blocked: Vec<_> = self.blocked.extract_if(of_id, |_| true).collect();
+        for (_, wait) in blocked {
+            let wait = self.runtime.take(wait);
+            let Waiter::Blocked(request, operation) = wait.waiter else {
+                unreachable!("only blocked operations are listed")
+            };
+            self.run(now, request, operation, wait.deadline);
         }
     }
 
-    pub(super) fn respond(&mut self, number: u64) {
-        let Waiter { part, stage: Stage::Held(_, outcome), .. } = self.take(number) else {
-            unreachable!("only held responses wait for a commit")
-        };
-        self.events.push_back(Event::Completed(part, outcome));
+    pub(super) fn respond(&mut self, request: &Request, outcome: Result<Reply, ErrorCode>) {
+        self.events.push_back(Event::Completed(request.part, outcome));
     }
 
-    pub(super) fn time_out(&mut self, number: u64) {
-        let Waiter { part, shard: at, id, stage, .. } = self.take(number);
-        mutant!(FenceAppendFailed, _ = self.entry_mut(at, &id).map(|it| it.txn.retrying = None));
-        let code = match stage {
-            Stage::Blocked(_) => ErrorCode::CONCURRENT_TRANSACTIONS,
-            Stage::Held(..) => {
+    pub(super) fn fail_blocked(&mut self, wait: WaitId, request: &Request, failure: Failure) {
+        self.blocked.remove(&(request.id.clone(), wait));
+        match failure {
+            Failure::TimedOut => self.time_out(request, ErrorCode::CONCURRENT_TRANSACTIONS),
+            Failure::Unloaded(_) => self.respond(request, Err(failure.code())),
+        }
+    }
+
+    pub(super) fn fail_held(&mut self, request: &Request, failure: Failure) {
+        match failure {
+            Failure::TimedOut => {
                 probe!("the state of a transaction is not committed in time");
-                ErrorCode::COORDINATOR_NOT_AVAILABLE
+                self.time_out(request, failure.code());
             }
-        };
-        self.events.push_back(Event::Completed(part, Err(code)));
-    }
-
-    pub(super) fn fail_waiters(&mut self, at: PartitionIndex) {
-        for number in self
-            .waiters
-            .iter()
-            .filter(|(_, waiter)| waiter.shard == at)
-            .map(|(number, _)| *number)
-            .collect::<Vec<_>>()
-        {
-            let part = self.take(number).part;
-            self.events.push_back(Event::Completed(part, Err(ErrorCode::NOT_COORDINATOR)));
+            Failure::Unloaded(_) => self.respond(request, Err(failure.code())),
         }
     }
 
-    fn take(&mut self, number: u64) -> Waiter {
-        let waiter = self.waiters.remove(&number).expect("the waiter exists");
-        self.timers.remove(&(waiter.deadline, Timer::Request(number)));
-        match (&waiter.stage, self.shards.get_mut(&waiter.shard)) {
-            (Stage::Blocked(_), _) => self.blocked.remove(&(waiter.id.clone(), number)),
-            (Stage::Held(mark, _), shard) => shard
-                .is_some_and(|shard| shard.waits.remove(&(*mark, AfterCommit::Respond(number)))),
-        };
-        waiter
+    fn time_out(&mut self, request: &Request, code: ErrorCode) {
+        let Request { shard: at, id, .. } = request;
+        mutant!(FenceAppendFailed, _ = self.entry_mut(*at, id).map(|it| it.txn.retrying = None));
+        self.respond(request, Err(code));
     }
 }

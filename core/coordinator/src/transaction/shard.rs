@@ -1,16 +1,14 @@
 //! The transactional ids in one partition of `__transaction_state`.
 
 use super::state::Transaction;
-use crate::runtime::appends::{InFlightAppends, Mark};
+use crate::runtime::{CoordinatorShard, Mark};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::wire::record::Records;
+use klamm_protocol::wire::Malformed;
+use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::transaction;
 use std::sync::Arc;
-
-/// The records of one batch when they are read back. They are written uncompressed.
-const BATCH_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
@@ -21,15 +19,8 @@ pub(super) struct Entry {
     pub(super) timeout: Option<Instant>,
 }
 
-/// What happens when an append is committed.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum AfterCommit {
-    Respond(u64),
-    WriteMarkers(Arc<str>),
-}
-
 #[derive(Clone, Debug, Default)]
-pub(super) struct Shard {
+pub struct Shard {
     entries: SortedMap<Arc<str>, Entry>,
     /// The ids whose transaction has begun and is not complete.
     open: SortedSet<Arc<str>>,
@@ -37,8 +28,20 @@ pub(super) struct Shard {
     bytes: usize,
     /// The last append that deleted an id.
     deleted: Mark,
-    pub(super) appends: InFlightAppends,
-    pub(super) waits: SortedSet<(Mark, AfterCommit)>,
+}
+
+impl CoordinatorShard for Shard {
+    fn replay_record(&mut self, _: &BatchHeader, record: &Payload) -> Result<(), Malformed> {
+        match transaction::decode(record)? {
+            (id, Some(value)) => {
+                let txn = Transaction::from_value(value)
+                    .ok_or(Malformed { why: "unknown transaction status", at: 0 })?;
+                self.insert(id.into(), Entry { txn, mark: Mark::LOADED, timeout: None });
+            }
+            (id, None) => self.remove(&id, Mark::LOADED),
+        }
+        Ok(())
+    }
 }
 
 impl Shard {
@@ -87,30 +90,5 @@ impl Shard {
         self.bytes -= self.entries.remove(id).map_or(0, |before| before.txn.bytes(id));
         self.open.remove(id);
         self.deleted = mark;
-    }
-
-    /// Applies a batch of the log. Returns the number of records that cannot be read.
-    pub(super) fn replay(&mut self, batch: &Batch) -> u64 {
-        let Ok(records) = Records::of(batch, BATCH_BYTES_MAX) else { return 1 };
-        let mut unreadable = 0;
-        for record in records {
-            let decoded = record.ok().and_then(|record| transaction::decode(&record.payload).ok());
-            match decoded.map(|(id, value)| (id, value.map(Transaction::from_value))) {
-                Some((id, Some(Some(txn)))) => {
-                    self.insert(id.into(), Entry { txn, mark: Mark::LOADED, timeout: None })
-                }
-                Some((id, None)) => self.remove(&id, Mark::LOADED),
-                Some((_, Some(None))) | None => unreadable += 1,
-            }
-        }
-        unreadable
-    }
-
-    pub(super) fn pop_committed(&mut self) -> Option<AfterCommit> {
-        let (mark, _) = self.waits.first()?;
-        if !self.appends.is_committed(*mark) {
-            return None;
-        }
-        self.waits.pop_first().map(|(_, after)| after)
     }
 }

@@ -1,9 +1,11 @@
 //! Tests of the coordinator alone, on a log whose commits the test controls.
 
 use super::*;
+use crate::runtime::Decision;
+use klamm_metadata::controller::Image;
 use klamm_protocol::id::{ConnId, LeaderEpoch, Offset, ProducerEpoch};
 use klamm_protocol::passes;
-use klamm_protocol::time::Timestamp;
+use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::batch::Batch;
 
 const SHARD: PartitionIndex = PartitionIndex(0);
@@ -60,7 +62,7 @@ impl Rig {
 
     fn reload(&mut self) {
         self.decided.clear();
-        self.coordinator.load(self.now, SHARD, Offset::ZERO..self.end(), self.end());
+        self.coordinator.load(self.now, SHARD, 1, Offset::ZERO..self.end(), self.end());
         self.drain();
     }
 
@@ -102,7 +104,7 @@ impl Rig {
             at: self.now.at.after(Duration::from_millis(ms.into())),
             wall: Timestamp(self.now.wall.0 + i64::from(ms)),
         };
-        self.coordinator.tick(self.now);
+        self.coordinator.tick(self.now, &Image::default());
         self.drain();
     }
 

@@ -1,32 +1,28 @@
 //! The group coordinator (`klamm_coordinator::groups`) on the runtime, with `__consumer_offsets` as
 //! its topic.
 
-use super::{CoordinatorRuntime, StateMachine};
+use super::CoordinatorRuntime;
 use crate::broker::config::ms;
-use crate::broker::context::{Context, Deadline};
+use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use klamm_config::Properties;
 use klamm_coordinator::Topics;
 use klamm_coordinator::groups::{Caller, Client, Coordinator, GroupConfig, ShareTask};
-use klamm_coordinator::runtime::Decision;
-use klamm_coordinator::runtime::Mark;
+use klamm_coordinator::runtime::StateMachine;
 use klamm_metadata::controller::{Change, Image};
 use klamm_metadata::security::acl::{Operation, ResourceType};
 use klamm_metadata::security::{Authorizer, Identity};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::request::Token;
-use klamm_protocol::time::Now;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeResponse, DescribedGroup,
 };
 use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
-use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, RequestHeader};
 use std::net::IpAddr;
-use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) type GroupRuntime = CoordinatorRuntime<Coordinator>;
@@ -153,7 +149,7 @@ impl GroupRuntime {
         let id = PartitionId { topic: topic.id, index: self.coordinator.partition_of(group) };
         replicas.current_leader(id, image.partition(id)?).leader.filter(|leader| {
             *leader != cx.me()
-                || (replicas.leader(id).is_some() && self.coordinator.has_shard(id.index))
+                || (replicas.leader(id).is_some() && self.coordinator.runtime().has_shard(id.index))
         })
     }
 }
@@ -165,66 +161,6 @@ pub(crate) fn caller(token: Token, peer: Option<IpAddr>, header: &RequestHeader)
         host: peer.map_or_else(String::new, |ip| format!("/{ip}")),
     };
     Caller { token, version: header.version, client }
-}
-
-impl StateMachine for Coordinator {
-    const TOPIC: &'static str = OFFSETS_TOPIC;
-
-    fn set_uncertainty(&mut self, ms: i64) {
-        Self::set_uncertainty(self, ms);
-    }
-
-    fn poll(&mut self) -> Option<Decision> {
-        self.poll_decision()
-    }
-
-    fn load(
-        &mut self,
-        now: Now,
-        shard: PartitionIndex,
-        partitions: i32,
-        log: Range<Offset>,
-        high: Offset,
-    ) {
-        self.set_partitions(partitions);
-        self.start_loading(now, shard, log.start, log.end, high);
-    }
-
-    fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]) {
-        self.on_read(now, shard, run, batches);
-    }
-
-    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
-        self.on_read_failed(shard, run)
-    }
-
-    fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset) {
-        self.on_appended(shard, mark, end);
-    }
-
-    fn on_committed(&mut self, shard: PartitionIndex, high: Offset) {
-        self.on_committed(shard, high);
-    }
-
-    fn unload(&mut self, shard: PartitionIndex) {
-        self.unload(shard);
-    }
-
-    fn has_shard(&self, shard: PartitionIndex) -> bool {
-        self.has_shard(shard)
-    }
-
-    fn is_loading(&self, shard: PartitionIndex) -> bool {
-        Coordinator::is_loading(self, shard)
-    }
-
-    fn deadline(&self) -> Deadline {
-        Coordinator::deadline(self).map(|at| (at, "group session, rebalance or response timeout"))
-    }
-
-    fn tick(&mut self, now: Now, image: &Image) {
-        Coordinator::tick(self, now, image);
-    }
 }
 
 /// The topics for a request that may compute an assignment. As in Kafka, regular expressions match

@@ -1,10 +1,9 @@
 //! `CoordinatorRuntime`: runs a coordinator on the partitions of its internal topic that this
 //! broker leads.
 //!
-//! The runtime loads a partition when the broker becomes its leader, appends the coordinator's
-//! records, reports how far they are committed, and unloads the partition when leadership ends. It
-//! knows nothing about the records: any [`StateMachine`] can use it. Source: Kafka's
-//! `CoordinatorRuntime`.
+//! `klamm_coordinator::runtime` decides what to read, append and respond. This module connects it
+//! to the replicas and the store: it reports leadership and high watermarks, and carries out the
+//! decisions.
 
 mod groups;
 mod markers;
@@ -22,62 +21,21 @@ pub(crate) use transactions::{
 
 use super::context::{Context, Deadline, Operations, StoreOutcome, TimerKind, Timers};
 use super::replica::{Leadership, ReplicaManager};
-use klamm_coordinator::runtime::Decision;
-use klamm_coordinator::runtime::Mark;
+use klamm_coordinator::runtime::{Decision, Lifecycle, StateMachine};
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{Offset, PartitionIndex, Ticket};
+use klamm_protocol::id::{PartitionIndex, Ticket};
 use klamm_protocol::probe;
 use klamm_protocol::time::Now;
-use klamm_protocol::wire::batch::Batch;
-use std::ops::Range;
 use std::time::Duration;
 
 /// The delay before a partition that could not be read is loaded again.
 const RELOAD: Duration = Duration::from_secs(10);
 /// Bytes replayed per read.
 const READ_BYTES: u32 = 1 << 20;
-
-/// A coordinator, as its runtime sees it. Its state is split into shards, one for each partition of
-/// `TOPIC`.
-pub(crate) trait StateMachine {
-    const TOPIC: &'static str;
-
-    /// The next thing for the runtime to do.
-    fn poll(&mut self) -> Option<Decision>;
-    /// Starts loading a shard from the offsets in `log`, which are committed up to `high`. The
-    /// topic has `partitions` partitions.
-    fn load(
-        &mut self,
-        now: Now,
-        shard: PartitionIndex,
-        partitions: i32,
-        log: Range<Offset>,
-        high: Offset,
-    );
-    /// Completes a `Decision::Load`.
-    fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]);
-    /// Fails a `Decision::Load`, and drops the shard. Returns `false` if that load was obsolete
-    /// anyway.
-    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool;
-    /// Completes a `Decision::Append`, whose batch ends at `end`.
-    fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset);
-    /// Responses that depend only on records below `high` can be released.
-    fn on_committed(&mut self, shard: PartitionIndex, high: Offset);
-    /// Drops a shard, whose uncommitted records may be lost.
-    fn unload(&mut self, shard: PartitionIndex);
-    /// Whether the shard is loading or loaded.
-    fn has_shard(&self, shard: PartitionIndex) -> bool;
-    fn is_loading(&self, shard: PartitionIndex) -> bool;
-    fn deadline(&self) -> Deadline;
-    fn tick(&mut self, now: Now, image: &Image);
-    /// The true time may be this much before `Now::wall`. Whatever expires must be kept for as much
-    /// longer.
-    fn set_uncertainty(&mut self, _ms: i64) {}
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Reload(PartitionId);
@@ -113,7 +71,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         replicas: &mut ReplicaManager,
         action: impl FnOnce(&mut C, Now),
     ) {
-        self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
+        self.coordinator.runtime_mut().set_uncertainty(cx.time().uncertainty_ms());
         action(&mut self.coordinator, cx.clock());
         self.carry_out(cx, image, replicas);
     }
@@ -121,7 +79,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
     fn carry_out(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
         let partition_of =
             |index| image.topic(C::TOPIC).map(|topic| PartitionId { topic: topic.id, index });
-        while let Some(decision) = self.coordinator.poll() {
+        while let Some(decision) = self.coordinator.poll_decision() {
             match decision {
                 Decision::Reply { token, body } => cx.reply(token, body),
                 Decision::Append { partition, mark, batch } => {
@@ -170,7 +128,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
             return;
         }
         match change {
-            Leadership::Written if self.coordinator.has_shard(id.index) => {}
+            Leadership::Written if self.coordinator.runtime().has_shard(id.index) => {}
             Leadership::Gained | Leadership::Written => self.load(cx, image, replicas, id),
             Leadership::HighWatermarkAdvanced(high) => {
                 self.coordinator.on_committed(id.index, high)
@@ -201,12 +159,12 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
 
     /// Whether the coordinator is replaying this partition.
     pub(crate) fn is_loading(&self, partition: &Partition) -> bool {
-        &*partition.topic == C::TOPIC && self.coordinator.is_loading(partition.id.index)
+        &*partition.topic == C::TOPIC && self.coordinator.runtime().is_loading(partition.id.index)
     }
 
     /// Whether the coordinator has loaded this partition of its topic.
     pub(crate) fn is_loaded(&self, shard: PartitionIndex) -> bool {
-        self.coordinator.has_shard(shard) && !self.coordinator.is_loading(shard)
+        self.coordinator.runtime().active(shard).is_ok()
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
@@ -225,7 +183,7 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         if replicas.leader(id).is_some() {
             outcome = outcome.and_then(|loaded| replicas.verify_loaded(id, loaded));
         }
-        self.coordinator.set_uncertainty(cx.time().uncertainty_ms());
+        self.coordinator.runtime_mut().set_uncertainty(cx.time().uncertainty_ms());
         match outcome {
             Ok(Stored::Loaded(batches)) => {
                 self.coordinator.on_read(cx.clock(), id.index, run, &batches)
@@ -262,8 +220,10 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
         image: &Image,
         replicas: &mut ReplicaManager,
     ) {
-        if let Some(Reload(id)) =
-            self.timers.pop_expired(cx).filter(|Reload(id)| !self.coordinator.has_shard(id.index))
+        if let Some(Reload(id)) = self
+            .timers
+            .pop_expired(cx)
+            .filter(|Reload(id)| !self.coordinator.runtime().has_shard(id.index))
         {
             probe!("a coordinator loads a partition again after a failed read");
             self.load(cx, image, replicas, id);
@@ -272,11 +232,11 @@ impl<C: StateMachine> CoordinatorRuntime<C> {
     }
 
     pub(crate) fn coordinator_deadline(&self) -> Deadline {
-        self.coordinator.deadline()
+        self.coordinator.deadline().map(|at| (at, "coordinator timer or response timeout"))
     }
 
     pub(crate) fn tick(&mut self, cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
-        if self.coordinator.deadline().is_some_and(|(at, _)| at <= cx.now()) {
+        if self.coordinator.deadline().is_some_and(|at| at <= cx.now()) {
             self.run(cx, image, replicas, |coordinator, now| coordinator.tick(now, image));
         }
     }

@@ -1,22 +1,16 @@
 //! The share coordinator (`klamm_coordinator::share`) on the runtime, with `__share_group_state` as
 //! its topic.
 
-use super::{CoordinatorRuntime, StateMachine};
-use crate::broker::context::{Context, Deadline};
+use super::CoordinatorRuntime;
+use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use klamm_coordinator::groups::partition_for;
-use klamm_coordinator::runtime::Decision;
-use klamm_coordinator::runtime::Mark;
 use klamm_coordinator::share::{ShareCoordinator, protocol};
 use klamm_metadata::controller::Image;
 use klamm_protocol::Request;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::request::Token;
-use klamm_protocol::time::Now;
 use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
-use klamm_protocol::wire::batch::Batch;
-use std::ops::Range;
 
 pub(crate) type ShareRuntime = CoordinatorRuntime<ShareCoordinator>;
 
@@ -44,7 +38,7 @@ impl ShareRuntime {
         let ops = protocol::operations(request)
             .expect("the router sends only requests for the share coordinator here");
         self.run(cx, image, replicas, |coordinator, now| {
-            coordinator.handle(now, token, request.api(), ops, &|id| image.partition(id).is_some())
+            coordinator.handle(now, token, request.api(), ops, image)
         });
     }
 
@@ -64,60 +58,5 @@ impl ShareRuntime {
             replicas.advance_log_start(cx, id, below);
         }
         true
-    }
-}
-
-impl StateMachine for ShareCoordinator {
-    const TOPIC: &'static str = SHARE_STATE_TOPIC;
-
-    fn poll(&mut self) -> Option<Decision> {
-        self.poll_decision()
-    }
-
-    fn load(
-        &mut self,
-        now: Now,
-        shard: PartitionIndex,
-        partitions: i32,
-        log: Range<Offset>,
-        high: Offset,
-    ) {
-        Self::load(self, now, shard, partitions, log, high);
-    }
-
-    fn on_read(&mut self, _: Now, shard: PartitionIndex, run: u64, batches: &[Batch]) {
-        Self::on_read(self, shard, run, batches);
-    }
-
-    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
-        Self::on_read_failed(self, shard, run)
-    }
-
-    fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset) {
-        Self::on_appended(self, shard, mark, end);
-    }
-
-    fn on_committed(&mut self, shard: PartitionIndex, high: Offset) {
-        Self::on_committed(self, shard, high);
-    }
-
-    fn unload(&mut self, shard: PartitionIndex) {
-        Self::unload(self, shard);
-    }
-
-    fn has_shard(&self, shard: PartitionIndex) -> bool {
-        Self::has_shard(self, shard)
-    }
-
-    fn is_loading(&self, shard: PartitionIndex) -> bool {
-        Self::is_loading(self, shard)
-    }
-
-    fn deadline(&self) -> Deadline {
-        Self::deadline(self).map(|at| (at, "response timeout or pruning of share state"))
-    }
-
-    fn tick(&mut self, now: Now, image: &Image) {
-        Self::tick(self, now, &|id| image.partition(id).is_some());
     }
 }

@@ -2,127 +2,90 @@
 
 mod markers;
 
-use super::{CoordinatorRuntime, StateMachine};
-use crate::broker::context::Deadline;
+use super::CoordinatorRuntime;
 use crate::broker::fixture::{Fixture, ME, PEER, T0, batch, corrupt_at, partition, token, topic};
 use crate::broker::replica::{Leadership, ReplicaEvent};
-use klamm_coordinator::runtime::Decision;
-use klamm_coordinator::runtime::Mark;
+use klamm_coordinator::Topics;
+use klamm_coordinator::runtime::{
+    CoordinatorShard, Failure, Lifecycle, Runtime, StateMachine, Wait,
+};
 use klamm_log::store::StoreOp;
-use klamm_metadata::controller::Image;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Now;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::api::heartbeat::HeartbeatResponse;
-use klamm_protocol::wire::batch::Batch;
-use std::collections::VecDeque;
-use std::ops::Range;
+use klamm_protocol::wire::batch::BatchHeader;
+use klamm_protocol::wire::record::Payload;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shard {
-    #[default]
     Unloaded,
     Loading,
-    Loaded {
-        count: usize,
-    },
+    Loaded { count: usize },
+}
+
+#[derive(Clone, Debug, Default)]
+struct Count(usize);
+
+impl CoordinatorShard for Count {
+    fn replay_record(&mut self, _: &BatchHeader, _: &Payload) -> Result<(), Malformed> {
+        self.0 += 1;
+        Ok(())
+    }
 }
 
 /// Has one shard. It responds to an increment once its record is committed.
 #[derive(Default)]
-struct Counter {
-    shard: Shard,
-    /// The number of the current load.
-    run: u64,
-    /// Increments that wait for the high watermark to reach this offset.
-    uncommitted: Vec<(Token, Offset)>,
-    decisions: VecDeque<Decision>,
-}
+struct Counter(Runtime<Self>);
 
 impl Counter {
-    fn increment(&mut self, seq: u64) {
-        let Shard::Loaded { count } = &mut self.shard else {
-            return self.respond(token(seq), ErrorCode::NOT_COORDINATOR);
-        };
-        *count += 1;
-        self.decisions.push_back(Decision::Append {
-            partition: T0.index,
-            mark: Mark(seq),
-            batch: batch(0, 0),
-        });
+    fn increment(&mut self, now: Now, seq: u64) {
+        if let Err(code) = self.0.active(T0.index) {
+            return self.respond(token(seq), code);
+        }
+        self.0.shard_mut(T0.index).0 += 1;
+        let record = Payload { key: None, value: None, headers: Vec::new() };
+        let mark = self.0.append(now, T0.index, [record]);
+        self.hold(token(seq), [(T0.index, mark)], None);
     }
 
     fn respond(&mut self, token: Token, error_code: ErrorCode) {
-        self.decisions.push_back(Decision::Reply {
-            token,
-            body: HeartbeatResponse { error_code, ..Default::default() }.into(),
-        });
+        self.0.reply(token, HeartbeatResponse { error_code, ..Default::default() }.into());
     }
 }
 
 impl StateMachine for Counter {
     // Replicas report their leadership only for the topics that `Owner::of` knows.
     const TOPIC: &'static str = OFFSETS_TOPIC;
+    type Shard = Count;
+    type Timer = ();
+    type Waiter = Token;
 
-    fn poll(&mut self) -> Option<Decision> {
-        self.decisions.pop_front()
+    fn runtime(&self) -> &Runtime<Self> {
+        &self.0
     }
 
-    fn load(&mut self, _: Now, partition: PartitionIndex, _: i32, log: Range<Offset>, _: Offset) {
-        (self.shard, self.run) = (
-            if log.is_empty() { Shard::Loaded { count: 0 } } else { Shard::Loading },
-            self.run + 1,
-        );
-        self.decisions.extend((!log.is_empty()).then_some(Decision::Load {
-            partition,
-            run: self.run,
-            from: log.start,
-            until: log.end,
-        }));
+    fn runtime_mut(&mut self) -> &mut Runtime<Self> {
+        &mut self.0
     }
 
-    fn on_read(&mut self, _: Now, _: PartitionIndex, run: u64, batches: &[Batch]) {
-        if (self.shard, self.run) == (Shard::Loading, run) {
-            self.shard = Shard::Loaded { count: batches.len() };
-        }
+    fn on_loaded(&mut self, _: Now, _: PartitionIndex) {}
+
+    fn on_unloaded(&mut self, _: PartitionIndex, _: Count) {}
+
+    fn on_timer(&mut self, _: Now, (): (), _: &dyn Topics) {}
+
+    fn complete(&mut self, token: Token) {
+        self.respond(token, ErrorCode::NONE);
     }
 
-    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
-        (self.run == run).then(|| self.unload(shard)).is_some()
+    fn fail(&mut self, wait: Wait<Token>, failure: Failure) {
+        self.respond(wait.waiter, failure.code());
     }
-
-    fn on_appended(&mut self, _: PartitionIndex, mark: Mark, end: Offset) {
-        self.uncommitted.push((token(mark.0), end));
-    }
-
-    fn on_committed(&mut self, _: PartitionIndex, high: Offset) {
-        let committed: Vec<_> = self.uncommitted.extract_if(.., |(_, end)| *end <= high).collect();
-        committed.into_iter().for_each(|(token, _)| self.respond(token, ErrorCode::NONE));
-    }
-
-    fn unload(&mut self, _: PartitionIndex) {
-        self.shard = Shard::Unloaded;
-        std::mem::take(&mut self.uncommitted)
-            .into_iter()
-            .for_each(|(token, _)| self.respond(token, ErrorCode::NOT_COORDINATOR));
-    }
-
-    fn has_shard(&self, _: PartitionIndex) -> bool {
-        self.shard != Shard::Unloaded
-    }
-
-    fn is_loading(&self, _: PartitionIndex) -> bool {
-        self.shard == Shard::Loading
-    }
-
-    fn deadline(&self) -> Deadline {
-        None
-    }
-
-    fn tick(&mut self, _: Now, _: &Image) {}
 }
 
 struct Test {
@@ -172,8 +135,8 @@ impl Test {
     }
 
     fn increment(&mut self, seq: u64) {
-        self.runtime.run(&mut self.f.cx, &self.f.image, &mut self.f.replicas, |counter, _| {
-            counter.increment(seq)
+        self.runtime.run(&mut self.f.cx, &self.f.image, &mut self.f.replicas, |counter, now| {
+            counter.increment(now, seq)
         });
     }
 
@@ -189,7 +152,11 @@ impl Test {
     }
 
     fn shard(&self) -> Shard {
-        self.runtime.coordinator.shard
+        match self.runtime.coordinator.runtime().active(T0.index) {
+            Ok(Count(count)) => Shard::Loaded { count: *count },
+            Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => Shard::Loading,
+            Err(_) => Shard::Unloaded,
+        }
     }
 }
 

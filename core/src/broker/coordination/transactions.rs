@@ -1,21 +1,16 @@
 //! The transaction coordinator (`klamm_coordinator::transaction`) on the runtime, with
 //! `__transaction_state` as its topic.
 
-use super::{CoordinatorRuntime, StateMachine};
-use crate::broker::context::{Context, Deadline};
+use super::CoordinatorRuntime;
+use crate::broker::context::Context;
 use klamm_coordinator::groups::partition_for;
-use klamm_coordinator::runtime::Decision;
-use klamm_coordinator::runtime::Mark;
 use klamm_coordinator::transaction::{Config, Event, TransactionCoordinator};
 use klamm_metadata::controller::{Image, is_kafka};
 use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{Offset, PartitionIndex, ProducerId};
-use klamm_protocol::time::Now;
+use klamm_protocol::id::ProducerId;
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
-use klamm_protocol::wire::batch::Batch;
-use std::ops::Range;
 
 pub(crate) type TransactionRuntime = CoordinatorRuntime<TransactionCoordinator>;
 
@@ -51,6 +46,10 @@ impl TransactionRuntime {
         self.coordinator.set_id_expiration(ms);
     }
 
+    pub(crate) fn on_metadata_changed(&mut self, image: &Image) {
+        self.coordinator.set_v2(is_transaction_v2(image));
+    }
+
     /// Takes a producer id from `take`, unless the coordinator still has an unused one.
     pub(crate) fn supply_id(&mut self, take: impl FnOnce() -> Option<ProducerId>) {
         self.coordinator.supply_id(take);
@@ -58,58 +57,5 @@ impl TransactionRuntime {
 
     pub(crate) fn poll_event(&mut self) -> Option<Event> {
         self.coordinator.poll_event()
-    }
-}
-
-impl StateMachine for TransactionCoordinator {
-    const TOPIC: &'static str = TRANSACTIONS_TOPIC;
-
-    fn set_uncertainty(&mut self, ms: i64) {
-        Self::set_uncertainty(self, ms);
-    }
-
-    fn poll(&mut self) -> Option<Decision> {
-        self.poll_decision()
-    }
-
-    fn load(&mut self, now: Now, shard: PartitionIndex, _: i32, log: Range<Offset>, high: Offset) {
-        Self::load(self, now, shard, log, high);
-    }
-
-    fn on_read(&mut self, now: Now, shard: PartitionIndex, run: u64, batches: &[Batch]) {
-        Self::on_read(self, now, shard, run, batches);
-    }
-
-    fn on_read_failed(&mut self, shard: PartitionIndex, run: u64) -> bool {
-        Self::on_read_failed(self, shard, run)
-    }
-
-    fn on_appended(&mut self, shard: PartitionIndex, mark: Mark, end: Offset) {
-        Self::on_appended(self, shard, mark, end);
-    }
-
-    fn on_committed(&mut self, shard: PartitionIndex, high: Offset) {
-        Self::on_committed(self, shard, high);
-    }
-
-    fn unload(&mut self, shard: PartitionIndex) {
-        Self::unload(self, shard);
-    }
-
-    fn has_shard(&self, shard: PartitionIndex) -> bool {
-        Self::has_shard(self, shard)
-    }
-
-    fn is_loading(&self, shard: PartitionIndex) -> bool {
-        Self::is_loading(self, shard)
-    }
-
-    fn deadline(&self) -> Deadline {
-        Self::deadline(self).map(|at| (at, "transaction, response or transactional id timeout"))
-    }
-
-    fn tick(&mut self, now: Now, image: &Image) {
-        self.set_v2(is_transaction_v2(image));
-        Self::tick(self, now);
     }
 }

@@ -44,7 +44,7 @@ impl Coordinator {
             },
         );
         match outcome {
-            Ok((at, response)) => self.hold(
+            Ok((at, response)) => self.respond(
                 now,
                 token,
                 Body::ShareHeartbeat(response),
@@ -249,7 +249,7 @@ impl Coordinator {
                 },
             });
         }
-        self.hold(
+        self.respond(
             now,
             caller.token,
             Body::DescribeShareGroups(ShareGroupDescribeResponse { groups, ..Default::default() }),

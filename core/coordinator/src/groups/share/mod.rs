@@ -17,14 +17,11 @@ use super::capacity::ENTRY_BYTES;
 use super::consumer::{self, ApiError, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use crate::Topics;
-use crate::runtime::Decision;
 use klamm_config::share::GROUP_ID_MAX;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::time::Now;
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity};
 
 /// Estimated memory of a topic in `Partitions`, without its partitions.
 const TOPIC_BYTES: usize = 512;
@@ -220,17 +217,9 @@ impl Coordinator {
         if changes.is_empty() {
             return;
         }
-        let shard = self.shard_mut(partition);
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        let mark = shard.appends.plan();
-        shard.replay_share(group, &changes, mark);
-        for change in changes {
-            builder.push(now.wall, &records::encode(group, change));
-        }
-        self.decisions.push_back(Decision::Append {
-            partition,
-            mark,
-            batch: builder.finish(Identity::NONE),
-        });
+        let mark = self.runtime.last_append(partition).next();
+        self.shard_mut(partition).replay_share(group, &changes, mark);
+        let payloads = changes.into_iter().map(|change| records::encode(group, change));
+        self.runtime.append(now, partition, payloads);
     }
 }

@@ -11,16 +11,16 @@ use super::{Partitions, ShareChange};
 use crate::Topics;
 use crate::groups::capacity::Growth;
 use crate::groups::consumer::ApiError;
-use crate::groups::held::Body;
-use crate::groups::{Caller, Coordinator, Timer};
-use crate::runtime::Mark;
+use crate::groups::held::{Body, Waiter};
+use crate::groups::{Caller, Coordinator};
+use crate::runtime::{Lifecycle, WaitId};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
-use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::time::Now;
 use klamm_protocol::wire::api::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::delete_share_group_offsets::DeleteShareGroupOffsetsResponse;
@@ -59,15 +59,13 @@ struct Operation {
     at: PartitionIndex,
     task: ShareTask,
     request: Request,
-    /// Until when its intent has to be committed.
-    deadline: Instant,
+    /// Waits for the commit of its intent, and then for the results of its task.
+    wait: WaitId,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::groups) struct Operations {
     by_group: SortedMap<Arc<str>, Operation>,
-    /// The groups whose intent is not committed yet.
-    uncommitted: SortedSet<(PartitionIndex, Mark, Arc<str>)>,
     tasks: VecDeque<(Arc<str>, ShareTask)>,
     /// Each DeleteGroups request that waits, and for how many groups.
     pub(super) deletions: SortedMap<Token, (Caller, DeleteGroupsRequest, usize)>,
@@ -162,33 +160,20 @@ impl Coordinator {
     ) {
         let group = Arc::<str>::from(group);
         let deadline = now.at.after(self.config.commit_timeout);
-        self.timers.insert((deadline, Timer::ShareOperation(group.clone())));
-        self.share_operations.uncommitted.insert((
-            at,
-            self.shard(at).last_append(&group),
-            group.clone(),
-        ));
-        self.share_operations.by_group.insert(group, Operation { at, task, request, deadline });
+        let needs = [(at, self.shard(at).last_append(&group))];
+        let wait = self
+            .hold(Waiter::ShareOperation(group.clone()), needs, Some(deadline))
+            .expect("the intent has only just been written");
+        self.share_operations.by_group.insert(group, Operation { at, task, request, wait });
     }
 
-    /// Queues the tasks of a shard whose intents are committed.
-    pub(in crate::groups) fn release_share_tasks(&mut self, at: PartitionIndex) {
-        let first = |it: &Self| {
-            it.share_operations
-                .uncommitted
-                .range((at, Mark::LOADED, Arc::default())..)
-                .next()
-                .cloned()
-        };
-        while let Some(entry) = first(self)
-            .filter(|(shard, mark, _)| *shard == at && self.shard(at).appends.is_committed(*mark))
-        {
-            self.share_operations.uncommitted.remove(&entry);
-            let (.., group) = entry;
-            let Operation { task, deadline, .. } = &self.share_operations.by_group[&group];
-            self.timers.remove(&(*deadline, Timer::ShareOperation(group.clone())));
-            self.share_operations.tasks.push_back((group, task.clone()));
-        }
+    /// Queues the task of a group whose intent is committed.
+    pub(in crate::groups) fn start_share_task(&mut self, group: Arc<str>) {
+        let Operations { by_group, tasks, .. } = &mut self.share_operations;
+        let operation = by_group.get_mut(&group).expect("an operation outlives its wait");
+        operation.wait =
+            self.runtime.park(operation.at, Waiter::ShareOperation(group.clone()), None);
+        tasks.push_back((group, operation.task.clone()));
     }
 
     /// Returns the next task, with the id of its group.
@@ -204,11 +189,12 @@ impl Coordinator {
         results: &[(PartitionId, Result<(), ErrorCode>)],
         topics: &dyn Topics,
     ) {
-        let Some(Operation { at, task, mut request, .. }) =
+        let Some(Operation { at, task, mut request, wait }) =
             self.share_operations.by_group.remove(group)
         else {
             return;
         };
+        self.runtime.take(wait);
         let errors: SortedMap<PartitionId, ErrorCode> = results
             .iter()
             .filter_map(|(id, result)| Some((*id, *result.as_ref().err()?)))
@@ -236,26 +222,12 @@ impl Coordinator {
         match request {
             Request::None => {}
             Request::Alter(token, response) => {
-                self.hold(now, token, Body::AlterShareOffsets(response), needs)
+                self.respond(now, token, Body::AlterShareOffsets(response), needs)
             }
             Request::DeleteOffsets(token, response) => {
-                self.hold(now, token, Body::DeleteShareOffsets(response), needs)
+                self.respond(now, token, Body::DeleteShareOffsets(response), needs)
             }
             Request::DeleteGroups(token) => self.on_share_state_deleted(now, token),
-        }
-    }
-
-    /// Fails the operations of a shard that was unloaded.
-    pub(in crate::groups) fn fail_share_operations(&mut self, at: PartitionIndex) {
-        let groups: Vec<_> = self
-            .share_operations
-            .by_group
-            .iter()
-            .filter(|(_, it)| it.at == at)
-            .map(|(group, _)| group.clone())
-            .collect();
-        for group in groups {
-            self.fail_share_operation(group, ErrorCode::NOT_COORDINATOR);
         }
     }
 
@@ -264,13 +236,8 @@ impl Coordinator {
         group: Arc<str>,
         error_code: ErrorCode,
     ) {
-        let Some(Operation { request, deadline, .. }) =
-            self.share_operations.by_group.remove(&group)
-        else {
-            return;
-        };
-        self.timers.remove(&(deadline, Timer::ShareOperation(group.clone())));
-        self.share_operations.uncommitted.retain(|(.., other)| *other != group);
+        let Operation { request, .. } =
+            self.share_operations.by_group.remove(&group).expect("an operation outlives its wait");
         self.share_operations.tasks.push_back((group, ShareTask::Cancel));
         match request {
             Request::None => {}

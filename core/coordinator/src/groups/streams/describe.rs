@@ -56,7 +56,7 @@ impl Coordinator {
                 },
             );
         }
-        self.hold(
+        self.respond(
             now,
             caller.token,
             Body::DescribeStreamsGroups(StreamsGroupDescribeResponse {

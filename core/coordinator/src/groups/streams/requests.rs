@@ -10,8 +10,7 @@ use crate::groups::entry::{AnyGroup, GroupEntry};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
 use crate::groups::records::Event;
-use crate::groups::{Caller, Coordinator, GroupConfig, Slot};
-use crate::runtime::Decision;
+use crate::groups::{Caller, Coordinator, GroupConfig};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::probe;
@@ -20,8 +19,6 @@ use klamm_protocol::wire::api::create_topics::CreatableTopic;
 use klamm_protocol::wire::api::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
 };
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity};
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
@@ -55,7 +52,7 @@ impl Coordinator {
         });
         match outcome {
             Ok((at, (response, missing))) => {
-                self.hold(
+                self.respond(
                     now,
                     token,
                     Body::StreamsHeartbeat(response),
@@ -216,9 +213,7 @@ impl Coordinator {
         id: &str,
         call: impl FnOnce(&mut StreamsGroup, Context<'_>) -> T,
     ) -> T {
-        let Some(Slot::Active(shard)) = self.slots.get_mut(&at) else {
-            unreachable!("the caller found the shard")
-        };
+        let shard = self.runtime.shard_mut(at);
         let Some(GroupEntry { group: AnyGroup::Streams(group), .. }) = shard.groups.get_mut(id)
         else {
             unreachable!("the caller found the group")
@@ -243,9 +238,8 @@ impl Coordinator {
         if changes.is_empty() {
             return;
         }
+        let mark = self.runtime.last_append(partition).next();
         let shard = self.shard_mut(partition);
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        let mark = shard.appends.plan();
         shard.replay_streams(id, &changes, mark);
         let topology = shard
             .groups
@@ -253,14 +247,8 @@ impl Coordinator {
             .and_then(GroupEntry::streams)
             .and_then(|group| group.topology.clone())
             .unwrap_or_default();
-        for change in changes {
-            builder.push(now.wall, &records::encode(id, change, &topology));
-        }
-        self.decisions.push_back(Decision::Append {
-            partition,
-            mark,
-            batch: builder.finish(Identity::NONE),
-        });
+        let payloads = changes.into_iter().map(|change| records::encode(id, change, &topology));
+        self.runtime.append(now, partition, payloads);
     }
 }
 

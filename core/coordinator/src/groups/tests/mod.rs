@@ -9,13 +9,13 @@ mod streams;
 
 use super::*;
 use crate::Topics;
-use crate::runtime::Mark;
+use crate::runtime::{Decision, Lifecycle, Mark};
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Offset;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::id::{ConnId, LeaderEpoch};
-use klamm_protocol::time::Timestamp;
+use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::describe_groups::{DescribeGroupsRequest, DescribedGroup};
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
@@ -30,7 +30,9 @@ use klamm_protocol::wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
-use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::batch::{Batch, Compression};
+use klamm_protocol::wire::record::{BatchBuilder, Identity};
+use std::collections::VecDeque;
 
 /// Topics `t` (3 partitions) and `u` (1), and whatever a test adds, and the configs of every group.
 #[derive(Clone, Debug)]
@@ -120,7 +122,7 @@ impl Bench {
 
     fn elect(&mut self, at: PartitionIndex) {
         let log = &self.logs[&at];
-        self.coordinator.start_loading(self.now, at, Offset::ZERO, log.end(), log.high);
+        self.coordinator.load(self.now, at, 3, Offset::ZERO..log.end(), log.high);
         self.carry_out();
     }
 

@@ -179,7 +179,7 @@ impl World {
         for at in (0..3).map(PartitionIndex) {
             let log = &self.bench.logs[&at];
             let mut reader = Coordinator::new(self.bench.coordinator.config.clone(), 0);
-            reader.start_loading(self.bench.now, at, Offset::ZERO, log.end(), log.high);
+            reader.load(self.bench.now, at, 3, Offset::ZERO..log.end(), log.high);
             while let Some(decision) = reader.poll_decision() {
                 if let Decision::Load { partition, run, .. } = decision {
                     reader.on_read(self.bench.now, partition, run, &log.batches);
@@ -251,6 +251,6 @@ proptest! {
             world.check_seen(group, offset.expect("all appends are committed and all shards are loaded"), accepted);
         }
         world.bench.pass(Duration::from_secs(6));
-        prop_assert!(world.bench.coordinator.held.is_empty());
+        prop_assert!(!world.bench.coordinator.runtime.has_waits());
     }
 }

@@ -1,0 +1,192 @@
+//! The lifecycle of a shard, from its election to its unloading, and of the waits for its appends.
+
+use super::appends::InFlightAppends;
+use super::shard::replay_batch;
+use super::{Decision, Failure, Loading, Mark, Phase, Runtime, Slot, StateMachine, WaitId};
+use crate::Topics;
+use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::wire::batch::Batch;
+use std::ops::Range;
+
+/// The operations of the runtime that call back into its coordinator. Every [`StateMachine`] has
+/// them, and none can replace them.
+pub trait Lifecycle: StateMachine {
+    /// Starts loading a shard from the offsets in `log`, which are committed up to `high`. The
+    /// topic has `partitions` partitions.
+    fn load(
+        &mut self,
+        now: Now,
+        at: PartitionIndex,
+        partitions: i32,
+        log: Range<Offset>,
+        high: Offset,
+    ) {
+        self.on_loading(now, partitions);
+        self.unload(at);
+        let runtime = self.runtime_mut();
+        runtime.next_load += 1;
+        let slot = Slot {
+            shard: Self::Shard::default(),
+            appends: InFlightAppends::new(log.end, high),
+            phase: Phase::Loading(Loading { run: runtime.next_load, unreadable: 0 }),
+        };
+        runtime.slots.insert(at, slot);
+        continue_load(self, now, at, log.start);
+    }
+
+    /// Completes a `Decision::Load`. `batches` is empty if no records remain.
+    fn on_read(&mut self, now: Now, at: PartitionIndex, run: u64, batches: &[Batch]) {
+        if !self.runtime().is_current_load(at, run) {
+            return;
+        }
+        let Slot { shard, appends, phase: Phase::Loading(loading) } =
+            self.runtime_mut().slot_mut(at)
+        else {
+            unreachable!("the shard is loading")
+        };
+        for batch in batches {
+            loading.unreadable += replay_batch(shard, batch);
+        }
+        let next = batches.last().map_or(appends.log_end(), |batch| batch.header().next_offset());
+        continue_load(self, now, at, next);
+    }
+
+    /// Fails a `Decision::Load`, and drops the shard. Returns `false` if that load was obsolete
+    /// anyway.
+    fn on_read_failed(&mut self, at: PartitionIndex, run: u64) -> bool {
+        let is_current = self.runtime().is_current_load(at, run);
+        if is_current {
+            self.unload(at);
+        }
+        is_current
+    }
+
+    /// Completes `waiter` once the appends in `needs` are committed, which may be at once. Returns
+    /// the id of the wait if it is not.
+    fn hold(
+        &mut self,
+        waiter: Self::Waiter,
+        needs: impl IntoIterator<Item = (PartitionIndex, Mark)>,
+        deadline: Option<Instant>,
+    ) -> Option<WaitId> {
+        let runtime = self.runtime_mut();
+        let mut unmet = SortedMap::<PartitionIndex, Mark>::new();
+        for (at, mark) in needs {
+            if !runtime.slots[&at].appends.is_committed(mark) {
+                let latest = unmet.entry(at).or_insert(mark);
+                *latest = mark.max(*latest);
+            }
+        }
+        if unmet.is_empty() {
+            self.complete(waiter);
+            return None;
+        }
+        Some(runtime.waits.insert(waiter, unmet, deadline))
+    }
+
+    /// Completes a `Decision::Append`, whose batch ends at `end`.
+    fn on_appended(&mut self, at: PartitionIndex, mark: Mark, end: Offset) {
+        if let Some(slot) = self.runtime_mut().slots.get_mut(&at) {
+            slot.appends.set_end_offset(mark, end);
+            release(self, at);
+        }
+    }
+
+    /// Handles an advance of the high watermark.
+    fn on_committed(&mut self, at: PartitionIndex, high: Offset) {
+        if let Some(slot) = self.runtime_mut().slots.get_mut(&at) {
+            slot.appends.set_high_watermark(high);
+            release(self, at);
+        }
+    }
+
+    /// Drops a shard because the leadership has ended or an append was lost. All its waits fail, so
+    /// their clients look for the coordinator again.
+    fn unload(&mut self, at: PartitionIndex) {
+        let runtime = self.runtime_mut();
+        let Some(slot) = runtime.slots.remove(&at) else { return };
+        // Queued appends were planned against the state that is being dropped.
+        runtime.decisions.retain(
+            |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
+        );
+        if slot.is_active() {
+            self.on_unloaded(at, slot.shard);
+        }
+        let mut waits: Vec<_> =
+            std::iter::from_fn(|| self.runtime_mut().waits.pop_shard(at)).collect();
+        Self::sort(&mut waits, true);
+        for wait in waits {
+            self.fail(wait, Failure::Unloaded(at));
+        }
+    }
+
+    /// When to call `tick`.
+    fn deadline(&self) -> Option<Instant> {
+        let Runtime { timers, waits, .. } = self.runtime();
+        timers.first().map(|(due, _)| *due).into_iter().chain(waits.deadline()).min()
+    }
+
+    /// Fires the expired timers, and fails the waits that have timed out.
+    fn tick(&mut self, now: Now, topics: &dyn Topics) {
+        while let Some(due) = self.deadline()
+            && due <= now.at
+        {
+            let runtime = self.runtime_mut();
+            if runtime.timers.first().is_some_and(|(first, _)| *first == due) {
+                let (_, timer) = runtime.timers.pop_first().expect("checked above");
+                self.on_timer(now, timer, topics);
+                continue;
+            }
+            let mut waits: Vec<_> = std::iter::from_fn(|| runtime.waits.pop_expired(due)).collect();
+            Self::sort(&mut waits, true);
+            for wait in waits {
+                self.fail(wait, Failure::TimedOut);
+            }
+        }
+    }
+
+    /// Returns the next decision. Drain it after every call to the coordinator.
+    fn poll_decision(&mut self) -> Option<Decision> {
+        self.runtime_mut().decisions.pop_front()
+    }
+}
+
+impl<M: StateMachine> Lifecycle for M {}
+
+impl<M: StateMachine> Runtime<M> {
+    fn is_current_load(&self, at: PartitionIndex, run: u64) -> bool {
+        let slot = self.slots.get(&at);
+        matches!(slot, Some(Slot { phase: Phase::Loading(loading), .. }) if loading.run == run)
+    }
+}
+
+/// Reads the records that start at `from`, or activates the shard if there are none.
+fn continue_load<M: StateMachine>(machine: &mut M, now: Now, at: PartitionIndex, from: Offset) {
+    let runtime = machine.runtime_mut();
+    let slot = runtime.slot_mut(at);
+    let Phase::Loading(Loading { run, unreadable }) = slot.phase else {
+        unreachable!("the shard is loading")
+    };
+    let until = slot.appends.log_end();
+    if from < until {
+        return runtime.decisions.push_back(Decision::Load { partition: at, run, from, until });
+    }
+    slot.phase = Phase::Active;
+    if unreadable > 0 {
+        runtime.warn(format!("skipping {unreadable} unreadable records in {}-{at}", M::TOPIC));
+    }
+    machine.on_loaded(now, at);
+}
+
+/// Completes the waits for which a shard has committed the last append that they need.
+fn release<M: StateMachine>(machine: &mut M, at: PartitionIndex) {
+    let Runtime { slots, waits, .. } = machine.runtime_mut();
+    let is_committed = |mark| slots[&at].appends.is_committed(mark);
+    let mut waits: Vec<_> = std::iter::from_fn(|| waits.pop_committed(at, is_committed)).collect();
+    M::sort(&mut waits, false);
+    for wait in waits {
+        machine.complete(wait.waiter);
+    }
+}
