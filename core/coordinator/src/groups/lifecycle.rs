@@ -13,7 +13,7 @@ use klamm_config::limits::Limit;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::probe;
-use klamm_protocol::time::{Instant, Now, Timestamp};
+use klamm_protocol::time::{Now, Timestamp};
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::batch::Batch;
 use std::time::Duration;
@@ -26,10 +26,10 @@ const EVENTS_MAX: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// A group's session or rebalance timeout, and when it is due.
-    Group(PartitionIndex, String, Instant),
+    /// A group's session or rebalance timeout.
+    Group(String),
     /// The periodic check for expired offsets.
-    Expiry(PartitionIndex),
+    Expiry,
 }
 
 /// The groups rebuilt from records of `__consumer_offsets`, for comparing a log with its compacted
@@ -62,15 +62,13 @@ impl StateMachine for Coordinator {
         &mut self.runtime
     }
 
-    fn on_loading(&mut self, _: Now, partitions: i32) {
+    fn on_loading(&mut self, partitions: i32) {
         self.set_partitions(partitions);
     }
 
     fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
-        let next_expiry = now.at.after(self.config.retention_check);
-        self.runtime.set_timer(next_expiry, Timer::Expiry(at));
+        self.runtime.set_timer(now.at.after(self.config.retention_check), at, Timer::Expiry);
         let shard = self.shard_mut(at);
-        shard.next_expiry = next_expiry;
         let deleted_topics = std::mem::take(&mut shard.deleted_topics);
         let groups: Vec<String> = shard.groups.keys().cloned().collect();
         for group in groups {
@@ -81,23 +79,19 @@ impl StateMachine for Coordinator {
         }
     }
 
-    fn on_unloaded(&mut self, at: PartitionIndex, shard: Shard) {
+    fn on_unloaded(&mut self, _: PartitionIndex, shard: Shard) {
         probe!("a coordinator's shard was dropped");
-        self.runtime.cancel_timer(shard.next_expiry, Timer::Expiry(at));
-        for (group, entry) in &shard.groups {
-            if let Some(due) = entry.due {
-                self.runtime.cancel_timer(due, Timer::Group(at, group.clone(), due));
-            }
+        for entry in shard.groups.values() {
             for (token, response) in entry.group.waiting() {
                 self.reply(token, Body::member(response).into());
             }
         }
     }
 
-    fn on_timer(&mut self, now: Now, timer: Timer, topics: &dyn Topics) {
+    fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Timer, topics: &dyn Topics) {
         match timer {
-            Timer::Group(at, group, due) => self.on_group_timer(now, at, &group, due, topics),
-            Timer::Expiry(at) => self.expire(now, at),
+            Timer::Group(group) => self.on_group_timer(now, at, &group, topics),
+            Timer::Expiry => self.expire(now, at),
         }
     }
 
@@ -112,15 +106,6 @@ impl StateMachine for Coordinator {
         match wait.waiter {
             Waiter::Response(token, body) => self.fail_response(token, body, failure),
             Waiter::ShareOperation(group) => self.fail_share_operation(group, failure.code()),
-        }
-    }
-
-    fn sort(waits: &mut [Wait<Waiter>], has_failed: bool) {
-        if has_failed {
-            waits.sort_by_key(|wait| match &wait.waiter {
-                Waiter::Response(..) => None,
-                Waiter::ShareOperation(group) => Some(group.clone()),
-            });
         }
     }
 }
@@ -149,22 +134,12 @@ impl Coordinator {
         self.schedule(partition, group);
     }
 
-    fn on_group_timer(
-        &mut self,
-        now: Now,
-        at: PartitionIndex,
-        group: &str,
-        due: Instant,
-        topics: &dyn Topics,
-    ) {
-        // A group that was deleted or changed its type leaves a stale timer, which can outlive the
-        // shard.
-        if self.runtime.active(at).is_err() {
+    fn on_group_timer(&mut self, now: Now, at: PartitionIndex, group: &str, topics: &dyn Topics) {
+        let Some(entry) = self.shard_mut(at).groups.get_mut(group) else { return };
+        // A group that was deleted and created again leaves a stale timer.
+        if entry.due.take_if(|due| *due <= now.at).is_none() {
             return;
         }
-        let entry = self.shard_mut(at).groups.get_mut(group);
-        let Some(entry) = entry.filter(|entry| entry.due == Some(due)) else { return };
-        entry.due = None;
         match entry.group {
             AnyGroup::Classic(_) => self.on_group(now, at, group, |group, ctx| group.tick(ctx)),
             AnyGroup::Consumer(_) => self.expire_consumer_members(now, at, group, topics),
@@ -220,9 +195,7 @@ impl Coordinator {
         for group in &streams_groups {
             self.delete_if_streams_group(now, partition, group);
         }
-        let next = now.at.after(pause);
-        self.shard_mut(partition).next_expiry = next;
-        self.runtime.set_timer(next, Timer::Expiry(partition));
+        self.runtime.set_timer(now.at.after(pause), partition, Timer::Expiry);
     }
 
     /// Deletes all offsets of a deleted topic.

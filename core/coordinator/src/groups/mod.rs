@@ -297,10 +297,10 @@ impl Coordinator {
         }
         let before = std::mem::replace(&mut entry.due, due);
         if let Some(before) = before {
-            self.runtime.cancel_timer(before, Timer::Group(at, group.to_owned(), before));
+            self.runtime.cancel_timer(before, at, Timer::Group(group.to_owned()));
         }
         if let Some(due) = due {
-            self.runtime.set_timer(due, Timer::Group(at, group.to_owned(), due));
+            self.runtime.set_timer(due, at, Timer::Group(group.to_owned()));
         }
     }
 

@@ -12,7 +12,7 @@ use crate::runtime::{CoordinatorShard, Mark};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::mutant;
-use klamm_protocol::time::{Instant, Timestamp};
+use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_protocol::wire::record::Payload;
@@ -29,8 +29,6 @@ pub struct Shard {
     pub(super) pending: PendingOffsets,
     /// Topics that were deleted during the load.
     pub(super) deleted_topics: Vec<(String, Uuid)>,
-    /// The time of the next expiration check, as registered in the coordinator's timers.
-    pub(super) next_expiry: Instant,
 }
 
 impl CoordinatorShard for Shard {

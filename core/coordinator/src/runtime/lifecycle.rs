@@ -2,7 +2,7 @@
 
 use super::appends::InFlightAppends;
 use super::shard::replay_batch;
-use super::{Decision, Failure, Loading, Mark, Phase, Runtime, Slot, StateMachine, WaitId};
+use super::{Decision, Failure, Loading, Mark, Phase, Runtime, Slot, StateMachine, Wait, WaitId};
 use crate::Topics;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, PartitionIndex};
@@ -23,7 +23,7 @@ pub trait Lifecycle: StateMachine {
         log: Range<Offset>,
         high: Offset,
     ) {
-        self.on_loading(now, partitions);
+        self.on_loading(partitions);
         self.unload(at);
         let runtime = self.runtime_mut();
         runtime.next_load += 1;
@@ -111,13 +111,11 @@ pub trait Lifecycle: StateMachine {
         runtime.decisions.retain(
             |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
         );
+        runtime.timers.retain(|(_, shard, _)| *shard != at);
         if slot.is_active() {
             self.on_unloaded(at, slot.shard);
         }
-        let mut waits: Vec<_> =
-            std::iter::from_fn(|| self.runtime_mut().waits.pop_shard(at)).collect();
-        Self::sort(&mut waits, true);
-        for wait in waits {
+        while let Some(wait) = self.runtime_mut().waits.pop_shard(at) {
             self.fail(wait, Failure::Unloaded(at));
         }
     }
@@ -125,25 +123,19 @@ pub trait Lifecycle: StateMachine {
     /// When to call `tick`.
     fn deadline(&self) -> Option<Instant> {
         let Runtime { timers, waits, .. } = self.runtime();
-        timers.first().map(|(due, _)| *due).into_iter().chain(waits.deadline()).min()
+        timers.first().map(|(due, ..)| *due).into_iter().chain(waits.deadline()).min()
     }
 
     /// Fires the expired timers, and fails the waits that have timed out.
     fn tick(&mut self, now: Now, topics: &dyn Topics) {
-        while let Some(due) = self.deadline()
-            && due <= now.at
+        while let Some((due, ..)) = self.runtime().timers.first()
+            && *due <= now.at
         {
-            let runtime = self.runtime_mut();
-            if runtime.timers.first().is_some_and(|(first, _)| *first == due) {
-                let (_, timer) = runtime.timers.pop_first().expect("checked above");
-                self.on_timer(now, timer, topics);
-                continue;
-            }
-            let mut waits: Vec<_> = std::iter::from_fn(|| runtime.waits.pop_expired(due)).collect();
-            Self::sort(&mut waits, true);
-            for wait in waits {
-                self.fail(wait, Failure::TimedOut);
-            }
+            let (_, at, timer) = self.runtime_mut().timers.pop_first().expect("checked above");
+            self.on_timer(now, at, timer, topics);
+        }
+        while let Some(wait) = self.runtime_mut().waits.pop_expired(now.at) {
+            self.fail(wait, Failure::TimedOut);
         }
     }
 
@@ -159,6 +151,10 @@ impl<M: StateMachine> Runtime<M> {
     fn is_current_load(&self, at: PartitionIndex, run: u64) -> bool {
         let slot = self.slots.get(&at);
         matches!(slot, Some(Slot { phase: Phase::Loading(loading), .. }) if loading.run == run)
+    }
+
+    fn pop_committed(&mut self, at: PartitionIndex) -> Option<Wait<M::Waiter>> {
+        self.waits.pop_committed(at, |mark| self.slots[&at].appends.is_committed(mark))
     }
 }
 
@@ -182,11 +178,7 @@ fn continue_load<M: StateMachine>(machine: &mut M, now: Now, at: PartitionIndex,
 
 /// Completes the waits for which a shard has committed the last append that they need.
 fn release<M: StateMachine>(machine: &mut M, at: PartitionIndex) {
-    let Runtime { slots, waits, .. } = machine.runtime_mut();
-    let is_committed = |mark| slots[&at].appends.is_committed(mark);
-    let mut waits: Vec<_> = std::iter::from_fn(|| waits.pop_committed(at, is_committed)).collect();
-    M::sort(&mut waits, false);
-    for wait in waits {
+    while let Some(wait) = machine.runtime_mut().pop_committed(at) {
         machine.complete(wait.waiter);
     }
 }

@@ -43,7 +43,7 @@ pub trait StateMachine: Sized {
     const TOPIC: &'static str;
     /// What the records of one partition rebuild.
     type Shard: CoordinatorShard;
-    /// Identifies a timer.
+    /// Identifies a timer within its shard.
     type Timer: Clone + Debug + Ord;
     /// What waits for records to be committed, such as a response.
     type Waiter: Clone + Debug;
@@ -53,19 +53,17 @@ pub trait StateMachine: Sized {
     /// The coordinator's runtime.
     fn runtime_mut(&mut self) -> &mut Runtime<Self>;
     /// A shard is about to be loaded. The topic has this many partitions.
-    fn on_loading(&mut self, _now: Now, _partitions: i32) {}
+    fn on_loading(&mut self, _partitions: i32) {}
     /// All records of a shard have been replayed.
     fn on_loaded(&mut self, now: Now, at: PartitionIndex);
-    /// A loaded shard has been dropped. Its waits fail next.
+    /// A loaded shard has been dropped, with its timers. Its waits fail next.
     fn on_unloaded(&mut self, at: PartitionIndex, shard: Self::Shard);
     /// A timer has expired.
-    fn on_timer(&mut self, now: Now, timer: Self::Timer, topics: &dyn Topics);
+    fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Self::Timer, topics: &dyn Topics);
     /// All appends that `waiter` needs are committed.
     fn complete(&mut self, waiter: Self::Waiter);
     /// A wait has ended before its appends were committed.
     fn fail(&mut self, wait: Wait<Self::Waiter>, failure: Failure);
-    /// Orders the waits that complete or fail together.
-    fn sort(_waits: &mut [Wait<Self::Waiter>], _has_failed: bool) {}
 }
 
 /// A partition that this broker leads.
@@ -96,7 +94,7 @@ pub struct Runtime<M: StateMachine> {
     slots: SortedMap<PartitionIndex, Slot<M::Shard>>,
     next_load: u64,
     waits: Waits<M::Waiter>,
-    timers: SortedSet<(Instant, M::Timer)>,
+    timers: SortedSet<(Instant, PartitionIndex, M::Timer)>,
     /// How far the true time may be before `Now::wall`.
     uncertainty_ms: i64,
     decisions: VecDeque<Decision>,
@@ -232,16 +230,12 @@ impl<M: StateMachine> Runtime<M> {
         !self.waits.is_empty()
     }
 
-    pub(crate) fn set_timer(&mut self, due: Instant, timer: M::Timer) {
-        self.timers.insert((due, timer));
+    pub(crate) fn set_timer(&mut self, due: Instant, at: PartitionIndex, timer: M::Timer) {
+        self.timers.insert((due, at, timer));
     }
 
-    pub(crate) fn cancel_timer(&mut self, due: Instant, timer: M::Timer) {
-        self.timers.remove(&(due, timer));
-    }
-
-    pub(crate) fn cancel_timers(&mut self, is_canceled: impl Fn(&M::Timer) -> bool) {
-        self.timers.retain(|(_, timer)| !is_canceled(timer));
+    pub(crate) fn cancel_timer(&mut self, due: Instant, at: PartitionIndex, timer: M::Timer) {
+        self.timers.remove(&(due, at, timer));
     }
 
     /// Sets by how many milliseconds the wall clock may be ahead.

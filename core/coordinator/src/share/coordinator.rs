@@ -21,7 +21,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::probe;
 use klamm_protocol::request::Token;
-use klamm_protocol::time::Now;
+use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
 use klamm_protocol::wire::records::share::ShareStateRecord;
 use std::collections::VecDeque;
@@ -67,7 +67,6 @@ pub struct ShareCoordinator {
     prune_interval: Duration,
     bytes_max: usize,
     partitions: i32,
-    is_prune_scheduled: bool,
     prunable: VecDeque<(PartitionIndex, Offset)>,
     runtime: Runtime<Self>,
 }
@@ -82,7 +81,6 @@ impl ShareCoordinator {
             ),
             bytes_max: Limits::new(layers).get(Limit::GroupCoordinatorBytes),
             partitions: 1,
-            is_prune_scheduled: false,
             prunable: VecDeque::new(),
             runtime: Runtime::default(),
         }
@@ -161,10 +159,11 @@ impl ShareCoordinator {
         self.prunable.pop_front()
     }
 
-    fn schedule_prune(&mut self, now: Now) {
-        if !std::mem::replace(&mut self.is_prune_scheduled, true) {
-            self.runtime.set_timer(now.at.after(self.prune_interval), Prune);
-        }
+    /// Snapshots are due at multiples of the interval, so that reloading a shard does not postpone
+    /// them.
+    fn schedule_prune(&mut self, now: Now, at: PartitionIndex) {
+        let interval = u64::try_from(self.prune_interval.as_nanos()).unwrap_or(u64::MAX);
+        self.runtime.set_timer(Instant((now.at.0 + 1).next_multiple_of(interval)), at, Prune);
     }
 
     /// Appends snapshots if that at least halves the log. A topic that the metadata lacks is
@@ -201,25 +200,21 @@ impl StateMachine for ShareCoordinator {
         &mut self.runtime
     }
 
-    fn on_loading(&mut self, now: Now, partitions: i32) {
+    fn on_loading(&mut self, partitions: i32) {
         self.partitions = partitions;
-        self.schedule_prune(now);
     }
 
-    fn on_loaded(&mut self, _: Now, _: PartitionIndex) {}
+    fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
+        self.schedule_prune(now, at);
+    }
 
     fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
         self.prunable.retain(|(partition, _)| *partition != at);
     }
 
-    fn on_timer(&mut self, now: Now, _: Prune, topics: &dyn Topics) {
-        self.is_prune_scheduled = false;
-        for at in self.runtime.partitions().collect::<Vec<_>>() {
-            self.schedule_prune(now);
-            if !self.runtime.is_loading(at) {
-                self.snapshot(now, at, topics);
-            }
-        }
+    fn on_timer(&mut self, now: Now, at: PartitionIndex, _: Prune, topics: &dyn Topics) {
+        self.schedule_prune(now, at);
+        self.snapshot(now, at, topics);
     }
 
     fn complete(&mut self, waiter: Waiter) {
@@ -246,13 +241,6 @@ impl StateMachine for ShareCoordinator {
             }
         }
         self.hold(Waiter::Response(held), needs, wait.deadline);
-    }
-
-    fn sort(waits: &mut [Wait<Waiter>], _: bool) {
-        waits.sort_by_key(|wait| match &wait.waiter {
-            Waiter::Response(held) => Some((wait.deadline, held.token)),
-            Waiter::Snapshots(..) => None,
-        });
     }
 }
 

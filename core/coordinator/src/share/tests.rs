@@ -1,3 +1,5 @@
+mod coordinator;
+
 use super::shard::{Capacity, Shard};
 use super::state::{ACKNOWLEDGED, AVAILABLE, merge};
 use super::*;

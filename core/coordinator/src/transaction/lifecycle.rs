@@ -15,9 +15,9 @@ use std::sync::Arc;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     /// The timeout of an id's ongoing transaction.
-    Transaction(PartitionIndex, Arc<str>),
+    Transaction(Arc<str>),
     /// The periodic check for expired ids.
-    Expiration(PartitionIndex),
+    Expiration,
 }
 
 impl StateMachine for TransactionCoordinator {
@@ -46,18 +46,17 @@ impl StateMachine for TransactionCoordinator {
             }
             self.schedule(now, at, &id);
         }
-        self.runtime.set_timer(now.at.after(self.config.expiration_check), Timer::Expiration(at));
+        self.runtime.set_timer(now.at.after(self.config.expiration_check), at, Timer::Expiration);
     }
 
     fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
-        self.runtime.cancel_timers(|(Timer::Transaction(of, _) | Timer::Expiration(of))| *of == at);
         self.events.push_back(Event::Unloaded(at));
     }
 
-    fn on_timer(&mut self, now: Now, timer: Timer, _: &dyn Topics) {
+    fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Timer, _: &dyn Topics) {
         match timer {
-            Timer::Transaction(at, id) => self.abort_timed_out(now, at, &id),
-            Timer::Expiration(at) => self.expire(now, at),
+            Timer::Transaction(id) => self.abort_timed_out(now, at, &id),
+            Timer::Expiration => self.expire(now, at),
         }
     }
 
@@ -75,12 +74,6 @@ impl StateMachine for TransactionCoordinator {
             Waiter::Response(request, _) => self.fail_held(&request, failure),
             // The shard's next coordinator writes them.
             Waiter::Markers(..) => {}
-        }
-    }
-
-    fn sort(waits: &mut [Wait<Waiter>], has_failed: bool) {
-        if has_failed {
-            waits.sort_by_key(|wait| wait.id);
         }
     }
 }

@@ -264,11 +264,11 @@ impl TransactionCoordinator {
                 let timeout = now.at.after(Duration::from_millis(
                     u64::try_from(i64::from(timeout_ms) - elapsed_ms).unwrap_or(0),
                 ));
-                self.runtime.set_timer(timeout, Timer::Transaction(at, id.clone()));
+                self.runtime.set_timer(timeout, at, Timer::Transaction(id.clone()));
                 self.entry_mut(at, id).expect("the id exists").timeout = Some(timeout);
             }
             (Status::Empty | Status::Prepare { .. } | Status::Complete { .. }, Some(timeout)) => {
-                self.runtime.cancel_timer(timeout, Timer::Transaction(at, id.clone()));
+                self.runtime.cancel_timer(timeout, at, Timer::Transaction(id.clone()));
                 self.entry_mut(at, id).expect("the id exists").timeout = None;
             }
         }
@@ -315,6 +315,6 @@ impl TransactionCoordinator {
         } else {
             self.config.expiration_check
         };
-        self.runtime.set_timer(now.at.after(pause), Timer::Expiration(at));
+        self.runtime.set_timer(now.at.after(pause), at, Timer::Expiration);
     }
 }

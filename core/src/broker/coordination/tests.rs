@@ -77,7 +77,7 @@ impl StateMachine for Counter {
 
     fn on_unloaded(&mut self, _: PartitionIndex, _: Count) {}
 
-    fn on_timer(&mut self, _: Now, (): (), _: &dyn Topics) {}
+    fn on_timer(&mut self, _: Now, _: PartitionIndex, (): (), _: &dyn Topics) {}
 
     fn complete(&mut self, token: Token) {
         self.respond(token, ErrorCode::NONE);

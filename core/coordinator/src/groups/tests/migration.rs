@@ -253,12 +253,13 @@ fn classic_leave_removes_a_member_of_either_protocol() {
 }
 
 #[test]
-fn the_timers_of_a_group_that_changed_its_protocol_outlive_the_leadership() {
+fn the_timers_of_a_group_that_changed_its_protocol_end_with_the_leadership() {
     let mut bench = Bench::new();
     bench.has_all("g");
     // So that the old timer and the new one are not the same.
     bench.pass(Duration::from_secs(1));
     assert_eq!(bench.heartbeat_now(joining("g", "new")).error_code, ErrorCode::NONE);
     (0..3).for_each(|at| bench.coordinator.unload(PartitionIndex(at)));
+    assert_eq!(bench.coordinator.deadline(), None);
     bench.pass(Duration::from_secs(60));
 }
