@@ -213,31 +213,10 @@ impl Coordinator {
         }
         let shard = self.shard(partition);
         let mut events = Vec::new();
-        for (group, partition) in shard.pending.of_topic(topic, id) {
-            // A committed offset gets its tombstone below, unless it belongs to a newer topic and
-            // must stay.
-            if shard
-                .groups
-                .get(group)
-                .is_none_or(|entry| entry.offsets.get(topic, partition).is_none())
-            {
-                events.push(Event::Offset {
-                    group: group.to_owned(),
-                    topic: topic.to_owned(),
-                    partition,
-                    value: None,
-                });
-            }
-        }
-        for (group, entry) in &shard.groups {
-            for partition in entry.offsets.partitions_of(topic, id) {
-                events.push(Event::Offset {
-                    group: group.clone(),
-                    topic: topic.to_owned(),
-                    partition,
-                    value: None,
-                });
-            }
+        let mut last = None;
+        while let Some(group) = shard.next_group_of(topic, last) {
+            events.extend(shard.plan_topic_tombstones(group, topic, id));
+            last = Some(group.as_str());
         }
         for events in events.chunks(EVENTS_MAX) {
             self.write(now, partition, events);

@@ -24,6 +24,7 @@ mod share;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod topic_index;
 mod transactional;
 
 pub use lifecycle::Rebuilt;

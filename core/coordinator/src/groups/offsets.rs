@@ -112,15 +112,13 @@ impl Offsets {
         self.topics.iter().map(|(topic, partitions)| (topic.as_str(), partitions))
     }
 
-    /// The partitions whose offset has this topic id, or no topic id.
-    #[must_use]
-    pub(crate) fn partitions_of(&self, topic: &str, id: Uuid) -> Vec<PartitionIndex> {
-        let is_of = |committed: &Committed| committed.topic == id || committed.topic == Uuid::ZERO;
+    /// The offsets of one topic.
+    pub(super) fn of_topic(
+        &self,
+        topic: &str,
+    ) -> impl Iterator<Item = (PartitionIndex, &Committed)> {
         let partitions = self.topics.get(topic).into_iter().flatten();
-        partitions
-            .filter(|(_, committed)| is_of(committed))
-            .map(|(partition, _)| *partition)
-            .collect()
+        partitions.map(|(partition, committed)| (*partition, committed))
     }
 
     /// Applies a commit, or a deletion (`None`).

@@ -6,8 +6,9 @@
 use super::capacity::OFFSET_BYTES;
 use super::offsets::Committed;
 use super::records::Event;
+use super::topic_index::TopicIndex;
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
+use klamm_protocol::id::{PartitionIndex, ProducerId};
 
 /// Group, topic and partition.
 type Key = (String, String, PartitionIndex);
@@ -18,6 +19,7 @@ pub(super) struct PendingOffsets {
     offsets: SortedMap<Key, Vec<(ProducerId, Committed)>>,
     /// May name partitions whose pending offset has been superseded.
     by_producer: SortedMap<ProducerId, SortedSet<Key>>,
+    by_topic: TopicIndex,
     bytes: usize,
 }
 
@@ -32,17 +34,21 @@ impl PendingOffsets {
             && self.offsets.contains_key(&(group.to_owned(), topic.to_owned(), partition))
     }
 
-    /// The groups and partitions whose pending offsets all belong to the topic with this name and
-    /// id.
-    pub(super) fn of_topic<'a>(
-        &'a self,
-        topic: &'a str,
-        id: Uuid,
-    ) -> impl Iterator<Item = (&'a str, PartitionIndex)> {
-        let matching = self.offsets.iter().filter(move |((_, name, _), all)| {
-            name == topic && all.iter().all(|(_, it)| it.is_of(id))
-        });
-        matching.map(|((group, _, partition), _)| (group.as_str(), *partition))
+    /// The groups with pending offsets, by topic.
+    pub(super) fn by_topic(&self) -> &TopicIndex {
+        &self.by_topic
+    }
+
+    /// The pending offsets of a group for one topic.
+    pub(super) fn of_topic(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> impl Iterator<Item = (PartitionIndex, &Committed)> {
+        let key = |index| (group.to_owned(), topic.to_owned(), PartitionIndex(index));
+        let partitions = self.offsets.range(key(i32::MIN)..=key(i32::MAX));
+        partitions
+            .flat_map(|((.., partition), all)| all.iter().map(move |(_, it)| (*partition, it)))
     }
 
     /// The partitions for which a group has pending offsets.
@@ -78,6 +84,7 @@ impl PendingOffsets {
         if self.by_producer.entry(producer).or_default().insert(key.clone()) {
             self.bytes += key_bytes(&key);
         }
+        self.by_topic.insert(&key.1, &key.0);
         self.offsets.entry(key).or_default().push((producer, value));
     }
 
@@ -129,6 +136,10 @@ impl PendingOffsets {
         }
         if all.is_empty() {
             self.offsets.remove(key);
+            let (group, topic, _) = key;
+            if self.of_topic(group, topic).next().is_none() {
+                self.by_topic.remove(topic, group);
+            }
         }
         last
     }
@@ -146,7 +157,7 @@ fn key_bytes((group, topic, _): &Key) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_protocol::id::{LeaderEpoch, Offset};
+    use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
     use klamm_protocol::time::Timestamp;
 
     fn commit(offset: i64) -> Event {

@@ -8,6 +8,7 @@ use super::pending::PendingOffsets;
 use super::records::{self, Event};
 use super::share::{self, ShareChange};
 use super::streams::{self, StreamsChange};
+use super::topic_index::TopicIndex;
 use crate::runtime::{CoordinatorShard, Mark};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
@@ -22,6 +23,8 @@ use klamm_protocol::wire::records::marker::Marker;
 #[derive(Clone, Debug, Default)]
 pub struct Shard {
     pub(super) groups: SortedMap<String, GroupEntry>,
+    /// The groups with committed offsets.
+    by_topic: TopicIndex,
     /// Estimated memory of `groups`.
     bytes: usize,
     /// The latest append that deleted a group.
@@ -95,6 +98,31 @@ impl Shard {
         self.groups.get(group).map_or(self.last_deletion, |entry| entry.last_append)
     }
 
+    /// The first group with committed or pending offsets of a topic, or the one after `last`.
+    pub(super) fn next_group_of(&self, topic: &str, last: Option<&str>) -> Option<&String> {
+        let indexes = [&self.by_topic, self.pending.by_topic()];
+        indexes.into_iter().filter_map(|index| index.next_group(topic, last)).min()
+    }
+
+    /// The tombstones of a group's offsets for a deleted topic. A tombstone deletes the committed
+    /// and the pending offsets of its partition, so none is written if any of them belongs to a
+    /// newer topic of the same name.
+    pub(super) fn plan_topic_tombstones(&self, group: &str, topic: &str, id: Uuid) -> Vec<Event> {
+        let committed =
+            self.groups.get(group).into_iter().flat_map(|entry| entry.offsets.of_topic(topic));
+        let mut is_deleted = SortedMap::new();
+        for (partition, offset) in committed.chain(self.pending.of_topic(group, topic)) {
+            *is_deleted.entry(partition).or_insert(true) &= offset.is_of(id);
+        }
+        let tombstone = |(partition, _)| Event::Offset {
+            group: group.to_owned(),
+            topic: topic.to_owned(),
+            partition,
+            value: None,
+        };
+        is_deleted.into_iter().filter(|(_, is_deleted)| *is_deleted).map(tombstone).collect()
+    }
+
     /// Replays the planned events of the append `mark`.
     pub(super) fn replay_planned(&mut self, events: &[Event], mark: Mark) {
         for event in events {
@@ -156,9 +184,13 @@ impl Shard {
             Event::Offset { group, topic, partition, value: Some(committed) } => {
                 // The group is not dated by its first commit, which compaction may remove.
                 let entry = self.group_or_new(group, Timestamp::NONE);
+                let is_new_topic = !entry.offsets.has_topic(topic);
                 entry.offsets.set(topic, *partition, Some(committed.clone()));
                 entry.last_append = mark;
                 entry.mark_used();
+                if is_new_topic {
+                    self.by_topic.insert(topic, group);
+                }
             }
             Event::Offset { group, topic, partition, value: None } => {
                 self.delete_offset(group, topic, *partition, mark)
@@ -172,6 +204,9 @@ impl Shard {
         let Some(entry) = entry else { return };
         entry.offsets.set(topic, partition, None);
         entry.last_append = mark;
+        if !entry.offsets.has_topic(topic) {
+            self.by_topic.remove(topic, group);
+        }
     }
 
     fn consumer(&mut self, group: &str) -> Option<&mut consumer::Group> {

@@ -348,10 +348,15 @@ fn a_refused_committer_is_reported_before_oversized_metadata() {
 
 /// A coordinator whose only record is an offset of group `g` for t-0, in an open transaction.
 fn with_pending_offset() -> Bench {
+    let mut bench = Bench::new();
+    add_pending_offset(&mut bench);
+    bench
+}
+
+fn add_pending_offset(bench: &mut Bench) {
     use klamm_protocol::wire::api::txn_offset_commit::{
         TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic,
     };
-    let mut bench = Bench::new();
     let topics = vec![TxnOffsetCommitRequestTopic {
         name: "t".into(),
         partitions: vec![Default::default()],
@@ -360,8 +365,7 @@ fn with_pending_offset() -> Bench {
     bench.ask(3, |coordinator, now, caller, catalog| {
         coordinator.commit_in_transaction(now, &caller, body, Ok(()), catalog)
     });
-    assert!(has_pending_offset(&bench));
-    bench
+    assert!(has_pending_offset(bench));
 }
 
 fn has_pending_offset(bench: &Bench) -> bool {
@@ -394,5 +398,18 @@ fn deleting_a_topic_deletes_its_offsets_in_open_transactions() {
         bench.carry_out();
         bench.crash(true);
         assert_eq!(has_pending_offset(&bench), remains);
+        let shard = bench.coordinator.shard(bench.coordinator.partition_of("g"));
+        assert_eq!(shard.next_group_of("t", None).is_some(), remains);
     }
+}
+
+#[test]
+fn deleting_a_topic_keeps_the_pending_offset_of_its_successor() {
+    let mut bench = Bench::new();
+    bench.commit("g", 5);
+    bench.catalog.0.insert("t".into(), (Uuid([77; 16]), 3));
+    add_pending_offset(&mut bench);
+    bench.coordinator.topic_deleted(bench.now, "t", Uuid([1; 16]));
+    assert!(has_pending_offset(&bench));
+    assert_eq!(bench.offset("g"), Ok(-1));
 }

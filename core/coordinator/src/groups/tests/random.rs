@@ -195,6 +195,19 @@ impl World {
             }
             let (live, read) = (self.bench.coordinator.shard(at), reader.shard(at));
             assert!(live.groups.keys().eq(read.groups.keys()), "the log holds other groups");
+            let with_offsets = live.groups.iter().filter(|(_, entry)| !entry.offsets.is_empty());
+            let with_offsets: Vec<_> = with_offsets.map(|(group, _)| group).collect();
+            for shard in [live, read] {
+                let first = shard.next_group_of("t", None);
+                let indexed = std::iter::successors(first, |last| {
+                    shard.next_group_of("t", Some(last.as_str()))
+                });
+                assert_eq!(
+                    indexed.collect::<Vec<_>>(),
+                    with_offsets,
+                    "the index of topics is wrong"
+                );
+            }
             for (entry, read) in live.groups.values().zip(read.groups.values()) {
                 assert_eq!(entry.offsets, read.offsets, "the log holds other offsets");
                 let (group, read) = (
