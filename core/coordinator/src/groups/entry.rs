@@ -144,6 +144,15 @@ impl AnyGroup {
         }
     }
 
+    pub(super) fn member_count(&self) -> usize {
+        match self {
+            Self::Classic(group) => group.members().len(),
+            Self::Consumer(group) => group.members().len(),
+            Self::Share(group) => group.members.members().len(),
+            Self::Streams(group) => group.members.members().len(),
+        }
+    }
+
     /// Whether it has neither members nor pending members.
     pub(super) fn is_idle(&self) -> bool {
         match self {

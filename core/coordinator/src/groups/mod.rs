@@ -6,6 +6,7 @@
 
 mod admin;
 mod capacity;
+mod cleanup;
 pub mod consumer;
 mod consumers;
 mod dump;

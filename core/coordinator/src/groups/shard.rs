@@ -1,6 +1,7 @@
 //! The groups of one partition of `__consumer_offsets`: replays records, and tracks the latest
 //! append of each group. Requests are handled elsewhere.
 
+use super::cleanup::DeletedTopic;
 use super::consumer::{self, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Snapshot};
@@ -9,6 +10,7 @@ use super::records::{self, Event};
 use super::share::{self, ShareChange};
 use super::streams::{self, StreamsChange};
 use super::topic_index::TopicIndex;
+use crate::runtime::steps::after;
 use crate::runtime::{CoordinatorShard, Mark};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
@@ -18,6 +20,7 @@ use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::marker::Marker;
+use std::collections::VecDeque;
 
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
@@ -30,8 +33,8 @@ pub struct Shard {
     /// The latest append that deleted a group.
     pub(super) last_deletion: Mark,
     pub(super) pending: PendingOffsets,
-    /// Topics that were deleted during the load.
-    pub(super) deleted_topics: Vec<(String, Uuid)>,
+    /// The topics whose offsets are yet to be deleted.
+    pub(super) deleted_topics: VecDeque<DeletedTopic>,
 }
 
 impl CoordinatorShard for Shard {
@@ -96,6 +99,11 @@ impl Shard {
     /// latest deletion.
     pub(super) fn last_append(&self, group: &str) -> Mark {
         self.groups.get(group).map_or(self.last_deletion, |entry| entry.last_append)
+    }
+
+    /// The first group, or the one that follows `last`.
+    pub(super) fn next_group(&self, last: Option<&str>) -> Option<&String> {
+        self.groups.range::<str, _>(after(last)).next().map(|(group, _)| group)
     }
 
     /// The first group with committed or pending offsets of a topic, or the one after `last`.

@@ -1,7 +1,7 @@
 //! Finds the groups that have offsets of a topic, without visiting any others.
 
+use crate::runtime::steps::after;
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use std::ops::Bound;
 
 /// Group ids by topic name.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +24,6 @@ impl TopicIndex {
 
     /// The topic's first group, or the one that follows `last`.
     pub(super) fn next_group(&self, topic: &str, last: Option<&str>) -> Option<&String> {
-        let start = last.map_or(Bound::Unbounded, Bound::Excluded);
-        self.0.get(topic)?.range::<str, _>((start, Bound::Unbounded)).next()
+        self.0.get(topic)?.range::<str, _>(after(last)).next()
     }
 }

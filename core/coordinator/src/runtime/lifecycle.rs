@@ -2,12 +2,15 @@
 
 use super::appends::InFlightAppends;
 use super::shard::replay_batch;
-use super::{Decision, Failure, Loading, Mark, Phase, Runtime, Slot, StateMachine, Wait, WaitId};
+use super::{
+    Decision, Failure, Mark, Phase, Replay, Runtime, Slot, StateMachine, Timer, Wait, WaitId,
+};
 use crate::Topics;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::batch::Batch;
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The operations of the runtime that call back into its coordinator. Every [`StateMachine`] has
@@ -27,36 +30,42 @@ pub trait Lifecycle: StateMachine {
         self.unload(at);
         let runtime = self.runtime_mut();
         runtime.next_load += 1;
+        let replay = Replay {
+            run: runtime.next_load,
+            batches: VecDeque::new(),
+            next: log.start,
+            unreadable: 0,
+        };
         let slot = Slot {
             shard: Self::Shard::default(),
             appends: InFlightAppends::new(log.end, high),
-            phase: Phase::Loading(Loading { run: runtime.next_load, unreadable: 0 }),
+            phase: Phase::Replaying(replay),
         };
         runtime.slots.insert(at, slot);
-        continue_load(self, now, at, log.start);
+        continue_replay(self, now, at);
     }
 
     /// Completes a `Decision::Load`. `batches` is empty if no records remain.
     fn on_read(&mut self, now: Now, at: PartitionIndex, run: u64, batches: &[Batch]) {
-        if !self.runtime().is_current_load(at, run) {
-            return;
-        }
-        let Slot { shard, appends, phase: Phase::Loading(loading) } =
-            self.runtime_mut().slot_mut(at)
+        let Some(Slot { appends, phase: Phase::Replaying(replay), .. }) =
+            self.runtime_mut().slots.get_mut(&at)
         else {
-            unreachable!("the shard is loading")
+            return;
         };
-        for batch in batches {
-            loading.unreadable += replay_batch(shard, batch);
+        if replay.run == run {
+            replay.batches.extend(batches.iter().cloned());
+            replay.next = batches.last().map_or(appends.log_end(), |it| it.header().next_offset());
+            continue_replay(self, now, at);
         }
-        let next = batches.last().map_or(appends.log_end(), |batch| batch.header().next_offset());
-        continue_load(self, now, at, next);
     }
 
     /// Fails a `Decision::Load`, and drops the shard. Returns `false` if that load was obsolete
     /// anyway.
     fn on_read_failed(&mut self, at: PartitionIndex, run: u64) -> bool {
-        let is_current = self.runtime().is_current_load(at, run);
+        let is_current = matches!(
+            self.runtime().slots.get(&at),
+            Some(Slot { phase: Phase::Replaying(replay), .. }) if replay.run == run
+        );
         if is_current {
             self.unload(at);
         }
@@ -112,7 +121,7 @@ pub trait Lifecycle: StateMachine {
             |decision| !matches!(decision, Decision::Append { partition, .. } if *partition == at),
         );
         runtime.timers.retain(|(_, shard, _)| *shard != at);
-        if slot.is_active() {
+        if slot.is_replayed() {
             self.on_unloaded(at, slot.shard);
         }
         while let Some(wait) = self.runtime_mut().waits.pop_shard(at) {
@@ -122,17 +131,20 @@ pub trait Lifecycle: StateMachine {
 
     /// When to call `tick`.
     fn deadline(&self) -> Option<Instant> {
-        let Runtime { timers, waits, .. } = self.runtime();
-        timers.first().map(|(due, ..)| *due).into_iter().chain(waits.deadline()).min()
+        let Runtime { timers, steps, waits, .. } = self.runtime();
+        let next_work = steps.deadline().or_else(|| timers.first().map(|(due, ..)| *due));
+        next_work.into_iter().chain(waits.deadline()).min()
     }
 
-    /// Fires the expired timers, and fails the waits that have timed out.
+    /// Fires the expired timers that fit into a step, and fails the waits that have timed out.
     fn tick(&mut self, now: Now, topics: &dyn Topics) {
-        while let Some((due, ..)) = self.runtime().timers.first()
-            && *due <= now.at
-        {
-            let (_, at, timer) = self.runtime_mut().timers.pop_first().expect("checked above");
-            self.on_timer(now, at, timer, topics);
+        self.runtime_mut().steps.advance(now.at);
+        while let Some((at, timer)) = self.runtime_mut().pop_timer(now.at) {
+            match timer {
+                Timer::Coordinator(timer) => self.on_timer(now, at, timer, topics),
+                Timer::Replay => continue_replay(self, now, at),
+            }
+            self.runtime_mut().add_work(now, 1);
         }
         while let Some(wait) = self.runtime_mut().waits.pop_expired(now.at) {
             self.fail(wait, Failure::TimedOut);
@@ -148,9 +160,12 @@ pub trait Lifecycle: StateMachine {
 impl<M: StateMachine> Lifecycle for M {}
 
 impl<M: StateMachine> Runtime<M> {
-    fn is_current_load(&self, at: PartitionIndex, run: u64) -> bool {
-        let slot = self.slots.get(&at);
-        matches!(slot, Some(Slot { phase: Phase::Loading(loading), .. }) if loading.run == run)
+    fn pop_timer(&mut self, now: Instant) -> Option<(PartitionIndex, Timer<M::Timer>)> {
+        let (due, ..) = self.timers.first()?;
+        if now < *due || !self.may_work() {
+            return None;
+        }
+        self.timers.pop_first().map(|(_, at, timer)| (at, timer))
     }
 
     fn pop_committed(&mut self, at: PartitionIndex) -> Option<Wait<M::Waiter>> {
@@ -158,18 +173,29 @@ impl<M: StateMachine> Runtime<M> {
     }
 }
 
-/// Reads the records that start at `from`, or activates the shard if there are none.
-fn continue_load<M: StateMachine>(machine: &mut M, now: Now, at: PartitionIndex, from: Offset) {
+/// Replays the batches that have been read. Then reads more, or ends the replay.
+fn continue_replay<M: StateMachine>(machine: &mut M, now: Now, at: PartitionIndex) {
     let runtime = machine.runtime_mut();
-    let slot = runtime.slot_mut(at);
-    let Phase::Loading(Loading { run, unreadable }) = slot.phase else {
-        unreachable!("the shard is loading")
+    let slot = runtime.slots.get_mut(&at).expect("the shard is loading");
+    let Phase::Replaying(replay) = &mut slot.phase else {
+        unreachable!("the replay has not ended")
     };
+    while runtime.steps.may_work()
+        && let Some(batch) = replay.batches.pop_front()
+    {
+        replay.unreadable += replay_batch(&mut slot.shard, &batch);
+        runtime.steps.add_work(now.at, usize::try_from(batch.header().records).unwrap_or(0));
+    }
+    if !replay.batches.is_empty() {
+        runtime.timers.insert((now.at, at, Timer::Replay));
+        return;
+    }
+    let Replay { run, next: from, unreadable, .. } = *replay;
     let until = slot.appends.log_end();
     if from < until {
         return runtime.decisions.push_back(Decision::Load { partition: at, run, from, until });
     }
-    slot.phase = Phase::Active;
+    slot.phase = Phase::Starting;
     if unreadable > 0 {
         runtime.warn(format!("skipping {unreadable} unreadable records in {}-{at}", M::TOPIC));
     }

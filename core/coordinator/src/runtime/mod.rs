@@ -6,6 +6,10 @@
 //! passed the last append that changed the state it reports. If an append is lost or the leadership
 //! ends, the shard is dropped, and serves no request until it is loaded from the log again.
 //!
+//! Loading and cleaning up proceed in bounded steps. A coordinator counts such work with
+//! `Runtime::add_work`. When `Runtime::may_work` turns false, it sets a timer for the rest, which
+//! fires in a later step.
+//!
 //! The runtime does no I/O, and knows only the offsets that are passed to it. The broker reports
 //! what happens to the logs through [`Lifecycle`], and carries out the [`Decision`]s.
 
@@ -13,6 +17,7 @@ mod appends;
 mod decision;
 mod lifecycle;
 mod shard;
+pub(crate) mod steps;
 mod waits;
 
 pub use appends::Mark;
@@ -34,6 +39,7 @@ use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use std::collections::VecDeque;
 use std::fmt::Debug;
+use steps::Steps;
 use waits::Waits;
 
 /// A coordinator, as its runtime sees it. Its state is split into shards, one for each partition of
@@ -54,9 +60,9 @@ pub trait StateMachine: Sized {
     fn runtime_mut(&mut self) -> &mut Runtime<Self>;
     /// A shard is about to be loaded. The topic has this many partitions.
     fn on_loading(&mut self, _partitions: i32) {}
-    /// All records of a shard have been replayed.
+    /// All records of a shard have been replayed. It serves requests after `Runtime::activate`.
     fn on_loaded(&mut self, now: Now, at: PartitionIndex);
-    /// A loaded shard has been dropped, with its timers. Its waits fail next.
+    /// A replayed shard has been dropped, with its timers. Its waits fail next.
     fn on_unloaded(&mut self, at: PartitionIndex, shard: Self::Shard);
     /// A timer has expired.
     fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Self::Timer, topics: &dyn Topics);
@@ -76,16 +82,29 @@ struct Slot<S> {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    Loading(Loading),
+    Replaying(Replay),
+    /// The coordinator prepares the shard for requests.
+    Starting,
     Active,
 }
 
 #[derive(Clone, Debug)]
-struct Loading {
+struct Replay {
     /// Distinguishes this load's reads from those of an earlier one.
     run: u64,
+    /// Batches that are read, but not replayed yet.
+    batches: VecDeque<Batch>,
+    /// Where the next read starts.
+    next: Offset,
     /// The number of unreadable records.
     unreadable: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer<T> {
+    Coordinator(T),
+    /// Continues a replay that the end of a step has interrupted.
+    Replay,
 }
 
 /// The shards of one coordinator, with their appends, waits and timers.
@@ -94,7 +113,8 @@ pub struct Runtime<M: StateMachine> {
     slots: SortedMap<PartitionIndex, Slot<M::Shard>>,
     next_load: u64,
     waits: Waits<M::Waiter>,
-    timers: SortedSet<(Instant, PartitionIndex, M::Timer)>,
+    timers: SortedSet<(Instant, PartitionIndex, Timer<M::Timer>)>,
+    steps: Steps,
     /// How far the true time may be before `Now::wall`.
     uncertainty_ms: i64,
     decisions: VecDeque<Decision>,
@@ -107,6 +127,7 @@ impl<M: StateMachine> Default for Runtime<M> {
             next_load: 0,
             waits: Waits::default(),
             timers: SortedSet::new(),
+            steps: Steps::default(),
             uncertainty_ms: 0,
             decisions: VecDeque::new(),
         }
@@ -162,6 +183,13 @@ impl<M: StateMachine> Runtime<M> {
         self.slots.get_mut(&at).expect("the caller found the shard")
     }
 
+    /// Ends the load of a replayed shard.
+    pub fn activate(&mut self, at: PartitionIndex) {
+        let slot = self.slot_mut(at);
+        assert!(slot.is_replayed(), "no request is served during the replay");
+        slot.phase = Phase::Active;
+    }
+
     /// Appends records as one batch. The caller replays them, with the mark that this returns.
     pub fn append(
         &mut self,
@@ -185,7 +213,7 @@ impl<M: StateMachine> Runtime<M> {
 
     fn append_batch(&mut self, partition: PartitionIndex, batch: Batch) -> Mark {
         let slot = self.slot_mut(partition);
-        assert!(slot.is_active(), "no append is planned while the shard loads");
+        assert!(slot.is_replayed(), "no append is planned during the replay");
         let mark = slot.appends.plan();
         self.decisions.push_back(Decision::Append { partition, mark, batch });
         mark
@@ -231,11 +259,21 @@ impl<M: StateMachine> Runtime<M> {
     }
 
     pub(crate) fn set_timer(&mut self, due: Instant, at: PartitionIndex, timer: M::Timer) {
-        self.timers.insert((due, at, timer));
+        self.timers.insert((due, at, Timer::Coordinator(timer)));
     }
 
     pub(crate) fn cancel_timer(&mut self, due: Instant, at: PartitionIndex, timer: M::Timer) {
-        self.timers.remove(&(due, at, timer));
+        self.timers.remove(&(due, at, Timer::Coordinator(timer)));
+    }
+
+    /// Whether the current step has room for more work. Otherwise no timer fires before the next.
+    pub(crate) fn may_work(&self) -> bool {
+        self.steps.may_work()
+    }
+
+    /// Counts work towards the current step.
+    pub(crate) fn add_work(&mut self, now: Now, units: usize) {
+        self.steps.add_work(now.at, units);
     }
 
     /// Sets by how many milliseconds the wall clock may be ahead.
@@ -261,6 +299,10 @@ impl<M: StateMachine> Runtime<M> {
 impl<S> Slot<S> {
     fn is_active(&self) -> bool {
         matches!(self.phase, Phase::Active)
+    }
+
+    fn is_replayed(&self) -> bool {
+        !matches!(self.phase, Phase::Replaying(_))
     }
 }
 

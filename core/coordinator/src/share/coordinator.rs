@@ -205,6 +205,7 @@ impl StateMachine for ShareCoordinator {
     }
 
     fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
+        self.runtime.activate(at);
         self.schedule_prune(now, at);
     }
 
@@ -214,6 +215,7 @@ impl StateMachine for ShareCoordinator {
 
     fn on_timer(&mut self, now: Now, at: PartitionIndex, _: Prune, topics: &dyn Topics) {
         self.schedule_prune(now, at);
+        self.runtime.add_work(now, self.runtime.shard(at).len());
         self.snapshot(now, at, topics);
     }
 

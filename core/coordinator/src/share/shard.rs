@@ -69,6 +69,10 @@ impl Shard {
         self.entries.keys().filter(|key| exists(key.id)).count()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

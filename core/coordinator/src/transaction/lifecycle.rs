@@ -16,8 +16,8 @@ use std::sync::Arc;
 pub enum Timer {
     /// The timeout of an id's ongoing transaction.
     Transaction(Arc<str>),
-    /// The periodic check for expired ids.
-    Expiration,
+    /// Begins the periodic check for expired ids, or continues it after this one.
+    Expiration(Option<Arc<str>>),
 }
 
 impl StateMachine for TransactionCoordinator {
@@ -35,8 +35,10 @@ impl StateMachine for TransactionCoordinator {
     }
 
     fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
+        self.runtime.activate(at);
         let open: Vec<_> =
             self.runtime.shard(at).open().map(|(id, txn)| (id.clone(), txn.status)).collect();
+        self.runtime.add_work(now, open.len());
         for (id, status) in open {
             if status == Status::Ongoing {
                 probe!("a new coordinator takes over an ongoing transaction");
@@ -46,7 +48,11 @@ impl StateMachine for TransactionCoordinator {
             }
             self.schedule(now, at, &id);
         }
-        self.runtime.set_timer(now.at.after(self.config.expiration_check), at, Timer::Expiration);
+        self.runtime.set_timer(
+            now.at.after(self.config.expiration_check),
+            at,
+            Timer::Expiration(None),
+        );
     }
 
     fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
@@ -56,7 +62,7 @@ impl StateMachine for TransactionCoordinator {
     fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Timer, _: &dyn Topics) {
         match timer {
             Timer::Transaction(id) => self.abort_timed_out(now, at, &id),
-            Timer::Expiration => self.expire(now, at),
+            Timer::Expiration(last) => self.expire(now, at, last.as_deref()),
         }
     }
 

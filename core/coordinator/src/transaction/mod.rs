@@ -41,9 +41,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Tombstones in one append.
-const TOMBSTONES_MAX: usize = 1000;
-/// A check for expired ids reads all of them.
+/// The ids that an expiration check reads at once. Their tombstones share an append.
+const EXPIRATION_IDS: usize = 1000;
+/// The minimum interval between expiration checks, and the pause after a full append of one.
 const EXPIRATION_CHECK_MIN: Duration = Duration::from_millis(100);
 
 /// The timeouts and limits of the transaction coordinator.
@@ -292,15 +292,17 @@ impl TransactionCoordinator {
         self.events.push_back(Event::WriteMarkers(decided));
     }
 
-    /// Deletes the ids that have been unused for `transactional.id.expiration.ms`.
-    fn expire(&mut self, now: Now, at: PartitionIndex) {
+    /// Deletes the ids that have been unused for `transactional.id.expiration.ms`. It begins with
+    /// the id after `last`.
+    fn expire(&mut self, now: Now, at: PartitionIndex, last: Option<&str>) {
         let before = self.runtime.earliest_time(now).0.saturating_sub(self.config.expiration_ms);
-        let expired = self
-            .runtime
-            .shard(at)
-            .entries()
-            .filter(|(_, entry)| !entry.txn.is_open() && entry.txn.updated.0 <= before);
-        let ids: Vec<_> = expired.map(|(id, _)| id.clone()).take(TOMBSTONES_MAX).collect();
+        let read: Vec<_> =
+            self.runtime.shard(at).entries_after(last).take(EXPIRATION_IDS).collect();
+        let last = read.get(EXPIRATION_IDS - 1).map(|(id, _)| Arc::clone(id));
+        let expired = read.iter().filter(|(_, it)| !it.txn.is_open() && it.txn.updated.0 <= before);
+        let ids: Vec<_> = expired.map(|(id, _)| Arc::clone(id)).collect();
+        let work = read.len();
+        self.runtime.add_work(now, work);
         if !ids.is_empty() {
             probe!("a transactional id expires");
             let tombstones = ids.iter().map(|id| transaction::encode(id, None));
@@ -309,12 +311,13 @@ impl TransactionCoordinator {
                 self.runtime.shard_mut(at).remove(id, mark);
             }
         }
-        // Many ids may expire together. Requests are served between the steps.
-        let pause = if ids.len() == TOMBSTONES_MAX {
+        let pause = if last.is_none() {
+            self.config.expiration_check
+        } else if ids.len() == EXPIRATION_IDS {
             EXPIRATION_CHECK_MIN
         } else {
-            self.config.expiration_check
+            Duration::ZERO
         };
-        self.runtime.set_timer(now.at.after(pause), at, Timer::Expiration);
+        self.runtime.set_timer(now.at.after(pause), at, Timer::Expiration(last));
     }
 }

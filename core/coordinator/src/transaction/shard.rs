@@ -1,6 +1,7 @@
 //! The transactional ids in one partition of `__transaction_state`.
 
 use super::state::Transaction;
+use crate::runtime::steps::after;
 use crate::runtime::{CoordinatorShard, Mark};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::time::Instant;
@@ -55,6 +56,14 @@ impl Shard {
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         self.entries.iter()
+    }
+
+    /// The entries whose id follows `last`.
+    pub(super) fn entries_after(
+        &self,
+        last: Option<&str>,
+    ) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+        self.entries.range::<str, _>(after(last))
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = (&Arc<str>, &Transaction)> {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::runtime::Decision;
+use crate::runtime::steps::STEP_WORK;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{ConnId, LeaderEpoch, Offset, ProducerEpoch};
 use klamm_protocol::passes;
@@ -270,4 +271,21 @@ fn a_fenced_producer_is_not_given_the_epoch_of_a_successor_that_uses_the_origina
     rig.ask(add(new)).unwrap();
     rig.ask(Operation::End { producer: new, is_commit: true, is_v2: false }).unwrap();
     assert_eq!(rig.ask(end(old, true)), Err(ErrorCode::PRODUCER_FENCED));
+}
+
+#[test]
+fn an_expiration_check_reads_the_ids_in_steps() {
+    let (mut rig, producer) = Rig::at_epoch(ProducerEpoch(0));
+    rig.pass(99_000);
+    // These sort before `ID`, and do not expire.
+    for number in 0..STEP_WORK {
+        let txn = Transaction::new(producer, TIMEOUT_MS);
+        rig.coordinator.write(rig.now, SHARD, &number.to_string().into(), txn);
+    }
+    rig.commit();
+    let exists = [1_000, 1, 1].map(|ms| {
+        rig.pass(ms);
+        rig.status().is_some()
+    });
+    assert_eq!((exists, rig.coordinator.id_count()), ([true, true, false], STEP_WORK));
 }

@@ -73,7 +73,9 @@ impl StateMachine for Counter {
         &mut self.0
     }
 
-    fn on_loaded(&mut self, _: Now, _: PartitionIndex) {}
+    fn on_loaded(&mut self, _: Now, at: PartitionIndex) {
+        self.0.activate(at);
+    }
 
     fn on_unloaded(&mut self, _: PartitionIndex, _: Count) {}
 

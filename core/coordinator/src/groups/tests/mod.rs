@@ -5,6 +5,7 @@ mod migration;
 mod offsets;
 mod random;
 mod shards;
+mod steps;
 mod streams;
 
 use super::*;

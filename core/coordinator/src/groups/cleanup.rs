@@ -1,0 +1,133 @@
+//! Deletes expired offsets and groups, and the offsets of deleted topics, in bounded steps.
+
+use super::Coordinator;
+use super::consumers::tombstones;
+use super::lifecycle::Timer;
+use super::records::Event;
+use super::shard::Shard;
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::probe;
+use klamm_protocol::time::Now;
+use std::time::Duration;
+
+/// The minimum interval between expiration checks, and the pause after a full append of one.
+const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
+
+/// The maximum number of records per append in bulk deletions.
+const EVENTS_MAX: usize = 1000;
+
+/// A topic with the same name may have been created since and have offsets, so it has its id too.
+#[derive(Clone, Debug)]
+pub(super) struct DeletedTopic {
+    name: String,
+    id: Uuid,
+    /// The last group whose offsets are deleted.
+    last_group: Option<String>,
+}
+
+/// What has expired in one step.
+#[derive(Default)]
+struct Expired {
+    tombstones: Vec<Event>,
+    /// Their records are not events.
+    streams_groups: Vec<String>,
+}
+
+impl Coordinator {
+    /// Deletes expired offsets, and groups that have neither members nor offsets. It begins with
+    /// the group after `last`.
+    pub(super) fn expire(&mut self, now: Now, at: PartitionIndex, mut last: Option<String>) {
+        let mut expired = Expired::default();
+        let (pause, last) = loop {
+            let Some(group) = self.shard(at).next_group(last.as_deref()).cloned() else {
+                break (self.config.retention_check.max(RETENTION_CHECK_MIN), None);
+            };
+            if expired.tombstones.len() + expired.streams_groups.len() >= EVENTS_MAX {
+                break (RETENTION_CHECK_MIN, last);
+            }
+            if !self.runtime.may_work() {
+                break (Duration::ZERO, last);
+            }
+            self.plan_expiration(now, at, &group, &mut expired);
+            last = Some(group);
+        };
+        for events in expired.tombstones.chunks(EVENTS_MAX) {
+            self.write(now, at, events);
+        }
+        for group in &expired.streams_groups {
+            self.delete_if_streams_group(now, at, group);
+        }
+        self.runtime.set_timer(now.at.after(pause), at, Timer::Expiry(last));
+    }
+
+    fn plan_expiration(&mut self, now: Now, at: PartitionIndex, group: &str, into: &mut Expired) {
+        let earliest = self.runtime.earliest_time(now);
+        let Shard { groups, pending, .. } = self.runtime.shard_mut(at);
+        let entry = groups.get_mut(group).expect("the caller found it");
+        entry.on_expiration_check(now.wall);
+        let base = entry.expiration_base();
+        let mut expired =
+            entry.offsets.expired(&entry.group, base, self.config.retention, earliest);
+        // The tombstone would also delete the pending offset.
+        expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
+        let offsets = entry.offsets.len();
+        let all_expired = expired.len() == offsets && pending.of_group(group).next().is_none();
+        for (topic, partition) in expired {
+            let group = group.to_owned();
+            into.tombstones.push(Event::Offset { group, topic, partition, value: None });
+        }
+        if all_expired && entry.group.is_idle() {
+            probe!("an empty group without offsets expired");
+            into.tombstones.extend(tombstones(group, entry));
+            if entry.streams().is_some() {
+                into.streams_groups.push(group.to_owned());
+            }
+        }
+        self.runtime.add_work(now, 1 + offsets);
+    }
+
+    /// Deletes all offsets of a deleted topic. A shard that is loading does so before it serves
+    /// requests.
+    pub fn topic_deleted(&mut self, now: Now, topic: &str, id: Uuid) {
+        for at in self.runtime.partitions().collect::<Vec<_>>() {
+            let is_loading = self.runtime.is_loading(at);
+            let shard = self.shard_mut(at);
+            if !is_loading && shard.next_group_of(topic, None).is_none() {
+                continue;
+            }
+            let deleted = DeletedTopic { name: topic.to_owned(), id, last_group: None };
+            shard.deleted_topics.push_back(deleted);
+            if !is_loading {
+                self.clean_up_topics(now, at);
+            }
+        }
+    }
+
+    /// Deletes the offsets of an active shard's deleted topics, in this step and later ones.
+    pub(super) fn clean_up_topics(&mut self, now: Now, at: PartitionIndex) {
+        self.delete_topic_offsets(now, at);
+        if !self.shard(at).deleted_topics.is_empty() {
+            self.runtime.set_timer(now.at, at, Timer::DeletedTopics);
+        }
+    }
+
+    /// Deletes as many offsets of the shard's deleted topics as fit into this step.
+    pub(super) fn delete_topic_offsets(&mut self, now: Now, at: PartitionIndex) {
+        let mut events = Vec::new();
+        while self.runtime.may_work()
+            && let Some(mut topic) = self.shard_mut(at).deleted_topics.pop_front()
+        {
+            let shard = self.shard_mut(at);
+            let before = events.len();
+            if let Some(group) = shard.next_group_of(&topic.name, topic.last_group.as_deref()) {
+                events.extend(shard.plan_topic_tombstones(group, &topic.name, topic.id));
+                topic.last_group = Some(group.clone());
+                shard.deleted_topics.push_front(topic);
+            }
+            self.runtime.add_work(now, 1 + events.len() - before);
+        }
+        for events in events.chunks(EVENTS_MAX) {
+            self.write(now, at, events);
+        }
+    }
+}
