@@ -22,7 +22,7 @@ from pathlib import Path
 AREAS = {
     "replication": r"core/(log/src/(partition|log)/|src/broker/(replica/|fetcher/|alter_partition|api/(fetch|produce)/))",
     "quorum": r"core/(metadata/src/quorum/|src/broker/(metadata|controller|lifecycle)/)",
-    "coordinators": r"core/(coordinator/src/(groups|transaction)/|src/broker/coordination/)",
+    "coordinators": r"core/(coordinator/src/(groups|runtime|transaction)/|src/broker/coordination/)",
     # Without the offline repair tool, and the contract test.
     "store": r"node/store/src/(?!repair|contract)",
     "driver": r"node/\w+/src/(connection/|peer/|(driver|acceptor|framing|limiter|slow_lane|offload|buffer_pool)\.rs)",
