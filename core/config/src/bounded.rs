@@ -1,7 +1,7 @@
 //! A number that a group can override, within the bounds that the broker sets.
 
-use super::Properties;
-use super::broker_keys::number;
+use super::table::{BrokerKey, GroupKey};
+use super::{Layers, Properties};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
@@ -14,15 +14,18 @@ pub(super) struct Bounded {
 }
 
 impl Bounded {
-    /// For the key `<type>.<rest>`, whose bounds are `group.<type>.min.<rest>` and
-    /// `group.<type>.max.<rest>`.
-    pub(super) fn new(fixed: &Properties, name: &'static str) -> Self {
-        let get = |bound: &str| int(fixed, &format!("group.{}", name.replacen('.', bound, 1)));
-        Self { name, default: get("."), min: get(".min."), max: get(".max.") }
+    /// `broker_keys` hold the default, the minimum and the maximum.
+    pub(super) fn new(
+        fixed: &Properties,
+        key: GroupKey<i32>,
+        broker_keys: [BrokerKey<i32>; 3],
+    ) -> Self {
+        let [default, min, max] = broker_keys.map(|key| Layers::of_static(fixed).get(key));
+        Self { name: key.name, default, min, max }
     }
 
-    pub(super) fn from_zero(name: &'static str, default: i32, max: i32) -> Self {
-        Self { name, default, min: 0, max }
+    pub(super) fn from_zero(key: GroupKey<i32>, default: i32, max: i32) -> Self {
+        Self { name: key.name, default, min: 0, max }
     }
 
     fn set_in(self, own: &Properties) -> Option<i32> {
@@ -61,8 +64,4 @@ impl Bounded {
         }
         Ok(())
     }
-}
-
-pub(super) fn int(fixed: &Properties, name: &str) -> i32 {
-    number(fixed, name).try_into().expect("the key has 32 bits")
 }

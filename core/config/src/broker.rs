@@ -1,12 +1,14 @@
 //! A broker's static configuration: its id, advertised listeners, log directories and properties.
 //!
-//! The table of properties is in `broker_keys.rs`.
+//! The table of properties is in `keys.rs`.
 
-use super::{ConsumerGroups, Layers, Properties, TopicConfig, topic};
+use super::{
+    BrokerKey, ConsumerGroups, Layers, Properties, TopicConfig, ValueType, keys, known, topic,
+    topic_keys,
+};
 use klamm_protocol::id::{BrokerId, DirId, ListenerId, Uuid};
 use std::collections::BTreeSet;
 
-pub use super::broker_keys::{key, keys, number, text};
 pub use super::endpoint::Endpoint;
 
 /// The selector that sends clients to replicas in their rack (KIP-392).
@@ -32,13 +34,18 @@ pub enum Durability {
 }
 
 impl Durability {
-    fn of(fixed: &Properties) -> Self {
-        if text(fixed, "log.durability") == "page-cache" { Self::PageCache } else { Self::Fsync }
+    /// Reads the value of `log.durability`.
+    #[must_use]
+    pub fn named(word: &str) -> Self {
+        if word == "page-cache" { Self::PageCache } else { Self::Fsync }
     }
 }
 
 /// A broker's configuration at startup. Dynamic configs are in the controller's image, and override
 /// it.
+///
+/// [`Self::get`] reads any key. A key has a field only if it needs a conversion, or if each fetch
+/// reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BrokerConfig {
     /// `node.id`
@@ -74,56 +81,12 @@ pub struct BrokerConfig {
     /// While other nodes have more protective settings: this node's dynamic configs, with those
     /// settings on top.
     pub overrides: Option<Properties>,
-    /// `num.partitions`
-    pub num_partitions: i32,
     /// `default.replication.factor`
     pub replication_factor: i16,
-    /// `auto.create.topics.enable`
-    pub auto_create_topics: bool,
-    /// `log.retention.check.interval.ms`
-    pub retention_check_ms: i64,
-    /// `offsets.topic.num.partitions`
-    pub offsets_partitions: i32,
-    /// `offsets.topic.replication.factor`
-    pub offsets_replication_factor: i16,
-    /// `offsets.topic.segment.bytes`
-    pub offsets_segment_bytes: i32,
-    /// `offsets.retention.minutes`, in ms
-    pub offsets_retention_ms: i64,
-    /// `offsets.retention.check.interval.ms`
-    pub offsets_retention_check_ms: i64,
-    /// `offset.metadata.max.bytes`
-    pub offset_metadata_max_bytes: i32,
-    /// `group.min.session.timeout.ms`
-    pub group_min_session_ms: i32,
-    /// `group.max.session.timeout.ms`
-    pub group_max_session_ms: i32,
-    /// `group.max.size`
-    pub group_max_size: i32,
-    /// `group.initial.rebalance.delay.ms`
-    pub group_initial_rebalance_delay_ms: i32,
     /// `group.consumer.…`
     pub consumer_groups: ConsumerGroups,
     /// `fetch.max.bytes`
     pub fetch_max_bytes: i32,
-    /// `max.incremental.fetch.session.cache.slots`
-    pub fetch_sessions_max: i32,
-    /// `max.request.partition.size.limit`
-    pub describe_partitions_max: i32,
-    /// `auto.leader.rebalance.enable`
-    pub auto_leader_rebalance: bool,
-    /// `broker.heartbeat.interval.ms`
-    pub heartbeat_interval_ms: i32,
-    /// `broker.session.timeout.ms`
-    pub session_timeout_ms: i32,
-    /// `controlled.shutdown.enable`
-    pub controlled_shutdown: bool,
-    /// `initial.broker.registration.timeout.ms`
-    pub registration_timeout_ms: i32,
-    /// `leader.imbalance.check.interval.seconds`, in ms
-    pub leader_imbalance_check_ms: i64,
-    /// `unclean.leader.election.interval.ms`
-    pub unclean_election_interval_ms: i64,
     /// `replica.lag.time.max.ms`
     pub replica_lag_max_ms: i64,
     /// `replica.fetch.max.bytes`
@@ -136,10 +99,6 @@ pub struct BrokerConfig {
     pub replica_fetch_wait_max_ms: i32,
     /// Whether `replica.selector.class` sends clients to replicas in their rack.
     pub is_rack_aware: bool,
-    /// `log.scrub.max.bytes.per.second`
-    pub scrub_bytes_per_second: i64,
-    /// `replica.high.watermark.checkpoint.interval.ms`
-    pub high_watermark_checkpoint_ms: i64,
 }
 
 impl BrokerConfig {
@@ -155,13 +114,11 @@ impl BrokerConfig {
         fixed: Properties,
     ) -> Result<Self, String> {
         validate_values(&fixed)?;
-        let long = |name: &str| number(&fixed, name);
-        let int = |name: &str| i32::try_from(long(name)).expect("the table makes it an INT");
-        let short = |name: &str| short_number(&fixed, name);
+        let layers = Layers::of_static(&fixed);
         let config = Self {
             id,
             cluster: cluster.to_owned(),
-            rack: fixed.get("broker.rack").cloned(),
+            rack: fixed.get(keys::BROKER_RACK.name).cloned(),
             unadvertised: BTreeSet::new(),
             controllers: Vec::new(),
             inter_broker: endpoints
@@ -169,47 +126,20 @@ impl BrokerConfig {
                 .map_or_else(|| "PLAINTEXT".to_owned(), |endpoint| endpoint.name.clone()),
             endpoints,
             dirs,
-            durability: Durability::of(&fixed),
+            durability: Durability::named(&layers.get(keys::LOG_DURABILITY)),
             has_separate_metadata_dir: false,
             detected_memory: None,
             hidden: BTreeSet::new(),
             overrides: None,
-            num_partitions: int("num.partitions"),
-            replication_factor: short("default.replication.factor")?,
-            auto_create_topics: text(&fixed, "auto.create.topics.enable") == "true",
-            retention_check_ms: long("log.retention.check.interval.ms"),
-            offsets_partitions: int("offsets.topic.num.partitions"),
-            offsets_replication_factor: short("offsets.topic.replication.factor")?,
-            offsets_segment_bytes: int("offsets.topic.segment.bytes"),
-            offsets_retention_ms: long("offsets.retention.minutes") * 60_000,
-            offsets_retention_check_ms: long("offsets.retention.check.interval.ms"),
-            offset_metadata_max_bytes: int("offset.metadata.max.bytes"),
-            group_min_session_ms: int("group.min.session.timeout.ms"),
-            group_max_session_ms: int("group.max.session.timeout.ms"),
-            group_max_size: int("group.max.size"),
-            group_initial_rebalance_delay_ms: int("group.initial.rebalance.delay.ms"),
+            replication_factor: replication_factor(layers)?,
             consumer_groups: ConsumerGroups::new(&fixed)?,
-            fetch_max_bytes: int("fetch.max.bytes"),
-            fetch_sessions_max: int("max.incremental.fetch.session.cache.slots"),
-            describe_partitions_max: int("max.request.partition.size.limit"),
-            auto_leader_rebalance: text(&fixed, "auto.leader.rebalance.enable") == "true",
-            heartbeat_interval_ms: int("broker.heartbeat.interval.ms"),
-            session_timeout_ms: int("broker.session.timeout.ms"),
-            controlled_shutdown: text(&fixed, "controlled.shutdown.enable") == "true",
-            registration_timeout_ms: int("initial.broker.registration.timeout.ms"),
-            leader_imbalance_check_ms: long("leader.imbalance.check.interval.seconds")
-                .saturating_mul(1000),
-            unclean_election_interval_ms: long("unclean.leader.election.interval.ms"),
-            replica_lag_max_ms: long("replica.lag.time.max.ms"),
-            replica_fetch_max_bytes: int("replica.fetch.max.bytes"),
-            replica_fetch_min_bytes: int("replica.fetch.min.bytes"),
-            replica_fetch_response_max_bytes: int("replica.fetch.response.max.bytes"),
-            replica_fetch_wait_max_ms: int("replica.fetch.wait.max.ms"),
-            is_rack_aware: fixed
-                .get("replica.selector.class")
-                .is_some_and(|class| class.trim() == RACK_AWARE),
-            scrub_bytes_per_second: long("log.scrub.max.bytes.per.second"),
-            high_watermark_checkpoint_ms: long("replica.high.watermark.checkpoint.interval.ms"),
+            fetch_max_bytes: layers.get(keys::FETCH_MAX_BYTES),
+            replica_lag_max_ms: layers.get(keys::REPLICA_LAG_TIME_MAX_MS),
+            replica_fetch_max_bytes: layers.get(keys::REPLICA_FETCH_MAX_BYTES),
+            replica_fetch_min_bytes: layers.get(keys::REPLICA_FETCH_MIN_BYTES),
+            replica_fetch_response_max_bytes: layers.get(keys::REPLICA_FETCH_RESPONSE_MAX_BYTES),
+            replica_fetch_wait_max_ms: layers.get(keys::REPLICA_FETCH_WAIT_MAX_MS),
+            is_rack_aware: layers.get(keys::REPLICA_SELECTOR_CLASS).as_deref() == Some(RACK_AWARE),
             fixed,
         };
         config.validate()?;
@@ -225,9 +155,20 @@ impl BrokerConfig {
         }
         let none = Properties::new();
         topic::validate(&none, self.static_layers())?;
-        let key = topic::key("retention.ms").expect("the key is in the table");
-        let (retention, _) = key.effective(&none, self.static_layers());
-        topic::validate_retention(retention.map(|ms| ms.to_string()).as_deref())
+        let retention = self.static_layers().of_topic(topic_keys::RETENTION_MS, &none);
+        topic::validate_retention(Some(&retention.to_string()))
+    }
+
+    /// The value of a key in the static properties, or its default.
+    #[must_use]
+    pub fn get<T: ValueType>(&self, key: BrokerKey<T>) -> T {
+        self.static_layers().get(key)
+    }
+
+    /// Whether the static properties set this key.
+    #[must_use]
+    pub fn is_set<T: ValueType>(&self, key: BrokerKey<T>) -> bool {
+        self.fixed.contains_key(key.name)
     }
 
     /// The name of a listener. It is empty for a controller listener that `controllers` leaves out.
@@ -243,7 +184,7 @@ impl BrokerConfig {
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {
         if self.durability == Durability::Fsync {
-            u64::try_from(number(&self.fixed, "log.journal.bytes")).unwrap_or(0)
+            self.get(keys::LOG_JOURNAL_BYTES).unsigned_abs()
         } else {
             0
         }
@@ -296,26 +237,25 @@ impl BrokerConfig {
 /// Validates each known property on its own.
 fn validate_values(fixed: &Properties) -> Result<(), String> {
     for (name, text) in fixed {
-        if let Some(key) = key(name) {
+        if let Some(key) = known::key(name) {
             key.parse(text)?;
         }
     }
     Ok(())
 }
 
-/// The value of a property that must fit 16 bits.
-fn short_number(fixed: &Properties, name: &str) -> Result<i16, String> {
-    let value = number(fixed, name);
+/// `default.replication.factor` has 32 bits, but must fit 16.
+fn replication_factor(layers: Layers<'_>) -> Result<i16, String> {
+    let key = keys::DEFAULT_REPLICATION_FACTOR;
+    let value = layers.get(key);
     i16::try_from(value).map_err(|_| {
-        format!("Invalid value {value} for configuration {name}: Value must be no more than 32767")
+        format!("Invalid value {value} for configuration {key}: Value must be no more than 32767")
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker_keys::KEYS;
-    use crate::known::{Class, class};
 
     fn config(fixed: &[(&str, &str)]) -> Result<BrokerConfig, String> {
         let fixed =
@@ -324,18 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_in_order_valid_and_known() {
-        assert!(KEYS.is_sorted_by(|a, b| a.name < b.name));
-        for key in KEYS {
-            assert_eq!(class(key.name), Some(Class::Used), "{}", key.name);
-            if let Some(default) = key.default {
-                assert!(key.parse(default).is_ok(), "{}", key.name);
-            }
-        }
-    }
-
-    #[test]
-    fn properties_become_fields() {
+    fn properties_become_typed_values() {
         let config = config(&[
             ("num.partitions", "3"),
             ("offsets.retention.minutes", "2"),
@@ -343,12 +272,17 @@ mod tests {
         ])
         .expect("valid");
         assert_eq!(
-            (config.num_partitions, config.offsets_retention_ms, config.durability),
-            (3, 120_000, Durability::PageCache)
+            (
+                config.get(keys::NUM_PARTITIONS),
+                config.get(keys::OFFSETS_RETENTION_MINUTES),
+                config.durability
+            ),
+            (3, 2, Durability::PageCache)
         );
-        assert_eq!(config.offsets_partitions, 50);
+        assert_eq!(config.get(keys::OFFSETS_TOPIC_NUM_PARTITIONS), 50);
         assert_eq!(config.topic_defaults().max_message_bytes, 1_048_588);
-        assert_eq!((config.session_timeout_ms, config.leader_imbalance_check_ms), (9000, 300_000));
+        assert_eq!(config.get(keys::BROKER_SESSION_TIMEOUT_MS), 9000);
+        assert_eq!(config.get(keys::LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS), 300);
     }
 
     #[test]

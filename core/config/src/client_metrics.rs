@@ -1,6 +1,7 @@
 //! The configs of a client metrics subscription (KIP-714). Names and valid values are Kafka's.
 
-use super::{Key, Kind, Properties, Valid};
+use super::Properties;
+use super::table::table;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::pattern::Matcher;
@@ -10,38 +11,18 @@ use std::ops::RangeInclusive;
 pub const SUBSCRIPTIONS_MAX: usize = 100;
 /// The values of one subscription together.
 const TEXT_BYTES_MAX: usize = 16 << 10;
-/// The push interval of a subscription that sets none.
-pub const INTERVAL_MS_DEFAULT: i32 = 300_000;
 const INTERVALS_MS: RangeInclusive<i32> = 100..=3_600_000;
 
-const INTERVAL: &str = "interval.ms";
-const MATCH: &str = "match";
-const METRICS: &str = "metrics";
+table! {
+    for SubscriptionKey;
 
-/// The configs of a subscription.
-pub static KEYS: [Key; 3] = [
-    Key {
-        name: INTERVAL,
-        kind: Kind::Int,
-        default: Some("300000"),
-        valid: Valid::Any,
-        doc: "How often clients push, from 100 ms to one hour.",
-    },
-    Key {
-        name: MATCH,
-        kind: Kind::List,
-        default: Some(""),
-        valid: Valid::Any,
-        doc: "Conditions of the form `client_id=REGEX`, all of which a client must meet.",
-    },
-    Key {
-        name: METRICS,
-        kind: Kind::List,
-        default: Some(""),
-        valid: Valid::Any,
-        doc: "Prefixes of metric names, or `*` for all metrics.",
-    },
-];
+    /// How often clients push, from 100 ms to one hour.
+    INTERVAL_MS: Int = 300_000,
+    /// Conditions of the form `client_id=REGEX`, all of which a client must meet.
+    MATCH: List = "",
+    /// Prefixes of metric names, or `*` for all metrics.
+    METRICS: List = "",
+}
 
 /// What a condition can test.
 pub const SELECTORS: [&str; 6] = [
@@ -70,7 +51,7 @@ impl Subscription {
     /// # Errors
     /// The code with which Kafka rejects these configs, and the reason.
     pub fn parse(configs: &Properties) -> Result<Self, Invalid> {
-        if let Some(name) = configs.keys().find(|name| KEYS.iter().all(|key| key.name != *name)) {
+        if let Some(name) = configs.keys().find(|name| ALL.iter().all(|key| key.name != *name)) {
             return Err((
                 ErrorCode::INVALID_REQUEST,
                 format!("Unknown client metrics configuration: {name}"),
@@ -82,16 +63,17 @@ impl Subscription {
                 format!("A client metrics subscription can have at most {TEXT_BYTES_MAX} bytes."),
             ));
         }
-        let interval =
-            configs.get(INTERVAL).map_or(Ok(INTERVAL_MS_DEFAULT), |text| text.trim().parse());
+        let interval = configs
+            .get(INTERVAL_MS.name)
+            .map_or(Ok(INTERVAL_MS.default_value()), |text| text.trim().parse());
         let interval_ms = interval.map_err(|_| {
-            (ErrorCode::INVALID_CONFIG, format!("{INTERVAL} must be a number of milliseconds."))
+            (ErrorCode::INVALID_CONFIG, format!("{INTERVAL_MS} must be a number of milliseconds."))
         })?;
-        let (prefixes, conditions) = (list(configs, METRICS)?, list(configs, MATCH)?);
+        let (prefixes, conditions) = (list(configs, METRICS.name)?, list(configs, MATCH.name)?);
         if !INTERVALS_MS.contains(&interval_ms) {
             return Err((
                 ErrorCode::INVALID_REQUEST,
-                format!("{INTERVAL} is {interval_ms}, but must be from 100 to 3600000."),
+                format!("{INTERVAL_MS} is {interval_ms}, but must be from 100 to 3600000."),
             ));
         }
         let invalid = |text: &str, why: String| {

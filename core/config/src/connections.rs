@@ -3,16 +3,16 @@
 //!
 //! Source: Kafka's `ConnectionQuotas` and `SocketServerConfigs`.
 
-use super::Layers;
+use super::{Layers, keys};
 
 /// The limit on all connections of a broker.
-pub const MAX: &str = "max.connections";
+pub const MAX: &str = keys::MAX_CONNECTIONS.name;
 /// The limit on the connections from one IP address.
-pub const MAX_PER_IP: &str = "max.connections.per.ip";
+pub const MAX_PER_IP: &str = keys::MAX_CONNECTIONS_PER_IP.name;
 /// Hosts that have their own limit in place of [`MAX_PER_IP`].
-pub const OVERRIDES: &str = "max.connections.per.ip.overrides";
+pub const OVERRIDES: &str = keys::MAX_CONNECTIONS_PER_IP_OVERRIDES.name;
 /// The limit on new connections per second.
-pub const CREATION_RATE: &str = "max.connection.creation.rate";
+pub const CREATION_RATE: &str = keys::MAX_CONNECTION_CREATION_RATE.name;
 
 /// Parses [`OVERRIDES`]: `host:count,...`, where a host is a name or an IP address. A negative
 /// count allows no connection.

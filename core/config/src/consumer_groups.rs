@@ -1,8 +1,7 @@
 //! Broker settings for consumer groups (KIP-848), whose timeouts are set by the coordinator. Names
 //! and validation follow Kafka.
 
-use super::Properties;
-use super::broker_keys::{number, text};
+use super::{BrokerKey, Layers, Properties, keys};
 
 /// The session timeout and heartbeat interval of a group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -57,63 +56,59 @@ impl ConsumerGroups {
     /// # Errors
     /// The settings are inconsistent. The message is Kafka's.
     pub(super) fn new(fixed: &Properties) -> Result<Self, String> {
-        let session_ms = bounded(fixed, "session.timeout.ms")?;
-        let heartbeat_ms = bounded(fixed, "heartbeat.interval.ms")?;
+        let layers = Layers::of_static(fixed);
+        let [session_ms, min_session_ms, max_session_ms] = bounded(
+            layers,
+            [
+                keys::GROUP_CONSUMER_SESSION_TIMEOUT_MS,
+                keys::GROUP_CONSUMER_MIN_SESSION_TIMEOUT_MS,
+                keys::GROUP_CONSUMER_MAX_SESSION_TIMEOUT_MS,
+            ],
+        )?;
+        let [heartbeat_ms, min_heartbeat_ms, max_heartbeat_ms] = bounded(
+            layers,
+            [
+                keys::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS,
+                keys::GROUP_CONSUMER_MIN_HEARTBEAT_INTERVAL_MS,
+                keys::GROUP_CONSUMER_MAX_HEARTBEAT_INTERVAL_MS,
+            ],
+        )?;
         if heartbeat_ms >= session_ms {
             return Err(format!(
                 "{} must be less than {}",
-                full("heartbeat.interval.ms"),
-                full("session.timeout.ms")
+                keys::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS,
+                keys::GROUP_CONSUMER_SESSION_TIMEOUT_MS
             ));
         }
-        let assignors: Vec<String> = text(fixed, &full("assignors"))
-            .split(',')
-            .map(str::to_owned)
-            .filter(|name| !name.is_empty())
-            .collect();
+        let assignors = layers.get(keys::GROUP_CONSUMER_ASSIGNORS);
         if assignors.is_empty() {
-            return Err(format!("{} must not be empty", full("assignors")));
+            return Err(format!("{} must not be empty", keys::GROUP_CONSUMER_ASSIGNORS));
         }
-        let bound = |which: &str| Timeouts {
-            session_ms: int(fixed, &format!("{which}.session.timeout.ms")),
-            heartbeat_ms: int(fixed, &format!("{which}.heartbeat.interval.ms")),
-        };
         Ok(Self {
             timeouts: Timeouts { session_ms, heartbeat_ms },
-            min: bound("min"),
-            max: bound("max"),
-            migration: Migration::named(&text(fixed, &full("migration.policy"))),
-            max_size: int(fixed, "max.size"),
+            min: Timeouts { session_ms: min_session_ms, heartbeat_ms: min_heartbeat_ms },
+            max: Timeouts { session_ms: max_session_ms, heartbeat_ms: max_heartbeat_ms },
+            migration: Migration::named(&layers.get(keys::GROUP_CONSUMER_MIGRATION_POLICY)),
+            max_size: layers.get(keys::GROUP_CONSUMER_MAX_SIZE),
             assignors,
         })
     }
 }
 
-fn full(name: &str) -> String {
-    format!("group.consumer.{name}")
-}
-
-fn int(fixed: &Properties, name: &str) -> i32 {
-    i32::try_from(number(fixed, &full(name))).expect("the key is an INT")
-}
-
-/// The value of a key whose minimum and maximum are keys too.
-fn bounded(fixed: &Properties, name: &str) -> Result<i32, String> {
-    let (min_key, max_key) = (format!("min.{name}"), format!("max.{name}"));
-    let (value, min, max) = (int(fixed, name), int(fixed, &min_key), int(fixed, &max_key));
-    let must = |name: &str, relation: &str, other: &str| {
-        Err(format!("{} must be {relation} {}", full(name), full(other)))
-    };
+/// The values of a key, and of the keys for its minimum and its maximum.
+fn bounded(layers: Layers<'_>, keys: [BrokerKey<i32>; 3]) -> Result<[i32; 3], String> {
+    let [key, min_key, max_key] = keys;
+    let [value, min, max] = keys.map(|key| layers.get(key));
     if max < min {
-        return must(&max_key, "greater than or equal to", &min_key);
+        return Err(format!("{max_key} must be greater than or equal to {min_key}"));
     }
     if value < min {
-        return must(name, "greater than or equal to", &min_key);
+        return Err(format!("{key} must be greater than or equal to {min_key}"));
     }
     if value > max {
-        return must(name, "less than or equal to", &max_key);
+        return Err(format!("{key} must be less than or equal to {max_key}"));
     }
-    Ok(value)
+    Ok([value, min, max])
 }
 
 #[cfg(test)]
@@ -121,6 +116,7 @@ mod tests {
     use super::*;
 
     fn read(set: &[(&str, &str)]) -> Result<ConsumerGroups, String> {
+        let full = |name| format!("group.consumer.{name}");
         ConsumerGroups::new(
             &set.iter().map(|(name, value)| (full(name), (*value).to_owned())).collect(),
         )

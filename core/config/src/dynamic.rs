@@ -1,64 +1,9 @@
 //! Which broker properties can be changed at runtime, and the errors for the others.
 //!
 //! Source: Kafka's `DynamicBrokerConfig` (KIP-226), without the properties that klamm reads only at
-//! startup.
+//! startup. In Kafka the replication throttles cannot be set in the file; here they can.
 
-use super::known::{self, Class};
-use super::topic::keys;
-use super::{Key, Kind, Properties, Valid, broker, connections, security};
-
-/// The properties besides the topic defaults that are reread on each use. In Kafka the throttles
-/// cannot be set in the file; here they can.
-const OTHERS: &[&str] = &[
-    "follower.replication.throttled.rate",
-    "internal.topic.protection.enable",
-    "leader.replication.throttled.rate",
-    "log.cleaner.backoff.ms",
-    "log.cleaner.dedupe.buffer.size",
-    "log.cleaner.io.max.bytes.per.second",
-    "log.clock.jump.probation.ms",
-    "log.dir.demotion.enable",
-    "log.dir.probation.ms",
-    "log.dir.slow.threshold.ms",
-    "log.dir.stall.timeout.ms",
-    connections::CREATION_RATE,
-    connections::MAX,
-    connections::MAX_PER_IP,
-    connections::OVERRIDES,
-    "producer.id.expiration.ms",
-    "remote.list.offsets.request.timeout.ms",
-    "remote.log.manager.copy.max.bytes.per.second",
-    "remote.log.manager.fetch.max.bytes.per.second",
-    "replica.fetch.unreachable.timeout.ms",
-    "replica.alter.log.dirs.io.max.bytes.per.second",
-];
-
-/// Dynamic in Kafka and unused by klamm. They are stored and described, because tools set them
-/// together with properties that matter. `cordoned.log.dirs=*` does have an effect.
-const WITHOUT_EFFECT: &[&str] = &[
-    "background.threads",
-    "cordoned.log.dirs",
-    "group.consumer.assignment.interval.ms",
-    "group.coordinator.cached.buffer.max.bytes",
-    "group.share.assignment.interval.ms",
-    "group.streams.assignment.interval.ms",
-    "log.cleaner.io.buffer.load.factor",
-    "log.cleaner.io.buffer.size",
-    "log.cleaner.threads",
-    "metric.reporters",
-    "num.io.threads",
-    "num.network.threads",
-    "num.recovery.threads.per.data.dir",
-    "num.replica.fetchers",
-    "remote.fetch.max.wait.ms",
-    "remote.log.index.file.cache.total.size.bytes",
-    "remote.log.manager.copier.thread.pool.size",
-    "remote.log.manager.expiration.thread.pool.size",
-    "remote.log.manager.follower.thread.pool.size",
-    "remote.log.reader.threads",
-    "share.coordinator.cached.buffer.max.bytes",
-    "transaction.partition.verification.enable",
-];
+use super::{Class, Properties, known, security};
 
 /// The number of properties that klamm does not use which one broker, or the cluster default, may
 /// store.
@@ -66,30 +11,13 @@ const UNUSED_MAX: usize = 256;
 /// The longest name of such a property.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The one list among the properties without effect that tools append to.
-pub const METRIC_REPORTERS: Key = Key {
-    name: "metric.reporters",
-    kind: Kind::List,
-    default: None,
-    valid: Valid::Any,
-    doc: "Has no effect: klamm loads no classes.",
-};
-
-/// Whether the known property `name` may be set while the broker runs: the broker-wide topic
-/// defaults, the other properties that klamm rereads, and those that are dynamic in Kafka but
-/// unused here.
+/// Whether the known property `name` may be set while the broker runs. A listener's property that
+/// klamm ignores always may.
 #[must_use]
 pub fn is_dynamic(name: &str) -> bool {
-    let is_topic_default =
-        keys().iter().any(|k| k.server.first().is_some_and(|(first, _)| *first == name));
-    let is_used = (is_topic_default || OTHERS.contains(&name) || super::limit_keys::is_key(name))
-        && broker::key(name).is_some();
-    let is_of_listener = known::without_listener(name) != name;
-    is_used
-        || security::is_tls_setting(name)
-        || security::is_unused_tuning(name)
-        || ((WITHOUT_EFFECT.contains(&name) || is_of_listener)
-            && known::class(name) == Some(Class::Ignored))
+    known::find(name).is_some_and(|key| {
+        key.is_dynamic || (key.name != name && known::class(name) == Some(Class::Ignored))
+    })
 }
 
 /// Validates the dynamic properties that a broker, or all brokers, would have. As in Kafka, unknown
@@ -110,7 +38,7 @@ pub fn validate(properties: &Properties) -> Result<(), String> {
         return Err(format!("Cannot update these configs dynamically: [{}]", fixed.join(", ")));
     }
     for (name, text) in properties {
-        match broker::key(known::without_listener(name)) {
+        match known::key(known::without_listener(name)) {
             Some(key) => drop(key.parse(text)?),
             None => check_type(name, text)?,
         }
@@ -126,14 +54,14 @@ pub fn validate_change(
     is_per_broker: bool,
 ) -> Result<(), String> {
     let checked = super::changed(before, after);
-    if checked.keys().any(|name| broker::key(name).is_none() && !before.contains_key(name)) {
+    if checked.keys().any(|name| known::key(name).is_none() && !before.contains_key(name)) {
         check_size(after)?;
     }
     validate(&checked).and_then(|()| security::check_scope(checked.keys(), is_per_broker))
 }
 
 fn check_size(properties: &Properties) -> Result<(), String> {
-    let unused = || properties.keys().filter(|name| broker::key(name).is_none());
+    let unused = || properties.keys().filter(|name| known::key(name).is_none());
     if unused().count() > UNUSED_MAX || unused().any(|name| name.len() > NAME_BYTES_MAX) {
         return Err(format!(
             "At most {UNUSED_MAX} configs that klamm does not use are stored, with names of up to \
@@ -148,7 +76,7 @@ fn check_type(name: &str, text: &str) -> Result<(), String> {
     let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
     let is_flag =
         |text: &str| ["true", "false"].iter().any(|flag| text.trim().eq_ignore_ascii_case(flag));
-    let why = match known::default_of(name) {
+    let why = match known::find(name).and_then(|key| key.default) {
         Some(default) if is_number(default) && !is_number(text) => "Not a number",
         Some(default) if is_flag(default) && !is_flag(text) => {
             "Expected value to be either true or false"
@@ -164,6 +92,8 @@ mod tests {
 
     #[test]
     fn topic_defaults_are_dynamic_in_their_finest_unit() {
+        let mut finest = crate::topic_keys::ALL.iter().filter_map(|key| key.inherits.first());
+        assert!(finest.all(|key| key.is_dynamic));
         assert!(
             is_dynamic("log.retention.ms")
                 && is_dynamic("message.max.bytes")
@@ -179,10 +109,7 @@ mod tests {
 
     #[test]
     fn ignored_properties_may_be_set_with_used_ones() {
-        assert!(
-            WITHOUT_EFFECT.iter().all(|name| known::class(name) == Some(Class::Ignored)),
-            "a used key is classified as used"
-        );
+        assert_eq!(known::class("num.io.threads"), Some(Class::Ignored));
         let both = [("num.io.threads", "16"), ("log.retention.ms", "1000")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(validate(&Properties::from(both)), Ok(()));

@@ -1,142 +1,33 @@
 //! Per-group configuration. Names, validation and error messages follow Kafka's `GroupConfig`.
 
 use super::consumer_groups::{ConsumerGroups, Timeouts};
-use super::{Key, Kind, Properties, Valid, Value};
+use super::{Key, Properties, Value, group_keys, table};
 
-const SESSION: &str = "consumer.session.timeout.ms";
-const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
+const SESSION: &str = group_keys::CONSUMER_SESSION_TIMEOUT_MS.name;
+const HEARTBEAT: &str = group_keys::CONSUMER_HEARTBEAT_INTERVAL_MS.name;
 
-/// A key overrides the broker's key of that name with the prefix `group.`, if there is one.
-static KEYS: [Key; 15] = [
-    Key {
-        name: HEARTBEAT,
-        kind: Kind::Int,
-        default: Some("5000"),
-        valid: Valid::AtLeast(1),
-        doc: "The heartbeat interval given to the members of this consumer group.",
-    },
-    Key {
-        name: SESSION,
-        kind: Kind::Int,
-        default: Some("45000"),
-        valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of this \
-              consumer group.",
-    },
-    Key {
-        name: "share.auto.offset.reset",
-        kind: Kind::String,
-        default: Some("latest"),
-        valid: Valid::Any,
-        doc: "Where a share group starts in a new partition: `latest`, `earliest`, or \
-              `by_duration:` and an ISO 8601 duration such as `PT1H`.",
-    },
-    Key {
-        name: "share.delivery.count.limit",
-        kind: Kind::Int,
-        default: Some("5"),
-        valid: Valid::Between(2, 25),
-        doc: "How often a record is delivered to a share group before it is archived.",
-    },
-    Key {
-        name: "share.heartbeat.interval.ms",
-        kind: Kind::Int,
-        default: Some("5000"),
-        valid: Valid::AtLeast(1),
-        doc: "The heartbeat interval given to the members of a share group.",
-    },
-    Key {
-        name: "share.isolation.level",
-        kind: Kind::String,
-        default: Some("read_uncommitted"),
-        valid: Valid::Words(&["read_committed", "read_uncommitted"]),
-        doc: "With `read_committed`, a share group gets no records of open or aborted \
-              transactions.",
-    },
-    Key {
-        name: "share.partition.max.record.locks",
-        kind: Kind::Int,
-        default: Some("2000"),
-        valid: Valid::Between(100, 10_000),
-        doc: "How many records of a partition a share group can have in flight.",
-    },
-    Key {
-        name: "share.record.lock.duration.ms",
-        kind: Kind::Int,
-        default: Some("30000"),
-        valid: Valid::AtLeast(1),
-        doc: "How long a member of a share group holds an acquired record.",
-    },
-    Key {
-        name: "share.renew.acknowledge.enable",
-        kind: Kind::Boolean,
-        default: Some("true"),
-        valid: Valid::Any,
-        doc: "Whether the members of a share group may renew their locks.",
-    },
-    Key {
-        name: "share.session.timeout.ms",
-        kind: Kind::Int,
-        default: Some("45000"),
-        valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of a \
-              share group.",
-    },
-    Key {
-        name: "streams.assignment.interval.ms",
-        kind: Kind::Int,
-        default: Some("1000"),
-        valid: Valid::AtLeast(0),
-        doc: "The least time between two assignments of a streams group with more than 100 \
-              members. At most 15000.",
-    },
-    Key {
-        name: "streams.heartbeat.interval.ms",
-        kind: Kind::Int,
-        default: Some("5000"),
-        valid: Valid::AtLeast(1),
-        doc: "The heartbeat interval given to the members of a streams group.",
-    },
-    Key {
-        name: "streams.initial.rebalance.delay.ms",
-        kind: Kind::Int,
-        default: Some("3000"),
-        valid: Valid::AtLeast(0),
-        doc: "How long the coordinator waits for more members before it assigns the tasks of a \
-              streams group that was empty.",
-    },
-    Key {
-        name: "streams.num.standby.replicas",
-        kind: Kind::Int,
-        default: Some("0"),
-        valid: Valid::AtLeast(0),
-        doc: "The number of standby tasks for each stateful task of a streams group.",
-    },
-    Key {
-        name: "streams.session.timeout.ms",
-        kind: Kind::Int,
-        default: Some("45000"),
-        valid: Valid::AtLeast(1),
-        doc: "How long the coordinator waits for a heartbeat before it removes a member of a \
-              streams group.",
-    },
-];
-
-/// Every setting, by name.
+/// The group key `name`.
 #[must_use]
-pub fn keys() -> &'static [Key] {
-    &KEYS
+pub fn key(name: &str) -> Option<&'static Key> {
+    table::find(group_keys::ALL, name)
 }
 
 /// The configs that a change must be validated with: those that it sets, and the session timeout or
 /// heartbeat interval that goes with one.
 pub fn affected(before: &Properties, after: &Properties) -> Properties {
     let mut affected = super::changed(before, after);
-    for kind in ["consumer", "share", "streams"] {
-        let pair = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
-        if pair.iter().any(|name| before.get(name) != after.get(name)) {
+    for pair in [
+        [SESSION, HEARTBEAT],
+        [group_keys::SHARE_SESSION_TIMEOUT_MS.name, group_keys::SHARE_HEARTBEAT_INTERVAL_MS.name],
+        [
+            group_keys::STREAMS_SESSION_TIMEOUT_MS.name,
+            group_keys::STREAMS_HEARTBEAT_INTERVAL_MS.name,
+        ],
+    ] {
+        if pair.into_iter().any(|name| before.get(name) != after.get(name)) {
             affected.extend(
-                pair.iter().filter_map(|name| Some((name.clone(), after.get(name)?.clone()))),
+                pair.into_iter()
+                    .filter_map(|name| Some((name.to_owned(), after.get(name)?.clone()))),
             );
         }
     }
@@ -149,10 +40,7 @@ pub fn affected(before: &Properties, after: &Properties) -> Properties {
 /// A setting is invalid.
 pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String> {
     for (name, text) in own {
-        let key = KEYS
-            .iter()
-            .find(|key| key.name == name)
-            .ok_or_else(|| format!("Unknown group config name: {name}"))?;
+        let key = key(name).ok_or_else(|| format!("Unknown group config name: {name}"))?;
         let value = key.parse(text)?;
         if !name.starts_with("consumer.") {
             continue;

@@ -103,7 +103,50 @@ impl fmt::Display for Value {
     }
 }
 
-/// One key.
+/// How klamm handles a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Class {
+    /// klamm uses it.
+    Used,
+    /// Accepted but not needed, which is logged once.
+    Ignored,
+    /// Belongs to a safety or security feature that klamm lacks. A value that asks for the feature
+    /// is refused, and none is ignored silently.
+    Refused,
+}
+
+/// The unit of a broker key, for a topic key in milliseconds that inherits it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// The same unit as the topic key.
+    Same,
+    /// Minutes.
+    Minutes,
+    /// Hours.
+    Hours,
+}
+
+/// Why a key does not accept a value. It is displayed as the message of Kafka's `ConfigException`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InvalidValue {
+    message: String,
+    /// The message without the value and the name that it begins with, if it does.
+    pub reason: String,
+}
+
+impl fmt::Display for InvalidValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl From<InvalidValue> for String {
+    fn from(invalid: InvalidValue) -> Self {
+        invalid.message
+    }
+}
+
+/// One key: a row of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Key {
     /// Its name.
@@ -116,14 +159,38 @@ pub struct Key {
     pub valid: Valid,
     /// What it does, in a sentence.
     pub doc: &'static str,
+    /// Whether klamm uses it.
+    pub class: Class,
+    /// Whether a broker key can be set while the broker runs.
+    pub is_dynamic: bool,
+    /// The unit of a broker key that a topic key inherits.
+    pub unit: Unit,
+    /// The broker keys that apply if a topic or group sets no value, in order of precedence.
+    pub inherits: &'static [&'static Key],
+    /// Whether a topic key is hidden from listings.
+    pub is_internal: bool,
 }
 
 impl Key {
+    /// The fields that a row does not set.
+    pub(crate) const PLAIN: Self = Self {
+        name: "",
+        kind: Kind::String,
+        default: None,
+        valid: Valid::Any,
+        doc: "",
+        class: Class::Used,
+        is_dynamic: false,
+        unit: Unit::Same,
+        inherits: &[],
+        is_internal: false,
+    };
+
     /// Parses and validates `text` as a value of this key.
     ///
     /// # Errors
-    /// The value is invalid. The message is that of Kafka's `ConfigException`.
-    pub fn parse(&self, text: &str) -> Result<Value, String> {
+    /// The value is invalid.
+    pub fn parse(&self, text: &str) -> Result<Value, InvalidValue> {
         let value = self.read(text)?;
         self.check(&value)?;
         Ok(value)
@@ -132,7 +199,7 @@ impl Key {
     /// Its default; `None` where Kafka's is null.
     #[must_use]
     pub fn default_value(&self) -> Option<Value> {
-        self.default.map(|text| self.read(text).expect("the table's defaults are valid"))
+        self.read(self.default?).ok()
     }
 
     /// Whether its value must never be shown.
@@ -141,7 +208,7 @@ impl Key {
         self.kind == Kind::Password
     }
 
-    fn read(&self, text: &str) -> Result<Value, String> {
+    fn read(&self, text: &str) -> Result<Value, InvalidValue> {
         let trimmed = text.trim();
         match self.kind {
             Kind::Boolean if trimmed.eq_ignore_ascii_case("true") => Ok(Value::Flag(true)),
@@ -166,24 +233,25 @@ impl Key {
         &self,
         text: &str,
         kind: &str,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, InvalidValue> {
         text.parse::<T>()
             .map(|n| Value::Number(n.into()))
             .map_err(|_| self.invalid_value(text, &format!("Not a number of type {kind}")))
     }
 
-    fn list(&self, text: &str) -> Result<Value, String> {
+    fn list(&self, text: &str) -> Result<Value, InvalidValue> {
         if text.is_empty() {
             return Ok(Value::List(Vec::new()));
         }
         let items: Vec<String> = text.split(',').map(|item| item.trim().to_owned()).collect();
         if matches!(self.valid, Valid::Words(_)) && items.iter().any(String::is_empty) {
-            return Err(format!("Configuration '{}' values must not be empty.", self.name));
+            let message = format!("Configuration '{}' values must not be empty.", self.name);
+            return Err(InvalidValue { reason: message.clone(), message });
         }
         Ok(Value::List(items))
     }
 
-    fn check(&self, value: &Value) -> Result<(), String> {
+    fn check(&self, value: &Value) -> Result<(), InvalidValue> {
         match (self.valid, value) {
             (Valid::AtLeast(low), Value::Number(n)) if *n < low => {
                 Err(self.invalid_value(value, &format!("Value must be at least {low}")))
@@ -225,15 +293,18 @@ impl Key {
         }
     }
 
-    fn word(&self, words: &[&str], word: &str) -> Result<(), String> {
+    fn word(&self, words: &[&str], word: &str) -> Result<(), InvalidValue> {
         if words.contains(&word) {
             return Ok(());
         }
         Err(self.invalid_value(word, &format!("String must be one of: {}", words.join(", "))))
     }
 
-    fn invalid_value(&self, value: impl fmt::Display, why: &str) -> String {
-        format!("Invalid value {value} for configuration {}: {why}", self.name)
+    fn invalid_value(&self, value: impl fmt::Display, why: &str) -> InvalidValue {
+        InvalidValue {
+            message: format!("Invalid value {value} for configuration {}: {why}", self.name),
+            reason: why.to_owned(),
+        }
     }
 }
 
@@ -266,7 +337,7 @@ mod tests {
     use super::*;
 
     fn key(kind: Kind, valid: Valid) -> Key {
-        Key { name: "k", kind, default: None, valid, doc: "" }
+        Key { name: "k", kind, valid, ..Key::PLAIN }
     }
 
     #[test]
@@ -274,12 +345,12 @@ mod tests {
         let int = key(Kind::Int, Valid::AtLeast(5));
         assert_eq!(int.parse(" +7 "), Ok(Value::Number(7)));
         assert_eq!(
-            int.parse("+4").expect_err("below"),
+            int.parse("+4").expect_err("below").to_string(),
             "Invalid value 4 for configuration k: Value must be at least 5"
         );
         for bad in ["abc", "", "1.5", "0x10", "1_000", "9223372036854775807"] {
             assert_eq!(
-                int.parse(bad).expect_err("no int"),
+                int.parse(bad).expect_err("no int").to_string(),
                 format!("Invalid value {bad} for configuration k: Not a number of type INT")
             );
         }
@@ -290,11 +361,11 @@ mod tests {
             assert_eq!(ratio.parse(text).expect("a ratio").to_string(), shown);
         }
         assert_eq!(
-            ratio.parse("2").expect_err("above"),
+            ratio.parse("2").expect_err("above").to_string(),
             "Invalid value 2.0 for configuration k: Value must be no more than 1"
         );
         assert_eq!(
-            ratio.parse("inf").expect_err("no Java word"),
+            ratio.parse("inf").expect_err("no Java word").to_string(),
             "Invalid value inf for configuration k: Not a number of type DOUBLE"
         );
     }
@@ -308,11 +379,11 @@ mod tests {
         );
         assert_eq!(list.parse(""), Ok(Value::List(vec![])));
         assert_eq!(
-            list.parse("compact,").expect_err("an empty word"),
+            list.parse("compact,").expect_err("an empty word").to_string(),
             "Configuration 'k' values must not be empty."
         );
         assert_eq!(
-            list.parse("foo").expect_err("no such word"),
+            list.parse("foo").expect_err("no such word").to_string(),
             "Invalid value foo for configuration k: String must be one of: compact, delete"
         );
     }
@@ -330,6 +401,7 @@ mod tests {
             throttled
                 .parse("*,0:1")
                 .expect_err("a star among pairs")
+                .to_string()
                 .starts_with("Invalid value [*, 0:1] for configuration k: k must be")
         );
     }
@@ -339,7 +411,7 @@ mod tests {
         let gzip = key(Kind::Int, Valid::BetweenOr(1, 9, -1));
         assert!(gzip.parse("-1").is_ok() && gzip.parse("9").is_ok());
         assert_eq!(
-            gzip.parse("0").expect_err("neither"),
+            gzip.parse("0").expect_err("neither").to_string(),
             "Invalid value 0 for configuration k: Value must be between 1 and 9 or equal to -1"
         );
     }

@@ -3,9 +3,11 @@
 //!
 //! Source: KIP-226; Kafka's `KafkaConfigSchema` and `ConfigHelper`.
 
+use super::Properties;
 use super::key::{Key, Value};
-use super::limit_keys::{BASE_MEMORY, Limit, MEMORY};
-use super::{Properties, broker_keys};
+use super::keys::NODE_MEMORY_BYTES;
+use super::limit_keys::{BASE_MEMORY, Limit};
+use super::table::{BrokerKey, ValueType};
 
 /// Where a value comes from, as DescribeConfigs reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -80,36 +82,40 @@ impl<'a> Layers<'a> {
         .into_iter()
     }
 
-    /// The value of a broker property and its source. Values that no longer parse are skipped.
+    /// The value of a broker key.
     #[must_use]
-    pub fn of(&self, key: &Key) -> (Option<String>, Source) {
-        for (source, properties) in self.each() {
-            if let Some(value) = properties.get(key.name).and_then(|text| key.parse(text).ok()) {
-                return (Some(value.to_string()), source);
-            }
-        }
-        (
-            self.memory_default(key).or_else(|| key.default_value().map(|value| value.to_string())),
-            Source::Default,
-        )
+    pub fn get<T: ValueType>(&self, key: BrokerKey<T>) -> T {
+        key.or_default(self.configured(key.key).or_else(|| self.memory_default(key.key)))
     }
 
-    /// The value of a numeric broker property that has a default.
-    pub(super) fn number(&self, name: &str) -> i64 {
-        broker_keys::key(name)
-            .and_then(|key| self.of(key).0?.parse().ok())
-            .expect("the key is a number with a default")
+    /// The value of a broker key of any type. `None` is Kafka's null.
+    #[must_use]
+    pub fn value(&self, key: &Key) -> Option<Value> {
+        self.configured(key).or_else(|| self.memory_default(key)).or_else(|| key.default_value())
+    }
+
+    /// The value in the highest layer that has one. Values that no longer parse are skipped.
+    fn configured(&self, key: &Key) -> Option<Value> {
+        self.each().find_map(|(_, properties)| key.parse(properties.get(key.name)?).ok())
+    }
+
+    /// The memory that the default limits follow.
+    pub(super) fn memory(&self) -> i64 {
+        let configured = NODE_MEMORY_BYTES.or_default(self.configured(NODE_MEMORY_BYTES.key));
+        configured.unwrap_or_else(|| self.available_memory())
+    }
+
+    fn available_memory(&self) -> i64 {
+        let detected = self.detected_memory.and_then(|bytes| i64::try_from(bytes).ok());
+        detected.unwrap_or(BASE_MEMORY).max(1)
     }
 
     /// The default of a key, if it depends on the node's memory.
-    fn memory_default(&self, key: &Key) -> Option<String> {
-        if key.name == MEMORY {
-            let detected = self.detected_memory.and_then(|bytes| i64::try_from(bytes).ok());
-            return Some(detected.unwrap_or(BASE_MEMORY).max(1).to_string());
+    fn memory_default(&self, key: &Key) -> Option<Value> {
+        if key.name == NODE_MEMORY_BYTES.name {
+            return Some(Value::Number(self.available_memory()));
         }
-        let limit = Limit::of_key(key.name)?;
-        let Value::Number(base) = key.default_value()? else { return None };
-        Some(limit.scale(base, self.number(MEMORY)).to_string())
+        Some(Value::Number(Limit::of_key(key.name)?.default_for(self.memory())))
     }
 
     /// The synonyms of the broker property `name`, as Kafka lists them. `family` has the equivalent
@@ -125,8 +131,8 @@ impl<'a> Layers<'a> {
             }
         }
         for key in family {
-            if let Some(value) = self.memory_default(key).or_else(|| key.default.map(str::to_owned))
-            {
+            let scaled = self.memory_default(key).map(|value| value.to_string());
+            if let Some(value) = scaled.or_else(|| key.default.map(str::to_owned)) {
                 found.push(synonym(key, Some(value), Source::Default));
             }
         }

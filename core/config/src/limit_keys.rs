@@ -4,8 +4,8 @@
 //! for this state. A larger node needs no more buffers, so the defaults grow in proportion to the
 //! rest of its memory.
 
-/// The key with which an operator states the node's memory.
-pub const MEMORY: &str = "node.memory.bytes";
+use super::keys;
+use super::table::BrokerKey;
 
 /// The memory that the table of keys assumes.
 pub(super) const BASE_MEMORY: i64 = 1 << 30;
@@ -50,15 +50,19 @@ impl Limit {
     /// The broker property that sets it.
     #[must_use]
     pub fn key(self) -> &'static str {
+        self.typed_key().name
+    }
+
+    pub(super) fn typed_key(self) -> BrokerKey<i64> {
         match self {
-            Self::GroupCoordinatorBytes => "group.coordinator.max.bytes",
-            Self::Groups => "group.coordinator.max.groups",
-            Self::GroupBytes => "group.max.bytes",
-            Self::Partitions => "max.partitions",
-            Self::BrokerProducers => "producer.id.max.per.broker",
-            Self::PartitionProducers => "producer.id.max.per.partition",
-            Self::AbortedTransactions => "transaction.aborted.max.per.broker",
-            Self::TransactionCoordinatorBytes => "transaction.coordinator.max.bytes",
+            Self::GroupCoordinatorBytes => keys::GROUP_COORDINATOR_MAX_BYTES,
+            Self::Groups => keys::GROUP_COORDINATOR_MAX_GROUPS.widen(),
+            Self::GroupBytes => keys::GROUP_MAX_BYTES,
+            Self::Partitions => keys::MAX_PARTITIONS.widen(),
+            Self::BrokerProducers => keys::PRODUCER_ID_MAX_PER_BROKER.widen(),
+            Self::PartitionProducers => keys::PRODUCER_ID_MAX_PER_PARTITION.widen(),
+            Self::AbortedTransactions => keys::TRANSACTION_ABORTED_MAX_PER_BROKER.widen(),
+            Self::TransactionCoordinatorBytes => keys::TRANSACTION_COORDINATOR_MAX_BYTES,
         }
     }
 
@@ -66,8 +70,9 @@ impl Limit {
         Self::ALL.into_iter().find(|limit| limit.key() == name)
     }
 
-    /// Its default on a node with `memory`. `base` is the default for `BASE_MEMORY`.
-    pub(super) fn scale(self, base: i64, memory: i64) -> i64 {
+    /// Its default on a node with `memory`.
+    pub(super) fn default_for(self, memory: i64) -> i64 {
+        let base = self.typed_key().default_value();
         let (min, max) = match self {
             // The controller's memory says nothing about the brokers'.
             Self::Partitions => (base, base),
@@ -84,9 +89,4 @@ impl Limit {
             .unwrap_or(max)
             .clamp(min, max)
     }
-}
-
-/// Whether the property is a limit, or the memory that their defaults follow.
-pub(super) fn is_key(name: &str) -> bool {
-    name == MEMORY || Limit::of_key(name).is_some()
 }

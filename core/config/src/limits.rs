@@ -1,8 +1,8 @@
 //! Limits on the state that clients can make a node hold. Kafka has no keys for these.
 
-use super::Layers;
+use super::{Layers, keys};
 
-pub use super::limit_keys::{Limit, MEMORY};
+pub use super::limit_keys::Limit;
 
 /// How much of a limit is in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,11 +27,11 @@ impl Limits {
     /// From the dynamic and static properties.
     #[must_use]
     pub fn new(layers: Layers<'_>) -> Self {
-        let size = |name| usize::try_from(layers.number(name)).unwrap_or(usize::MAX);
+        let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
         Self {
-            memory: size(MEMORY),
-            values: Limit::ALL.map(|limit| size(limit.key())),
-            producer_expiration_ms: layers.number("producer.id.expiration.ms"),
+            memory: size(layers.memory()),
+            values: Limit::ALL.map(|limit| size(layers.get(limit.typed_key()))),
+            producer_expiration_ms: layers.get(keys::PRODUCER_ID_EXPIRATION_MS).into(),
         }
     }
 

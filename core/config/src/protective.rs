@@ -4,8 +4,7 @@
 //! A value is the canonical text in the setting's finest unit, so two values mean the same exactly
 //! if they are equal.
 
-use super::topic::{self, TopicKey};
-use super::{Layers, Properties, Source, Value, broker};
+use super::{Key, Layers, Properties, Source, Value, keys, topic_keys};
 
 /// Which of two values is more protective.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,59 +28,58 @@ enum Order {
 pub struct Setting {
     /// The broker key in the finest unit.
     pub name: &'static str,
+    key: &'static Key,
     order: Order,
     /// Whether the active controller acts on it.
     pub is_used_by_controller: bool,
 }
 
-const MIN_ISR: &str = "min.insync.replicas";
-
 /// All settings that nodes must agree on, by name.
 pub const SETTINGS: [Setting; 15] = [
-    Setting::of_controller("delete.topic.enable", Order::Disabled),
-    Setting::of_controller("internal.topic.protection.enable", Order::Enabled),
-    Setting::of_broker("log.cleaner.delete.retention.ms", Order::Larger),
-    Setting::of_broker("log.cleaner.max.compaction.lag.ms", Order::Larger),
-    Setting::of_broker("log.cleaner.min.compaction.lag.ms", Order::Larger),
-    Setting::of_broker("log.cleanup.policy", Order::Policies),
-    Setting::of_broker("log.local.retention.bytes", Order::LocalLimit),
-    Setting::of_broker("log.local.retention.ms", Order::LocalLimit),
-    Setting::of_broker("log.retention.bytes", Order::Limit),
-    Setting::of_broker("log.retention.ms", Order::Limit),
-    Setting::of_controller(MIN_ISR, Order::Larger),
-    Setting::of_broker("offsets.retention.minutes", Order::Larger),
-    Setting::of_broker("producer.id.expiration.ms", Order::Larger),
-    Setting::of_broker("transactional.id.expiration.ms", Order::Larger),
-    Setting::of_controller("unclean.leader.election.enable", Order::Disabled),
+    Setting::of_controller(keys::DELETE_TOPIC_ENABLE.key, Order::Disabled),
+    Setting::of_controller(keys::INTERNAL_TOPIC_PROTECTION_ENABLE.key, Order::Enabled),
+    Setting::of_broker(keys::LOG_CLEANER_DELETE_RETENTION_MS.key, Order::Larger),
+    Setting::of_broker(keys::LOG_CLEANER_MAX_COMPACTION_LAG_MS.key, Order::Larger),
+    Setting::of_broker(keys::LOG_CLEANER_MIN_COMPACTION_LAG_MS.key, Order::Larger),
+    Setting::of_broker(keys::LOG_CLEANUP_POLICY.key, Order::Policies),
+    Setting::of_broker(keys::LOG_LOCAL_RETENTION_BYTES.key, Order::LocalLimit),
+    Setting::of_broker(keys::LOG_LOCAL_RETENTION_MS.key, Order::LocalLimit),
+    Setting::of_broker(keys::LOG_RETENTION_BYTES.key, Order::Limit),
+    Setting::of_broker(keys::LOG_RETENTION_MS.key, Order::Limit),
+    Setting::of_controller(keys::MIN_INSYNC_REPLICAS.key, Order::Larger),
+    Setting::of_broker(keys::OFFSETS_RETENTION_MINUTES.key, Order::Larger),
+    Setting::of_broker(keys::PRODUCER_ID_EXPIRATION_MS.key, Order::Larger),
+    Setting::of_broker(keys::TRANSACTIONAL_ID_EXPIRATION_MS.key, Order::Larger),
+    Setting::of_controller(keys::UNCLEAN_LEADER_ELECTION_ENABLE.key, Order::Disabled),
 ];
 
 /// The broker keys of these settings, in all units.
 pub fn keys() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().flat_map(|setting| {
-        let other_units = setting.topic_key().into_iter().flat_map(|key| &key.server[1..]);
-        std::iter::once(setting.name).chain(other_units.map(|(name, _)| *name))
+        let other_units = setting.topic_key().into_iter().flat_map(|key| &key.inherits[1..]);
+        std::iter::once(setting.name).chain(other_units.map(|key| key.name))
     })
 }
 
 /// The topic config that overrides one of these settings.
 #[must_use]
 pub fn topic_name(key: &str) -> Option<&'static str> {
-    Some(SETTINGS.iter().find(|setting| setting.name == key)?.topic_key()?.key.name)
+    Some(SETTINGS.iter().find(|setting| setting.name == key)?.topic_key()?.name)
 }
 
 impl Setting {
-    const fn of_broker(name: &'static str, order: Order) -> Self {
-        Self { name, order, is_used_by_controller: false }
+    const fn of_broker(key: &'static Key, order: Order) -> Self {
+        Self { name: key.name, key, order, is_used_by_controller: false }
     }
 
-    const fn of_controller(name: &'static str, order: Order) -> Self {
-        Self { name, order, is_used_by_controller: true }
+    const fn of_controller(key: &'static Key, order: Order) -> Self {
+        Self { name: key.name, key, order, is_used_by_controller: true }
     }
 
     /// Whether a dedicated controller that does not set it stands for the default. Its file usually
     /// omits what concerns brokers.
     pub fn has_default_on_controller(&self) -> bool {
-        self.is_used_by_controller && self.name != MIN_ISR
+        self.is_used_by_controller && self.name != keys::MIN_INSYNC_REPLICAS.name
     }
 
     /// The value that `properties` set, in any unit.
@@ -90,9 +88,7 @@ impl Setting {
             return None;
         }
         let Some(key) = self.topic_key() else {
-            return Some(
-                self.canonical(broker::key(self.name)?.parse(properties.get(self.name)?).ok()?),
-            );
+            return Some(self.canonical(self.key.parse(properties.get(self.name)?).ok()?));
         };
         let none = Properties::new();
         let (value, source) = key.effective(&none, Layers::of_static(properties));
@@ -104,10 +100,8 @@ impl Setting {
 
     /// The value of a node that does not set it.
     pub fn default_value(&self) -> String {
-        let key = self.topic_key().map(|it| &it.key).or(broker::key(self.name));
-        self.canonical(
-            key.and_then(super::Key::default_value).expect("each of these settings has a default"),
-        )
+        let key = self.topic_key().unwrap_or(self.key);
+        self.canonical(key.default_value().expect("each of these settings has a default"))
     }
 
     /// A value that deletes only what both would delete.
@@ -126,10 +120,9 @@ impl Setting {
         if rank(&one) >= rank(&other) { one } else { other }
     }
 
-    fn topic_key(&self) -> Option<&'static TopicKey> {
-        topic::keys()
-            .iter()
-            .find(|key| key.server.first().is_some_and(|(first, _)| *first == self.name))
+    fn topic_key(&self) -> Option<&'static Key> {
+        let mut all = topic_keys::ALL.iter().copied();
+        all.find(|key| key.inherits.first().is_some_and(|first| first.name == self.name))
     }
 
     fn canonical(&self, value: Value) -> String {
@@ -163,7 +156,7 @@ mod tests {
             let set = Properties::from([(setting.name.to_owned(), setting.default_value())]);
             assert_eq!(setting.value_in(&set), Some(setting.default_value()), "{}", setting.name);
         }
-        assert!(keys().all(|name| broker::key(name).is_some()));
+        assert!(keys().all(|name| crate::known::key(name).is_some()));
     }
 
     #[test]

@@ -4,8 +4,7 @@
 //! The voter set in the metadata log takes precedence. Source: Kafka's `QuorumConfig` and
 //! `KRaftConfigs`.
 
-use super::broker_keys::number;
-use super::{Endpoint, Properties};
+use super::{Endpoint, Layers, Properties, keys};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
 use klamm_protocol::wire::records::control::QuorumOf;
@@ -33,7 +32,8 @@ impl Roles {
     /// Parses the property. If it is not set, the node has both roles.
     #[must_use]
     pub fn of(fixed: &Properties) -> Self {
-        let Some(roles) = fixed.get("process.roles").filter(|roles| !roles.trim().is_empty())
+        let Some(roles) =
+            fixed.get(keys::PROCESS_ROLES.name).filter(|roles| !roles.trim().is_empty())
         else {
             return Self { broker: true, controller: true };
         };
@@ -98,23 +98,20 @@ impl MetadataLog {
     /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
         let for_tests = fixed
-            .get("internal.metadata.log.segment.bytes")
+            .get(keys::INTERNAL_METADATA_LOG_SEGMENT_BYTES.name)
             .and_then(|text| text.trim().parse().ok());
-        let usual = u32::try_from(number(fixed, "metadata.log.segment.bytes"))
-            .expect("the table bounds it");
-        let interval = u64::try_from(number(fixed, "metadata.log.max.snapshot.interval.ms"))
-            .expect("the table bounds it");
+        let layers = Layers::of_static(fixed);
+        let usual = layers.get(keys::METADATA_LOG_SEGMENT_BYTES).unsigned_abs();
+        let interval = layers.get(keys::METADATA_LOG_MAX_SNAPSHOT_INTERVAL_MS).unsigned_abs();
         Self {
-            snapshot_bytes: u64::try_from(number(
-                fixed,
-                "metadata.log.max.record.bytes.between.snapshots",
-            ))
-            .expect("the table bounds it"),
+            snapshot_bytes: layers
+                .get(keys::METADATA_LOG_MAX_RECORD_BYTES_BETWEEN_SNAPSHOTS)
+                .unsigned_abs(),
             snapshot_interval: (interval > 0).then(|| Duration::from_millis(interval)),
-            retention_bytes: u64::try_from(number(fixed, "metadata.max.retention.bytes")).ok(),
-            retention_ms: Some(number(fixed, "metadata.max.retention.ms")).filter(|ms| *ms >= 0),
+            retention_bytes: u64::try_from(layers.get(keys::METADATA_MAX_RETENTION_BYTES)).ok(),
+            retention_ms: Some(layers.get(keys::METADATA_MAX_RETENTION_MS)).filter(|ms| *ms >= 0),
             segment_bytes: for_tests.unwrap_or(usual),
-            segment_ms: number(fixed, "metadata.log.segment.ms"),
+            segment_ms: layers.get(keys::METADATA_LOG_SEGMENT_MS),
         }
     }
 }
@@ -135,7 +132,8 @@ pub fn voter(id: BrokerId, directory: Uuid, endpoints: &[Endpoint]) -> VotersRec
 /// `controller.listener.names`, in upper case like all listener names. Defaults to `CONTROLLER`.
 #[must_use]
 pub fn listener_names(fixed: &Properties) -> Vec<String> {
-    let names = fixed.get("controller.listener.names").map_or("CONTROLLER", String::as_str);
+    let names =
+        fixed.get(keys::CONTROLLER_LISTENER_NAMES.name).map_or("CONTROLLER", String::as_str);
     names
         .split(',')
         .map(|name| name.trim().to_ascii_uppercase())

@@ -1,17 +1,18 @@
 //! The settings of tiered storage (KIP-405, KIP-950), and the hidden configs in which the
 //! controller records where a topic is in the bucket.
 
-use super::broker_keys::number;
-use super::topic_values::{flag_of, has_policy, number_of};
-use super::{Layers, Properties};
+use super::table::TopicKey;
+use super::topic_keys::{self, REMOTE_LOG_COPY_DISABLE};
+use super::topic_values::has_policy;
+use super::{Layers, Properties, keys};
 use klamm_protocol::id::LeaderEpoch;
 use std::fmt;
 use std::time::Duration;
 
 /// The broker property that names the bucket.
-pub const URL: &str = "remote.log.storage.url";
+pub const URL: &str = keys::REMOTE_LOG_STORAGE_URL.name;
 /// The topic config that enables tiering.
-pub const ENABLE: &str = "remote.storage.enable";
+pub const ENABLE: &str = topic_keys::REMOTE_STORAGE_ENABLE.name;
 /// A hidden topic config: its [`RemoteTopicId`]. A topic is tiered exactly if it has one. As a
 /// cluster default, the last one that was issued.
 pub const ID: &str = "klamm.remote.id";
@@ -204,37 +205,37 @@ pub struct TieredTopic {
 impl TieredTopic {
     /// `None` unless the topic with the configs `own` is tiered.
     pub fn new(own: &Properties, layers: Layers<'_>) -> Option<Self> {
-        let local = |(local, total)| {
-            Some(local_limit(local, total, own, layers)).filter(|limit| *limit >= 0)
-        };
+        let id = RemoteTopicId::of(own)?;
+        let (local_ms, total_ms) = limits(BY_TIME, own, layers);
+        let (local_bytes, total_bytes) = limits(BY_SIZE, own, layers);
         Some(Self {
-            id: RemoteTopicId::of(own)?,
+            id,
             origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Created),
-            is_copy_disabled: flag_of(COPY_DISABLE, own, layers),
-            keeps_all_locally: [BY_SIZE, BY_TIME].iter().all(|(local, total)| {
-                local_limit(local, total, own, layers) == number_of(total, own, layers)
-            }),
-            local_retention_ms: local(BY_TIME),
-            local_retention_bytes: local(BY_SIZE).map(i64::unsigned_abs),
+            is_copy_disabled: layers.of_topic(REMOTE_LOG_COPY_DISABLE, own),
+            keeps_all_locally: local_ms == total_ms && local_bytes == total_bytes,
+            local_retention_ms: Some(local_ms).filter(|ms| *ms >= 0),
+            local_retention_bytes: u64::try_from(local_bytes).ok(),
         })
     }
 }
 
-const COPY_DISABLE: &str = "remote.log.copy.disable";
-const BY_TIME: (&str, &str) = ("local.retention.ms", "retention.ms");
-const BY_SIZE: (&str, &str) = ("local.retention.bytes", "retention.bytes");
+/// The keys of a local limit, and of the total one.
+type LimitKeys = (TopicKey<i64>, TopicKey<i64>);
+
+const BY_TIME: LimitKeys = (topic_keys::LOCAL_RETENTION_MS, topic_keys::RETENTION_MS);
+const BY_SIZE: LimitKeys = (topic_keys::LOCAL_RETENTION_BYTES, topic_keys::RETENTION_BYTES);
 /// A local limit that equals the total one.
 const INHERITED: i64 = -2;
 
-fn local_limit(local: &str, total: &str, own: &Properties, layers: Layers<'_>) -> i64 {
-    Some(number_of(local, own, layers))
-        .filter(|limit| *limit != INHERITED)
-        .unwrap_or_else(|| number_of(total, own, layers))
+/// The local limit, and the total one.
+fn limits((local, total): LimitKeys, own: &Properties, layers: Layers<'_>) -> (i64, i64) {
+    let (local, total) = (layers.of_topic(local, own), layers.of_topic(total, own));
+    (if local == INHERITED { total } else { local }, total)
 }
 
 /// Whether a topic with these configs asks for tiering.
 pub fn is_enabled(own: &Properties, layers: Layers<'_>) -> bool {
-    flag_of(ENABLE, own, layers)
+    layers.of_topic(topic_keys::REMOTE_STORAGE_ENABLE, own)
 }
 
 /// Checks how the tiering configs of a topic fit its others. The rules are those of Kafka's
@@ -250,7 +251,7 @@ pub fn validate(
 ) -> Result<(), String> {
     let is_changed = |name: &str| stored.is_none_or(|stored| stored.get(name) != own.get(name));
     if !is_enabled(own, layers) {
-        if was_tiered && !flag_of("remote.log.delete.on.disable", own, layers) {
+        if was_tiered && !layers.of_topic(topic_keys::REMOTE_LOG_DELETE_ON_DISABLE, own) {
             return Err("It is invalid to disable remote storage without deleting remote data. \
                         To keep that data readable and only stop uploads, set \
                         remote.log.copy.disable=true. To delete it, also set \
@@ -259,27 +260,26 @@ pub fn validate(
         }
         return Ok(());
     }
-    if is_changed("cleanup.policy") && has_policy("compact", own, layers) {
+    if is_changed(topic_keys::CLEANUP_POLICY.name) && has_policy("compact", own, layers) {
         return Err("A compacted topic cannot be tiered: cleanup.policy must be delete, or empty."
             .to_owned());
     }
-    for (name, total_name) in [BY_SIZE, BY_TIME] {
-        let (local, total) =
-            (local_limit(name, total_name, own, layers), number_of(total_name, own, layers));
-        let is_limit_changed = is_changed(name) || is_changed(total_name);
+    for (key, total_key) in [BY_SIZE, BY_TIME] {
+        let (local, total) = limits((key, total_key), own, layers);
+        let is_limit_changed = is_changed(key.name) || is_changed(total_key.name);
         if is_limit_changed && total >= 0 && !(0..=total).contains(&local) {
             return Err(format!(
-                "Invalid value {local} for configuration {name}: Value must not exceed \
-                 {total_name} ({total})"
+                "Invalid value {local} for configuration {key}: Value must not exceed \
+                 {total_key} ({total})"
             ));
         }
-        if (is_limit_changed || is_changed(COPY_DISABLE))
+        if (is_limit_changed || is_changed(REMOTE_LOG_COPY_DISABLE.name))
             && local != total
-            && flag_of(COPY_DISABLE, own, layers)
+            && layers.of_topic(REMOTE_LOG_COPY_DISABLE, own)
         {
             return Err(format!(
-                "With {COPY_DISABLE}=true, {name} must be -2 or equal to {total_name}, because no \
-                 more records are uploaded."
+                "With {REMOTE_LOG_COPY_DISABLE}=true, {key} must be -2 or equal to {total_key}, \
+                 because no more records are uploaded."
             ));
         }
     }
@@ -309,17 +309,17 @@ pub struct RemoteConfig {
 impl RemoteConfig {
     /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
-        let size = |name| number(fixed, name).unsigned_abs();
-        let time = |name| Duration::from_millis(size(name));
+        let size = |key| Layers::of_static(fixed).get::<i64>(key).unsigned_abs();
+        let time = |key| Duration::from_millis(size(key));
         Self {
-            segment_bytes: size("remote.log.segment.bytes"),
-            upload_buffer_bytes: size("remote.log.upload.buffer.bytes"),
-            cache_bytes: size("remote.log.cache.bytes"),
-            upload_interval: time("remote.log.upload.interval.ms"),
-            task_interval: time("remote.log.manager.task.interval.ms"),
-            orphan_interval: time("remote.log.orphan.check.interval.ms"),
-            backoff: time("remote.log.manager.task.retry.backoff.ms"),
-            backoff_max: time("remote.log.manager.task.retry.backoff.max.ms"),
+            segment_bytes: size(keys::REMOTE_LOG_SEGMENT_BYTES.widen()),
+            upload_buffer_bytes: size(keys::REMOTE_LOG_UPLOAD_BUFFER_BYTES),
+            cache_bytes: size(keys::REMOTE_LOG_CACHE_BYTES),
+            upload_interval: time(keys::REMOTE_LOG_UPLOAD_INTERVAL_MS),
+            task_interval: time(keys::REMOTE_LOG_MANAGER_TASK_INTERVAL_MS),
+            orphan_interval: time(keys::REMOTE_LOG_ORPHAN_CHECK_INTERVAL_MS),
+            backoff: time(keys::REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MS),
+            backoff_max: time(keys::REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MAX_MS),
         }
     }
 

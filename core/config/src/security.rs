@@ -3,45 +3,37 @@
 //! The controller checks only their names and types. Their values name files and listeners of one
 //! node, so that node validates them.
 
-use super::Properties;
-use super::known::{self, Class};
+use super::{Class, Properties, keys, known};
 
 /// The settings of the key store and the trust store. As in Kafka, they are dynamic only with the
 /// prefix of a listener.
 const STORES: [&str; 10] = [
-    "ssl.key.password",
-    "ssl.keystore.certificate.chain",
-    "ssl.keystore.key",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.keystore.type",
-    "ssl.truststore.certificates",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-    "ssl.truststore.type",
-];
-/// The other TLS settings that a running node applies.
-const HANDSHAKE: [&str; 4] = [
-    "ssl.cipher.suites",
-    "ssl.client.auth",
-    "ssl.enabled.protocols",
-    "ssl.endpoint.identification.algorithm",
+    keys::SSL_KEY_PASSWORD.name,
+    keys::SSL_KEYSTORE_CERTIFICATE_CHAIN.name,
+    keys::SSL_KEYSTORE_KEY.name,
+    keys::SSL_KEYSTORE_LOCATION.name,
+    keys::SSL_KEYSTORE_PASSWORD.name,
+    keys::SSL_KEYSTORE_TYPE.name,
+    keys::SSL_TRUSTSTORE_CERTIFICATES.name,
+    keys::SSL_TRUSTSTORE_LOCATION.name,
+    keys::SSL_TRUSTSTORE_PASSWORD.name,
+    keys::SSL_TRUSTSTORE_TYPE.name,
 ];
 /// Dynamic in Kafka, but read only from the file here.
 const FIXED: [&str; 13] = [
-    "config.providers",
-    "listener.security.protocol.map",
-    "listeners",
-    "principal.builder.class",
-    "sasl.enabled.mechanisms",
-    "sasl.jaas.config",
-    "sasl.mechanism.inter.broker.protocol",
-    "ssl.engine.factory.class",
-    "ssl.keymanager.algorithm",
-    "ssl.protocol",
-    "ssl.provider",
-    "ssl.secure.random.implementation",
-    "ssl.trustmanager.algorithm",
+    keys::CONFIG_PROVIDERS.name,
+    keys::LISTENER_SECURITY_PROTOCOL_MAP.name,
+    keys::LISTENERS.name,
+    keys::PRINCIPAL_BUILDER_CLASS.name,
+    keys::SASL_ENABLED_MECHANISMS.name,
+    keys::SASL_JAAS_CONFIG.name,
+    keys::SASL_MECHANISM_INTER_BROKER_PROTOCOL.name,
+    keys::SSL_ENGINE_FACTORY_CLASS.name,
+    keys::SSL_KEYMANAGER_ALGORITHM.name,
+    keys::SSL_PROTOCOL.name,
+    keys::SSL_PROVIDER.name,
+    keys::SSL_SECURE_RANDOM_IMPLEMENTATION.name,
+    keys::SSL_TRUSTMANAGER_ALGORITHM.name,
 ];
 
 /// Whether `name` can affect who connects to a node, or as whom.
@@ -69,8 +61,8 @@ pub fn select(properties: &Properties) -> Properties {
 
 /// Whether `name` is a TLS setting that a running node can change, with or without the prefix of a
 /// listener.
-pub(super) fn is_tls_setting(name: &str) -> bool {
-    STORES.iter().chain(&HANDSHAKE).any(|setting| *setting == known::without_listener(name))
+fn is_tls_setting(name: &str) -> bool {
+    known::find(name).is_some_and(|key| key.is_dynamic && key.name.starts_with("ssl."))
 }
 
 /// The settings of Kerberos, which cannot be enabled, and those that time the refresh of a login.

@@ -1,9 +1,8 @@
 //! The settings of share groups (KIP-932). A group's own configs override the broker's, within the
 //! broker's bounds.
 
-use super::Properties;
 use super::bounded::Bounded;
-use super::broker_keys::number;
+use super::{Layers, Properties, group_keys, keys};
 use std::time::Duration;
 
 /// The longest id of a share group, in bytes. It is part of every share partition's key.
@@ -11,7 +10,7 @@ pub const GROUP_ID_MAX: usize = 1000;
 /// Kafka's limit for a member id, which is the length of a UUID as text.
 pub const MEMBER_ID_MAX: usize = 36;
 
-const RESET: &str = "share.auto.offset.reset";
+const RESET: &str = group_keys::SHARE_AUTO_OFFSET_RESET.name;
 
 /// Where a share group starts in a partition for which it has no start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,15 +61,55 @@ pub struct ShareConfig {
 impl ShareConfig {
     /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
-        let count = |name| usize::try_from(number(fixed, name)).unwrap_or(0);
+        let count = |key| usize::try_from(Layers::of_static(fixed).get::<i32>(key)).unwrap_or(0);
         Self {
-            session_ms: Bounded::new(fixed, "share.session.timeout.ms"),
-            heartbeat_ms: Bounded::new(fixed, "share.heartbeat.interval.ms"),
-            lock_ms: Bounded::new(fixed, "share.record.lock.duration.ms"),
-            deliveries_max: Bounded::new(fixed, "share.delivery.count.limit"),
-            locks_max: Bounded::new(fixed, "share.partition.max.record.locks"),
-            members_max: count("group.share.max.size"),
-            sessions_max: count("group.share.max.share.sessions"),
+            session_ms: Bounded::new(
+                fixed,
+                group_keys::SHARE_SESSION_TIMEOUT_MS,
+                [
+                    keys::GROUP_SHARE_SESSION_TIMEOUT_MS,
+                    keys::GROUP_SHARE_MIN_SESSION_TIMEOUT_MS,
+                    keys::GROUP_SHARE_MAX_SESSION_TIMEOUT_MS,
+                ],
+            ),
+            heartbeat_ms: Bounded::new(
+                fixed,
+                group_keys::SHARE_HEARTBEAT_INTERVAL_MS,
+                [
+                    keys::GROUP_SHARE_HEARTBEAT_INTERVAL_MS,
+                    keys::GROUP_SHARE_MIN_HEARTBEAT_INTERVAL_MS,
+                    keys::GROUP_SHARE_MAX_HEARTBEAT_INTERVAL_MS,
+                ],
+            ),
+            lock_ms: Bounded::new(
+                fixed,
+                group_keys::SHARE_RECORD_LOCK_DURATION_MS,
+                [
+                    keys::GROUP_SHARE_RECORD_LOCK_DURATION_MS,
+                    keys::GROUP_SHARE_MIN_RECORD_LOCK_DURATION_MS,
+                    keys::GROUP_SHARE_MAX_RECORD_LOCK_DURATION_MS,
+                ],
+            ),
+            deliveries_max: Bounded::new(
+                fixed,
+                group_keys::SHARE_DELIVERY_COUNT_LIMIT,
+                [
+                    keys::GROUP_SHARE_DELIVERY_COUNT_LIMIT,
+                    keys::GROUP_SHARE_MIN_DELIVERY_COUNT_LIMIT,
+                    keys::GROUP_SHARE_MAX_DELIVERY_COUNT_LIMIT,
+                ],
+            ),
+            locks_max: Bounded::new(
+                fixed,
+                group_keys::SHARE_PARTITION_MAX_RECORD_LOCKS,
+                [
+                    keys::GROUP_SHARE_PARTITION_MAX_RECORD_LOCKS,
+                    keys::GROUP_SHARE_MIN_PARTITION_MAX_RECORD_LOCKS,
+                    keys::GROUP_SHARE_MAX_PARTITION_MAX_RECORD_LOCKS,
+                ],
+            ),
+            members_max: count(keys::GROUP_SHARE_MAX_SIZE),
+            sessions_max: count(keys::GROUP_SHARE_MAX_SHARE_SESSIONS),
         }
     }
 
@@ -88,8 +127,8 @@ impl ShareConfig {
                 .get(RESET)
                 .and_then(|text| OffsetReset::parse(text))
                 .unwrap_or(OffsetReset::Latest),
-            is_read_committed: is("share.isolation.level", "read_committed"),
-            may_renew: !is("share.renew.acknowledge.enable", "false"),
+            is_read_committed: is(group_keys::SHARE_ISOLATION_LEVEL.name, "read_committed"),
+            may_renew: !is(group_keys::SHARE_RENEW_ACKNOWLEDGE_ENABLE.name, "false"),
         }
     }
 
@@ -125,7 +164,8 @@ impl OffsetReset {
     }
 }
 
-/// Reads `PnDTnHnMn.nS`, in which each unit is optional.
+/// Reads `PnDTnHnMn.nS`, in which each unit is optional. `jiff` would also accept `P1W` and
+/// `PT1.5H`, which Java refuses.
 fn duration_ms(text: &str) -> Option<i64> {
     let text = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
     let (date, time) = text.split_once('T').unwrap_or((text, ""));

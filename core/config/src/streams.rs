@@ -1,8 +1,8 @@
 //! The settings of streams groups (KIP-1071). A group's own configs override the broker's, within
 //! the broker's bounds.
 
-use super::Properties;
-use super::bounded::{Bounded, int};
+use super::bounded::Bounded;
+use super::{Layers, Properties, group_keys, keys};
 use std::time::Duration;
 
 /// The settings of one streams group.
@@ -36,26 +36,42 @@ pub struct StreamsConfig {
 impl StreamsConfig {
     /// Reads the settings from the static properties.
     pub fn new(fixed: &Properties) -> Self {
-        let get = |name: &str| int(fixed, &format!("group.streams.{name}"));
+        let layers = Layers::of_static(fixed);
         Self {
-            session_ms: Bounded::new(fixed, "streams.session.timeout.ms"),
-            heartbeat_ms: Bounded::new(fixed, "streams.heartbeat.interval.ms"),
+            session_ms: Bounded::new(
+                fixed,
+                group_keys::STREAMS_SESSION_TIMEOUT_MS,
+                [
+                    keys::GROUP_STREAMS_SESSION_TIMEOUT_MS,
+                    keys::GROUP_STREAMS_MIN_SESSION_TIMEOUT_MS,
+                    keys::GROUP_STREAMS_MAX_SESSION_TIMEOUT_MS,
+                ],
+            ),
+            heartbeat_ms: Bounded::new(
+                fixed,
+                group_keys::STREAMS_HEARTBEAT_INTERVAL_MS,
+                [
+                    keys::GROUP_STREAMS_HEARTBEAT_INTERVAL_MS,
+                    keys::GROUP_STREAMS_MIN_HEARTBEAT_INTERVAL_MS,
+                    keys::GROUP_STREAMS_MAX_HEARTBEAT_INTERVAL_MS,
+                ],
+            ),
             standby_replicas: Bounded::from_zero(
-                "streams.num.standby.replicas",
-                get("num.standby.replicas"),
-                get("max.standby.replicas"),
+                group_keys::STREAMS_NUM_STANDBY_REPLICAS,
+                layers.get(keys::GROUP_STREAMS_NUM_STANDBY_REPLICAS),
+                layers.get(keys::GROUP_STREAMS_MAX_STANDBY_REPLICAS),
             ),
             initial_delay_ms: Bounded::from_zero(
-                "streams.initial.rebalance.delay.ms",
-                get("initial.rebalance.delay.ms"),
+                group_keys::STREAMS_INITIAL_REBALANCE_DELAY_MS,
+                layers.get(keys::GROUP_STREAMS_INITIAL_REBALANCE_DELAY_MS),
                 i32::MAX,
             ),
             assignment_interval_ms: Bounded::from_zero(
-                "streams.assignment.interval.ms",
-                1_000,
+                group_keys::STREAMS_ASSIGNMENT_INTERVAL_MS,
+                group_keys::STREAMS_ASSIGNMENT_INTERVAL_MS.default_value(),
                 15_000,
             ),
-            members_max: get("max.size"),
+            members_max: layers.get(keys::GROUP_STREAMS_MAX_SIZE),
         }
     }
 

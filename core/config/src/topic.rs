@@ -3,17 +3,18 @@
 //!
 //! Source: Kafka's `LogConfig`. The table of keys is in `topic_keys.rs`.
 
-use super::key::Value;
-use super::layers::Layers;
-use super::topic_keys::KEYS;
-use super::topic_values::{flag_of, number_of, value_of};
-use super::{Properties, remote};
+use super::{Key, Layers, Properties, remote, table, topic_keys};
 use klamm_protocol::id::{BrokerId, PartitionIndex};
 use klamm_protocol::wire::batch::Compression;
 use std::collections::BTreeSet;
 
-pub use super::topic_keys::{TopicKey, Unit, key, keys};
 pub use super::topic_values::has_policy;
+
+/// The topic key `name`.
+#[must_use]
+pub fn key(name: &str) -> Option<&'static Key> {
+    table::find(topic_keys::ALL, name)
+}
 
 /// Validates the settings `own` that a topic would have.
 ///
@@ -36,9 +37,9 @@ pub fn validate_keys(own: &Properties) -> Result<(), String> {
     if let Some(unknown) = own.keys().find(|name| key(name).is_none()) {
         return Err(format!("Unknown topic config name: {unknown}"));
     }
-    for topic_key in KEYS {
-        if let Some(text) = own.get(topic_key.key.name) {
-            topic_key.key.parse(text)?;
+    for key in topic_keys::ALL {
+        if let Some(text) = own.get(key.name) {
+            key.parse(text)?;
         }
     }
     Ok(())
@@ -47,8 +48,8 @@ pub fn validate_keys(own: &Properties) -> Result<(), String> {
 /// The minimum and the maximum compaction lag.
 pub fn lags(own: &Properties, layers: Layers<'_>) -> (i64, i64) {
     (
-        number_of("min.compaction.lag.ms", own, layers),
-        number_of("max.compaction.lag.ms", own, layers),
+        layers.of_topic(topic_keys::MIN_COMPACTION_LAG_MS, own),
+        layers.of_topic(topic_keys::MAX_COMPACTION_LAG_MS, own),
     )
 }
 
@@ -202,59 +203,55 @@ impl TopicConfig {
     /// skipped.
     #[must_use]
     pub fn new(own: &Properties, layers: Layers<'_>) -> Self {
-        let long = |name| number_of(name, own, layers);
-        let int = |name| i32::try_from(long(name)).expect("the table makes it an INT");
-        let size = |name| {
-            u32::try_from(long(name)).expect("the table makes it an INT that is not negative")
-        };
-        let flag = |name| flag_of(name, own, layers);
-        let limit = |name| Some(long(name)).filter(|n| *n >= 0);
-        let internal = key("internal.segment.bytes").and_then(|k| k.effective(own, layers).0);
+        let long = |key| layers.of_topic::<i64>(key, own);
+        let int = |key| layers.of_topic::<i32>(key, own);
+        let flag = |key| layers.of_topic::<bool>(key, own);
+        // The table allows no negative value for these.
+        let size = |key| int(key).unsigned_abs();
+        let limit = |key| Some(long(key)).filter(|n| *n >= 0);
+        let throttled = |key| Throttled::of(&layers.of_topic::<Vec<String>>(key, own));
         Self {
             cleanup: cleanup(own, layers),
             compression: compression(own, layers),
-            gzip_level: int("compression.gzip.level"),
-            lz4_level: int("compression.lz4.level"),
-            zstd_level: int("compression.zstd.level"),
-            delete_retention_ms: long("delete.retention.ms"),
-            file_delete_delay_ms: long("file.delete.delay.ms"),
-            throttled_followers: throttled("follower.replication.throttled.replicas", own, layers),
-            throttled_leaders: throttled("leader.replication.throttled.replicas", own, layers),
-            flush_messages: long("flush.messages"),
-            flush_ms: long("flush.ms"),
-            index_interval_bytes: size("index.interval.bytes"),
-            max_message_bytes: size("max.message.bytes"),
-            timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
+            gzip_level: int(topic_keys::COMPRESSION_GZIP_LEVEL),
+            lz4_level: int(topic_keys::COMPRESSION_LZ4_LEVEL),
+            zstd_level: int(topic_keys::COMPRESSION_ZSTD_LEVEL),
+            delete_retention_ms: long(topic_keys::DELETE_RETENTION_MS),
+            file_delete_delay_ms: long(topic_keys::FILE_DELETE_DELAY_MS),
+            throttled_followers: throttled(topic_keys::FOLLOWER_REPLICATION_THROTTLED_REPLICAS),
+            throttled_leaders: throttled(topic_keys::LEADER_REPLICATION_THROTTLED_REPLICAS),
+            flush_messages: long(topic_keys::FLUSH_MESSAGES),
+            flush_ms: long(topic_keys::FLUSH_MS),
+            index_interval_bytes: size(topic_keys::INDEX_INTERVAL_BYTES),
+            max_message_bytes: size(topic_keys::MAX_MESSAGE_BYTES),
+            timestamp_after_max_ms: long(topic_keys::MESSAGE_TIMESTAMP_AFTER_MAX_MS),
             is_local_tier: false,
-            timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
+            timestamp_before_max_ms: long(topic_keys::MESSAGE_TIMESTAMP_BEFORE_MAX_MS),
             timestamp_type: timestamp_type(own, layers),
-            max_compaction_lag_ms: long("max.compaction.lag.ms"),
-            min_compaction_lag_ms: long("min.compaction.lag.ms"),
+            max_compaction_lag_ms: long(topic_keys::MAX_COMPACTION_LAG_MS),
+            min_compaction_lag_ms: long(topic_keys::MIN_COMPACTION_LAG_MS),
             min_cleanable_dirty_ppm: dirty_ppm(own, layers),
-            min_insync_replicas: size("min.insync.replicas"),
-            preallocate: flag("preallocate"),
-            retention_bytes: limit("retention.bytes").map(i64::unsigned_abs),
-            retention_ms: limit("retention.ms"),
-            segment_bytes: match internal {
-                Some(Value::Number(bytes)) => u32::try_from(bytes).unwrap_or(1),
-                Some(_) | None => size("segment.bytes"),
+            min_insync_replicas: size(topic_keys::MIN_INSYNC_REPLICAS),
+            preallocate: flag(topic_keys::PREALLOCATE),
+            retention_bytes: limit(topic_keys::RETENTION_BYTES).map(i64::unsigned_abs),
+            retention_ms: limit(topic_keys::RETENTION_MS),
+            segment_bytes: match layers.of_topic(topic_keys::INTERNAL_SEGMENT_BYTES, own) {
+                Some(bytes) => u32::try_from(bytes).unwrap_or(1),
+                None => size(topic_keys::SEGMENT_BYTES),
             },
-            segment_index_bytes: size("segment.index.bytes"),
-            segment_jitter_ms: long("segment.jitter.ms"),
-            segment_ms: match long("max.compaction.lag.ms") {
+            segment_index_bytes: size(topic_keys::SEGMENT_INDEX_BYTES),
+            segment_jitter_ms: long(topic_keys::SEGMENT_JITTER_MS),
+            segment_ms: match long(topic_keys::MAX_COMPACTION_LAG_MS) {
                 // To be compacted within the lag, records must be in a sealed segment by then
                 // (Kafka's `LogConfig.maxSegmentMs`).
-                lag if lag > 0 && cleanup(own, layers).compact => long("segment.ms").min(lag),
-                _ => long("segment.ms"),
+                lag if lag > 0 && cleanup(own, layers).compact => {
+                    long(topic_keys::SEGMENT_MS).min(lag)
+                }
+                _ => long(topic_keys::SEGMENT_MS),
             },
-            unclean_election: flag("unclean.leader.election.enable"),
+            unclean_election: flag(topic_keys::UNCLEAN_LEADER_ELECTION_ENABLE),
         }
     }
-}
-
-fn throttled(name: &str, own: &Properties, layers: Layers<'_>) -> Throttled {
-    let Value::List(items) = value_of(name, own, layers) else { panic!("{name} is no list") };
-    Throttled::of(&items)
 }
 
 fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
@@ -264,7 +261,7 @@ fn cleanup(own: &Properties, layers: Layers<'_>) -> Cleanup {
 }
 
 fn compression(own: &Properties, layers: Layers<'_>) -> Option<Compression> {
-    match value_of("compression.type", own, layers).to_string().as_str() {
+    match layers.of_topic(topic_keys::COMPRESSION_TYPE, own).as_str() {
         "uncompressed" => Some(Compression::None),
         "gzip" => Some(Compression::Gzip),
         "snappy" => Some(Compression::Snappy),
@@ -275,7 +272,7 @@ fn compression(own: &Properties, layers: Layers<'_>) -> Option<Compression> {
 }
 
 fn timestamp_type(own: &Properties, layers: Layers<'_>) -> TimestampType {
-    match value_of("message.timestamp.type", own, layers).to_string().as_str() {
+    match layers.of_topic(topic_keys::MESSAGE_TIMESTAMP_TYPE, own).as_str() {
         "LogAppendTime" => TimestampType::Append,
         _ => TimestampType::Create,
     }
@@ -284,18 +281,14 @@ fn timestamp_type(own: &Properties, layers: Layers<'_>) -> TimestampType {
 fn dirty_ppm(own: &Properties, layers: Layers<'_>) -> u32 {
     // The table limits it to 0..=1, but Kafka also accepts NaN, with which no log is ever dirty
     // enough.
-    match value_of("min.cleanable.dirty.ratio", own, layers) {
-        Value::Ratio(ratio) if ratio.is_finite() => (ratio * 1_000_000.0) as u32,
-        Value::Ratio(_) | Value::Flag(_) | Value::Number(_) | Value::Text(_) | Value::List(_) => {
-            1_000_000
-        }
-    }
+    let ratio = layers.of_topic(topic_keys::MIN_CLEANABLE_DIRTY_RATIO, own);
+    if ratio.is_finite() { (ratio * 1_000_000.0) as u32 } else { 1_000_000 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Source;
+    use crate::{Source, Value};
 
     fn properties(pairs: &[(&str, &str)]) -> Properties {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
@@ -304,17 +297,6 @@ mod tests {
     fn with<T>(fixed: &[(&str, &str)], check: impl FnOnce(Layers<'_>) -> T) -> T {
         let fixed = properties(fixed);
         check(Layers::of_static(&fixed))
-    }
-
-    #[test]
-    fn the_table_is_in_order_and_its_defaults_are_valid() {
-        assert!(KEYS.is_sorted_by(|a, b| a.key.name < b.key.name));
-        assert_eq!(KEYS.iter().filter(|k| !k.is_internal).count(), 33);
-        for topic_key in KEYS {
-            if let Some(default) = topic_key.key.default {
-                assert!(topic_key.key.parse(default).is_ok(), "{}", topic_key.key.name);
-            }
-        }
     }
 
     #[test]

@@ -1,440 +1,110 @@
-//! Every topic configuration key of Kafka 4.3, with the types, defaults and valid values that Kafka
-//! reports.
-//!
-//! `server` lists the broker properties that apply if the topic sets no value, in order of
-//! precedence.
+//! Every topic key of Kafka 4.3, with the types, defaults and valid values that Kafka reports.
+//! `table.rs` describes the syntax.
 
-use super::key::{Key, Kind, Valid};
+use super::key::Valid::{AtLeast, Between, BetweenOr, Throttled, Words};
+use super::keys;
+use super::table::table;
 
-/// One topic configuration and the broker properties that supply its default.
-#[derive(Clone, Copy, Debug)]
-pub struct TopicKey {
-    /// The configuration itself.
-    pub key: Key,
-    /// The broker properties that apply if the topic sets no value, in order of precedence.
-    pub server: &'static [(&'static str, Unit)],
-    /// Whether it is hidden from listings.
-    pub is_internal: bool,
+table! {
+    for TopicKey;
+
+    /// The cleanup policy for old segments: `delete`, `compact` (keep the latest record of each
+    /// key), both, or empty for neither.
+    CLEANUP_POLICY: List = "delete"; valid Words(&["compact", "delete"]);
+        inherits &[keys::LOG_CLEANUP_POLICY.key],
+    /// The gzip compression level, used when the broker recompresses.
+    COMPRESSION_GZIP_LEVEL: Int = -1; valid BetweenOr(1, 9, -1);
+        inherits &[keys::COMPRESSION_GZIP_LEVEL.key],
+    /// Has no effect: klamm always compresses LZ4 at its fast level.
+    COMPRESSION_LZ4_LEVEL: Int = 9; valid Between(1, 17);
+        inherits &[keys::COMPRESSION_LZ4_LEVEL.key],
+    /// The compression codec of stored batches; `producer` keeps the codec that the producer used.
+    COMPRESSION_TYPE: String = "producer";
+        valid Words(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]);
+        inherits &[keys::COMPRESSION_TYPE.key],
+    /// The zstd compression level, used when the broker recompresses.
+    COMPRESSION_ZSTD_LEVEL: Int = 3; valid Between(-131_072, 22);
+        inherits &[keys::COMPRESSION_ZSTD_LEVEL.key],
+    /// How long tombstones are retained in a compacted topic.
+    DELETE_RETENTION_MS: Long = 86_400_000; valid AtLeast(0);
+        inherits &[keys::LOG_CLEANER_DELETE_RETENTION_MS.key],
+    /// Has no effect on a topic: the broker's `log.segment.delete.delay.ms` applies.
+    FILE_DELETE_DELAY_MS: Long = 60_000; valid AtLeast(0);
+        inherits &[keys::LOG_SEGMENT_DELETE_DELAY_MS.key],
+    /// Has no effect: klamm syncs every append with `log.durability=fsync` and none with
+    /// `page-cache`.
+    FLUSH_MESSAGES: Long = 9_223_372_036_854_775_807; valid AtLeast(1);
+        inherits &[keys::LOG_FLUSH_INTERVAL_MESSAGES.key],
+    /// Has no effect: klamm syncs every append with `log.durability=fsync` and none with
+    /// `page-cache`.
+    FLUSH_MS: Long = 9_223_372_036_854_775_807; valid AtLeast(0);
+        inherits &[keys::LOG_FLUSH_INTERVAL_MS.key, keys::LOG_FLUSH_SCHEDULER_INTERVAL_MS.key],
+    /// Followers whose replication is throttled: `partition:broker` pairs, or `*` for all.
+    FOLLOWER_REPLICATION_THROTTLED_REPLICAS: List = ""; valid Throttled,
+    /// Only affects when a segment rolls: klamm writes an index entry about every 4096 bytes.
+    INDEX_INTERVAL_BYTES: Int = 4096; valid AtLeast(0);
+        inherits &[keys::LOG_INDEX_INTERVAL_BYTES.key],
+    /// The segment size, without a lower bound; for tests only.
+    INTERNAL_SEGMENT_BYTES: Int; is_internal true,
+    /// Leaders whose replication is throttled: `partition:broker` pairs, or `*` for all.
+    LEADER_REPLICATION_THROTTLED_REPLICAS: List = ""; valid Throttled,
+    /// How much of a tiered partition stays on the brokers' disks; -2 is `retention.bytes`.
+    LOCAL_RETENTION_BYTES: Long = -2; valid AtLeast(-2);
+        inherits &[keys::LOG_LOCAL_RETENTION_BYTES.key],
+    /// How long records of a tiered topic stay on the brokers' disks; -2 is `retention.ms`.
+    LOCAL_RETENTION_MS: Long = -2; valid AtLeast(-2); inherits &[keys::LOG_LOCAL_RETENTION_MS.key],
+    /// The maximum time that a record remains ineligible for compaction.
+    MAX_COMPACTION_LAG_MS: Long = 9_223_372_036_854_775_807; valid AtLeast(1);
+        inherits &[keys::LOG_CLEANER_MAX_COMPACTION_LAG_MS.key],
+    /// The maximum size of a record batch, after compression.
+    MAX_MESSAGE_BYTES: Int = 1_048_588; valid AtLeast(0); inherits &[keys::MESSAGE_MAX_BYTES.key],
+    /// How far a record's timestamp may be ahead of the broker's clock.
+    MESSAGE_TIMESTAMP_AFTER_MAX_MS: Long = 3_600_000; valid AtLeast(0);
+        inherits &[keys::LOG_MESSAGE_TIMESTAMP_AFTER_MAX_MS.key],
+    /// How far a record's timestamp may be behind the broker's clock.
+    MESSAGE_TIMESTAMP_BEFORE_MAX_MS: Long = 9_223_372_036_854_775_807; valid AtLeast(0);
+        inherits &[keys::LOG_MESSAGE_TIMESTAMP_BEFORE_MAX_MS.key],
+    /// Whether a record's timestamp is its create time or its log append time.
+    MESSAGE_TIMESTAMP_TYPE: String = "CreateTime"; valid Words(&["CreateTime", "LogAppendTime"]);
+        inherits &[keys::LOG_MESSAGE_TIMESTAMP_TYPE.key],
+    /// The minimum ratio of uncompacted to total log size for a log to be compacted.
+    MIN_CLEANABLE_DIRTY_RATIO: Double = 0.5; valid Between(0, 1);
+        inherits &[keys::LOG_CLEANER_MIN_CLEANABLE_RATIO.key],
+    /// The minimum time that a record remains uncompacted.
+    MIN_COMPACTION_LAG_MS: Long = 0; valid AtLeast(0);
+        inherits &[keys::LOG_CLEANER_MIN_COMPACTION_LAG_MS.key],
+    /// The minimum number of in-sync replicas required for a write with acks=all.
+    MIN_INSYNC_REPLICAS: Int = 1; valid AtLeast(1); inherits &[keys::MIN_INSYNC_REPLICAS.key],
+    /// Has no effect: a segment file is never longer than its records.
+    PREALLOCATE: Boolean = false; inherits &[keys::LOG_PREALLOCATE.key],
+    /// Stops the uploads of a tiered topic. What was uploaded stays readable.
+    REMOTE_LOG_COPY_DISABLE: Boolean = false,
+    /// Must be true to disable tiering, which deletes the uploaded records.
+    REMOTE_LOG_DELETE_ON_DISABLE: Boolean = false,
+    /// Whether the topic uses tiered storage. The brokers need `remote.log.storage.url`.
+    REMOTE_STORAGE_ENABLE: Boolean = false,
+    /// The maximum size of a partition before its oldest segments are deleted; -1 means no limit.
+    RETENTION_BYTES: Long = -1; inherits &[keys::LOG_RETENTION_BYTES.key],
+    /// How long records are retained before their segments are deleted; -1 means no limit.
+    RETENTION_MS: Long = 604_800_000; valid AtLeast(-1); inherits &[
+        keys::LOG_RETENTION_MS.key,
+        keys::LOG_RETENTION_MINUTES.key,
+        keys::LOG_RETENTION_HOURS.key,
+    ],
+    /// The maximum size of a log segment.
+    SEGMENT_BYTES: Int = 1_073_741_824; valid AtLeast(1_048_576);
+        inherits &[keys::LOG_SEGMENT_BYTES.key],
+    /// The maximum size of a segment's offset index.
+    SEGMENT_INDEX_BYTES: Int = 10_485_760; valid AtLeast(4);
+        inherits &[keys::LOG_INDEX_SIZE_MAX_BYTES.key],
+    /// The maximum jitter subtracted from `segment.ms`, so that segments do not all roll at once.
+    SEGMENT_JITTER_MS: Long = 0; valid AtLeast(0);
+        inherits &[keys::LOG_ROLL_JITTER_MS.key, keys::LOG_ROLL_JITTER_HOURS.key],
+    /// The time after which a segment is rolled even if it is not full.
+    SEGMENT_MS: Long = 604_800_000; valid AtLeast(1);
+        inherits &[keys::LOG_ROLL_MS.key, keys::LOG_ROLL_HOURS.key],
+    /// Whether a replica outside the ISR may be elected leader as a last resort, which can lose
+    /// records.
+    UNCLEAN_LEADER_ELECTION_ENABLE: Boolean = false;
+        inherits &[keys::UNCLEAN_LEADER_ELECTION_ENABLE.key],
 }
-
-/// The unit of a broker property whose topic configuration is in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unit {
-    /// The same unit as the topic configuration.
-    Same,
-    /// Minutes.
-    Minutes,
-    /// Hours.
-    Hours,
-}
-
-/// Every topic configuration, by name, hidden ones included.
-#[must_use]
-pub fn keys() -> &'static [TopicKey] {
-    KEYS
-}
-
-/// The topic configuration `name`.
-#[must_use]
-pub fn key(name: &str) -> Option<&'static TopicKey> {
-    KEYS.binary_search_by(|k| k.key.name.cmp(name)).ok().map(|at| &KEYS[at])
-}
-
-/// Every topic configuration, by name.
-pub(super) const KEYS: &[TopicKey] = &[
-    TopicKey {
-        key: Key {
-            name: "cleanup.policy",
-            kind: Kind::List,
-            default: Some("delete"),
-            valid: Valid::Words(&["compact", "delete"]),
-            doc: "The cleanup policy for old segments: `delete`, `compact` (keep the latest \
-                  record of each key), both, or empty for neither.",
-        },
-        server: &[("log.cleanup.policy", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "compression.gzip.level",
-            kind: Kind::Int,
-            default: Some("-1"),
-            valid: Valid::BetweenOr(1, 9, -1),
-            doc: "The gzip compression level, used when the broker recompresses.",
-        },
-        server: &[("compression.gzip.level", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "compression.lz4.level",
-            kind: Kind::Int,
-            default: Some("9"),
-            valid: Valid::Between(1, 17),
-            doc: "Has no effect: klamm always compresses LZ4 at its fast level.",
-        },
-        server: &[("compression.lz4.level", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "compression.type",
-            kind: Kind::String,
-            default: Some("producer"),
-            valid: Valid::Words(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
-            doc: "The compression codec of stored batches; `producer` keeps the codec that the \
-                  producer used.",
-        },
-        server: &[("compression.type", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "compression.zstd.level",
-            kind: Kind::Int,
-            default: Some("3"),
-            valid: Valid::Between(-131072, 22),
-            doc: "The zstd compression level, used when the broker recompresses.",
-        },
-        server: &[("compression.zstd.level", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "delete.retention.ms",
-            kind: Kind::Long,
-            default: Some("86400000"),
-            valid: Valid::AtLeast(0),
-            doc: "How long tombstones are retained in a compacted topic.",
-        },
-        server: &[("log.cleaner.delete.retention.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "file.delete.delay.ms",
-            kind: Kind::Long,
-            default: Some("60000"),
-            valid: Valid::AtLeast(0),
-            doc: "Has no effect on a topic: the broker's `log.segment.delete.delay.ms` applies.",
-        },
-        server: &[("log.segment.delete.delay.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "flush.messages",
-            kind: Kind::Long,
-            default: Some("9223372036854775807"),
-            valid: Valid::AtLeast(1),
-            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none \
-                  with `page-cache`.",
-        },
-        server: &[("log.flush.interval.messages", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "flush.ms",
-            kind: Kind::Long,
-            default: Some("9223372036854775807"),
-            valid: Valid::AtLeast(0),
-            doc: "Has no effect: klamm syncs every append with `log.durability=fsync` and none \
-                  with `page-cache`.",
-        },
-        server: &[
-            ("log.flush.interval.ms", Unit::Same),
-            ("log.flush.scheduler.interval.ms", Unit::Same),
-        ],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "follower.replication.throttled.replicas",
-            kind: Kind::List,
-            default: Some(""),
-            valid: Valid::Throttled,
-            doc: "Followers whose replication is throttled: `partition:broker` pairs, or `*` for \
-                  all.",
-        },
-        server: &[],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "index.interval.bytes",
-            kind: Kind::Int,
-            default: Some("4096"),
-            valid: Valid::AtLeast(0),
-            doc: "Only affects when a segment rolls: klamm writes an index entry about every 4096 \
-                  bytes.",
-        },
-        server: &[("log.index.interval.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "internal.segment.bytes",
-            kind: Kind::Int,
-            default: None,
-            valid: Valid::Any,
-            doc: "The segment size, without a lower bound; for tests only.",
-        },
-        server: &[],
-        is_internal: true,
-    },
-    TopicKey {
-        key: Key {
-            name: "leader.replication.throttled.replicas",
-            kind: Kind::List,
-            default: Some(""),
-            valid: Valid::Throttled,
-            doc: "Leaders whose replication is throttled: `partition:broker` pairs, or `*` for \
-                  all.",
-        },
-        server: &[],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "local.retention.bytes",
-            kind: Kind::Long,
-            default: Some("-2"),
-            valid: Valid::AtLeast(-2),
-            doc: "How much of a tiered partition stays on the brokers' disks; -2 is \
-                  `retention.bytes`.",
-        },
-        server: &[("log.local.retention.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "local.retention.ms",
-            kind: Kind::Long,
-            default: Some("-2"),
-            valid: Valid::AtLeast(-2),
-            doc: "How long records of a tiered topic stay on the brokers' disks; -2 is \
-                  `retention.ms`.",
-        },
-        server: &[("log.local.retention.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "max.compaction.lag.ms",
-            kind: Kind::Long,
-            default: Some("9223372036854775807"),
-            valid: Valid::AtLeast(1),
-            doc: "The maximum time that a record remains ineligible for compaction.",
-        },
-        server: &[("log.cleaner.max.compaction.lag.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "max.message.bytes",
-            kind: Kind::Int,
-            default: Some("1048588"),
-            valid: Valid::AtLeast(0),
-            doc: "The maximum size of a record batch, after compression.",
-        },
-        server: &[("message.max.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "message.timestamp.after.max.ms",
-            kind: Kind::Long,
-            default: Some("3600000"),
-            valid: Valid::AtLeast(0),
-            doc: "How far a record's timestamp may be ahead of the broker's clock.",
-        },
-        server: &[("log.message.timestamp.after.max.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "message.timestamp.before.max.ms",
-            kind: Kind::Long,
-            default: Some("9223372036854775807"),
-            valid: Valid::AtLeast(0),
-            doc: "How far a record's timestamp may be behind the broker's clock.",
-        },
-        server: &[("log.message.timestamp.before.max.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "message.timestamp.type",
-            kind: Kind::String,
-            default: Some("CreateTime"),
-            valid: Valid::Words(&["CreateTime", "LogAppendTime"]),
-            doc: "Whether a record's timestamp is its create time or its log append time.",
-        },
-        server: &[("log.message.timestamp.type", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "min.cleanable.dirty.ratio",
-            kind: Kind::Double,
-            default: Some("0.5"),
-            valid: Valid::Between(0, 1),
-            doc: "The minimum ratio of uncompacted to total log size for a log to be compacted.",
-        },
-        server: &[("log.cleaner.min.cleanable.ratio", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "min.compaction.lag.ms",
-            kind: Kind::Long,
-            default: Some("0"),
-            valid: Valid::AtLeast(0),
-            doc: "The minimum time that a record remains uncompacted.",
-        },
-        server: &[("log.cleaner.min.compaction.lag.ms", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "min.insync.replicas",
-            kind: Kind::Int,
-            default: Some("1"),
-            valid: Valid::AtLeast(1),
-            doc: "The minimum number of in-sync replicas required for a write with acks=all.",
-        },
-        server: &[("min.insync.replicas", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "preallocate",
-            kind: Kind::Boolean,
-            default: Some("false"),
-            valid: Valid::Any,
-            doc: "Has no effect: a segment file is never longer than its records.",
-        },
-        server: &[("log.preallocate", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "remote.log.copy.disable",
-            kind: Kind::Boolean,
-            default: Some("false"),
-            valid: Valid::Any,
-            doc: "Stops the uploads of a tiered topic. What was uploaded stays readable.",
-        },
-        server: &[],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "remote.log.delete.on.disable",
-            kind: Kind::Boolean,
-            default: Some("false"),
-            valid: Valid::Any,
-            doc: "Must be true to disable tiering, which deletes the uploaded records.",
-        },
-        server: &[],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "remote.storage.enable",
-            kind: Kind::Boolean,
-            default: Some("false"),
-            valid: Valid::Any,
-            doc: "Whether the topic uses tiered storage. The brokers need \
-                  `remote.log.storage.url`.",
-        },
-        server: &[],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "retention.bytes",
-            kind: Kind::Long,
-            default: Some("-1"),
-            valid: Valid::Any,
-            doc: "The maximum size of a partition before its oldest segments are deleted; -1 \
-                  means no limit.",
-        },
-        server: &[("log.retention.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "retention.ms",
-            kind: Kind::Long,
-            default: Some("604800000"),
-            valid: Valid::AtLeast(-1),
-            doc: "How long records are retained before their segments are deleted; -1 means no \
-                  limit.",
-        },
-        server: &[
-            ("log.retention.ms", Unit::Same),
-            ("log.retention.minutes", Unit::Minutes),
-            ("log.retention.hours", Unit::Hours),
-        ],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "segment.bytes",
-            kind: Kind::Int,
-            default: Some("1073741824"),
-            valid: Valid::AtLeast(1048576),
-            doc: "The maximum size of a log segment.",
-        },
-        server: &[("log.segment.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "segment.index.bytes",
-            kind: Kind::Int,
-            default: Some("10485760"),
-            valid: Valid::AtLeast(4),
-            doc: "The maximum size of a segment's offset index.",
-        },
-        server: &[("log.index.size.max.bytes", Unit::Same)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "segment.jitter.ms",
-            kind: Kind::Long,
-            default: Some("0"),
-            valid: Valid::AtLeast(0),
-            doc: "The maximum jitter subtracted from `segment.ms`, so that segments do not all \
-                  roll at once.",
-        },
-        server: &[("log.roll.jitter.ms", Unit::Same), ("log.roll.jitter.hours", Unit::Hours)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "segment.ms",
-            kind: Kind::Long,
-            default: Some("604800000"),
-            valid: Valid::AtLeast(1),
-            doc: "The time after which a segment is rolled even if it is not full.",
-        },
-        server: &[("log.roll.ms", Unit::Same), ("log.roll.hours", Unit::Hours)],
-        is_internal: false,
-    },
-    TopicKey {
-        key: Key {
-            name: "unclean.leader.election.enable",
-            kind: Kind::Boolean,
-            default: Some("false"),
-            valid: Valid::Any,
-            doc: "Whether a replica outside the ISR may be elected leader as a last resort, which \
-                  can lose records.",
-        },
-        server: &[("unclean.leader.election.enable", Unit::Same)],
-        is_internal: false,
-    },
-];

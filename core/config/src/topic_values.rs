@@ -1,47 +1,60 @@
 //! Resolves a topic configuration key to its effective value.
 
-use super::key::{Key, Value};
+use super::Properties;
+use super::key::{Key, Unit, Value};
 use super::layers::{Layers, Source, Synonym};
-use super::topic_keys::{TopicKey, Unit, key};
-use super::{Properties, broker_keys};
+use super::table::{TopicKey, ValueType};
+use super::topic_keys::{CLEANUP_POLICY, RETENTION_MS};
 
-impl TopicKey {
-    /// The effective value for a topic with the settings `own`, and its source. `None` is Kafka's
-    /// null.
+impl Layers<'_> {
+    /// The value of a key for a topic with the settings `own`.
+    #[must_use]
+    pub fn of_topic<T: ValueType>(&self, key: TopicKey<T>, own: &Properties) -> T {
+        key.or_default(key.key.configured(own, *self).map(|(value, _)| value))
+    }
+}
+
+impl Key {
+    /// The effective value of a topic key for a topic with the settings `own`, and its source.
+    /// `None` is Kafka's null.
     #[must_use]
     pub fn effective(&self, own: &Properties, layers: Layers<'_>) -> (Option<Value>, Source) {
-        if let Some(value) = own.get(self.key.name).and_then(|text| self.key.parse(text).ok()) {
-            return (Some(value), Source::Topic);
+        match self.configured(own, layers) {
+            Some((value, source)) => (Some(value), source),
+            None => (self.default_value(), Source::Default),
+        }
+    }
+
+    fn configured(&self, own: &Properties, layers: Layers<'_>) -> Option<(Value, Source)> {
+        if let Some(value) = own.get(self.name).and_then(|text| self.parse(text).ok()) {
+            return Some((value, Source::Topic));
         }
         for (source, properties) in layers.each() {
-            for (name, unit) in self.server {
+            for key in self.inherits {
                 if let Some(value) =
-                    properties.get(*name).and_then(|text| self.convert(text, *unit))
+                    properties.get(key.name).and_then(|text| self.convert(text, key.unit))
                 {
-                    return (Some(value), source);
+                    return Some((value, source));
                 }
             }
         }
-        (self.key.default_value(), Source::Default)
+        None
     }
 
-    /// Its synonyms, as Kafka lists them, in order of precedence.
+    /// The synonyms of a topic key, as Kafka lists them, in order of precedence.
     #[must_use]
     pub fn synonyms(&self, own: &Properties, layers: Layers<'_>) -> Vec<Synonym> {
         let mut all = Vec::new();
-        if let Some(text) = own.get(self.key.name) {
-            let shown =
-                self.key.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
+        if let Some(text) = own.get(self.name) {
+            let shown = self.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
             all.push(Synonym {
-                name: self.key.name.to_owned(),
+                name: self.name.to_owned(),
                 value: Some(shown),
                 source: Source::Topic,
             });
         }
-        let family: Vec<&Key> =
-            self.server.iter().filter_map(|(name, _)| broker_keys::key(name)).collect();
-        if let Some((first, _)) = self.server.first() {
-            all.extend(layers.synonyms(first, &family));
+        if let Some(first) = self.inherits.first() {
+            all.extend(layers.synonyms(first.name, self.inherits));
         }
         all
     }
@@ -50,12 +63,12 @@ impl TopicKey {
         let by = match unit {
             // In a broker property, any negative retention also means unlimited.
             Unit::Same
-                if self.key.name == RETENTION
+                if self.name == RETENTION_MS.name
                     && text.trim().parse::<i64>().is_ok_and(|ms| ms < 0) =>
             {
                 return Some(Value::Number(-1));
             }
-            Unit::Same => return self.key.parse(text).ok(),
+            Unit::Same => return self.parse(text).ok(),
             Unit::Minutes => 60_000,
             Unit::Hours => 3_600_000,
         };
@@ -65,28 +78,7 @@ impl TopicKey {
     }
 }
 
-/// The key for the retention time.
-const RETENTION: &str = "retention.ms";
-
-pub(super) fn value_of(name: &str, own: &Properties, layers: Layers<'_>) -> Value {
-    let key = key(name).expect("the key is in the table");
-    key.effective(own, layers).0.expect("every typed key has a default")
-}
-
-pub(super) fn number_of(name: &str, own: &Properties, layers: Layers<'_>) -> i64 {
-    match value_of(name, own, layers) {
-        Value::Number(number) => number,
-        other @ (Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) => {
-            panic!("{name} is no number: {other}")
-        }
-    }
-}
-
-pub(super) fn flag_of(name: &str, own: &Properties, layers: Layers<'_>) -> bool {
-    value_of(name, own, layers) == Value::Flag(true)
-}
-
 /// Whether `cleanup.policy` lists it.
 pub fn has_policy(policy: &str, own: &Properties, layers: Layers<'_>) -> bool {
-    matches!(value_of("cleanup.policy", own, layers), Value::List(policies) if policies.iter().any(|it| it == policy))
+    layers.of_topic(CLEANUP_POLICY, own).iter().any(|it| it == policy)
 }

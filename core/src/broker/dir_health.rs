@@ -12,6 +12,7 @@ use super::health_reports;
 use super::io::Lane;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_metadata::controller::{DirCondition, DirReport, HealthReport, Image, SLOWER_BY};
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
@@ -95,9 +96,12 @@ impl DirHealthMonitor {
         unreachable: Vec<BrokerId>,
     ) {
         let (now, image) = (cx.now(), metadata.image());
-        let [stall_timeout, slow_threshold, probation] =
-            ["log.dir.stall.timeout.ms", "log.dir.slow.threshold.ms", "log.dir.probation.ms"]
-                .map(|key| ms(cx.property(image, key)));
+        let [stall_timeout, slow_threshold, probation] = [
+            keys::LOG_DIR_STALL_TIMEOUT_MS,
+            keys::LOG_DIR_SLOW_THRESHOLD_MS,
+            keys::LOG_DIR_PROBATION_MS,
+        ]
+        .map(|key| ms(cx.property(image, key).into()));
         cx.disks_mut().check(now, stall_timeout, slow_threshold);
         self.update_dirs(cx, replicas, probation);
         // A directory that is not slow yet shows the controller that its peers are not much slower.
@@ -121,8 +125,8 @@ impl DirHealthMonitor {
         if !dirs.is_empty() || self.has_reported {
             cx.disks_mut().schedule_check(now);
         }
-        let demotion: String = cx.property(image, "log.dir.demotion.enable");
-        if !guard!(DemotionMissing, demotion.trim().eq_ignore_ascii_case("true")) {
+        let demotes = cx.property(image, keys::LOG_DIR_DEMOTION_ENABLE);
+        if !guard!(DemotionMissing, demotes) {
             self.has_reported = false;
             return;
         }

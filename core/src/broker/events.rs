@@ -12,6 +12,7 @@ use super::lifecycle::LifecycleEvent;
 use super::metadata::MetadataEvent;
 use super::replica::{Leadership, ReplicaEvent};
 use crate::broker::Effect;
+use klamm_config::keys;
 use klamm_config::limits::Limits;
 use klamm_coordinator::transaction;
 use klamm_log::store::Stored;
@@ -123,8 +124,10 @@ impl Broker {
     /// Gives the coordinators the expiration times that the nodes agree on.
     fn refresh_expirations(&mut self) {
         let (cx, image) = (&self.cx, self.metadata.image());
-        self.groups.set_offsets_retention(cx.property(image, "offsets.retention.minutes"));
-        self.transactions.set_id_expiration(cx.property(image, "transactional.id.expiration.ms"));
+        self.groups
+            .set_offsets_retention(cx.property(image, keys::OFFSETS_RETENTION_MINUTES).into());
+        self.transactions
+            .set_id_expiration(cx.property(image, keys::TRANSACTIONAL_ID_EXPIRATION_MS).into());
     }
 
     fn on_metadata_event(&mut self, event: MetadataEvent) {

@@ -8,8 +8,9 @@ use super::ask::{self, Bootstrap};
 use super::format::load;
 use super::output::{Output, outln, printable};
 use clap::Args;
+use klamm_config::keys::NODE_MEMORY_BYTES;
 use klamm_config::known::{self, Class};
-use klamm_config::limits::{Limit, Limits, MEMORY, Usage};
+use klamm_config::limits::{Limit, Limits, Usage};
 use klamm_config::remote::is_hidden;
 use klamm_config::{ineffective, security, topic};
 use klamm_metadata::controller::image::{Resource, ResourceKind};
@@ -191,7 +192,7 @@ impl Report {
 
     fn add_limits(&mut self, limits: Limits, inspection: &Inspection) {
         self.served.push(format!(
-            "default limits: for {} MiB of memory ({MEMORY})",
+            "default limits: for {} MiB of memory ({NODE_MEMORY_BYTES})",
             limits.memory() >> 20
         ));
         for Usage { limit, used, capacity, .. } in
@@ -236,7 +237,7 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         ResourceKind::Topic | ResourceKind::Broker if is_hidden(key) => false,
         // Kafka 3.9 has some keys, and allows some values, that 4.x does not.
         ResourceKind::Topic => {
-            topic::key(key).is_none_or(|known| known.key.parse(value).is_err())
+            topic::key(key).is_none_or(|known| known.parse(value).is_err())
                 || ineffective::reason(key, value).is_some()
         }
         // These depend on the file of their node, and are reported with it.
@@ -244,7 +245,7 @@ fn has_no_effect(resource: &Resource, key: &str, value: &str) -> bool {
         ResourceKind::Broker => {
             known::class(key) != Some(Class::Used) || ineffective::reason(key, value).is_some()
         }
-        ResourceKind::Group => klamm_config::group::keys().iter().all(|known| known.name != key),
+        ResourceKind::Group => klamm_config::group::key(key).is_none(),
         ResourceKind::BrokerLogger => true,
         ResourceKind::ClientMetrics => false,
     }

@@ -8,7 +8,7 @@ use super::log_dirs::LogDirs;
 use super::output::outln;
 use super::position::Position;
 use super::{offsets, time};
-use klamm_config::{Layers, Properties, Source, topic};
+use klamm_config::{Key, Layers, Properties, Source, topic_keys};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::time::Timestamp;
@@ -17,17 +17,17 @@ use klamm_protocol::wire::api::incremental_alter_configs::AlterableConfig;
 use std::collections::BTreeMap;
 
 /// The topic configs that decide which records are deleted.
-const KEYS: [&str; 7] = [
-    "cleanup.policy",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "remote.storage.enable",
-    "retention.bytes",
-    "retention.ms",
-    "unclean.leader.election.enable",
+const KEYS: [&Key; 7] = [
+    topic_keys::CLEANUP_POLICY.key,
+    topic_keys::DELETE_RETENTION_MS.key,
+    topic_keys::MIN_COMPACTION_LAG_MS.key,
+    topic_keys::REMOTE_STORAGE_ENABLE.key,
+    topic_keys::RETENTION_BYTES.key,
+    topic_keys::RETENTION_MS.key,
+    topic_keys::UNCLEAN_LEADER_ELECTION_ENABLE.key,
 ];
 
-const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+const DELETE_ON_DISABLE: &str = topic_keys::REMOTE_LOG_DELETE_ON_DISABLE.name;
 
 /// Whose configs change: a topic, one broker at its address, or with an empty name all brokers.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +88,9 @@ impl Target<'_> {
         // not be allowed to read the broker's.
         let defaults = self.describe_broker(admin).await.unwrap_or_default();
         let (mut losses, mut deletes_only_copy) = (Vec::new(), false);
-        for (topic, described) in configs::describe_topics(admin, &topics, &KEYS).await? {
+        for (topic, described) in
+            configs::describe_topics(admin, &topics, &KEYS.map(|key| key.name)).await?
+        {
             let mut before = Settings::default();
             before.add(&described?);
             if !defaults.is_empty() {
@@ -131,8 +133,8 @@ impl Target<'_> {
 
 /// Whether `name` is one of [`KEYS`], or a broker's default for one.
 fn decides_deletion(name: &str) -> bool {
-    let mut defaults = KEYS.into_iter().filter_map(topic::key).flat_map(|key| key.server);
-    KEYS.contains(&name) || defaults.any(|(default, _)| *default == name)
+    let defaults = KEYS.into_iter().flat_map(|key| key.inherits);
+    KEYS.iter().chain(defaults).any(|key| key.name == name)
 }
 
 /// What is set for a topic, at each level.
@@ -168,7 +170,7 @@ impl Settings {
     }
 
     /// The effective value of one of [`KEYS`].
-    fn get(&self, name: &str) -> String {
+    fn get(&self, key: &Key) -> String {
         let empty = Properties::new();
         let layer = |source| self.0.get(&source).unwrap_or(&empty);
         let layers = Layers {
@@ -177,24 +179,22 @@ impl Settings {
             cluster: layer(Source::Cluster),
             fixed: layer(Source::Static),
         };
-        let (value, _) =
-            topic::key(name).expect("a topic config").effective(layer(Source::Topic), layers);
+        let (value, _) = key.effective(layer(Source::Topic), layers);
         value.map(|value| value.to_string()).unwrap_or_default()
     }
 
-    /// The limit in `name`, if it is not negative and the cleanup policy includes `policy`.
-    fn limit(&self, policy: &str, name: &str) -> Option<i64> {
-        self.get(name)
-            .parse()
-            .ok()
-            .filter(|limit| *limit >= 0 && self.get("cleanup.policy").contains(policy))
+    /// The limit in `key`, if it is not negative and the cleanup policy includes `policy`.
+    fn limit(&self, policy: &str, key: &Key) -> Option<i64> {
+        self.get(key).parse().ok().filter(|limit| {
+            *limit >= 0 && self.get(topic_keys::CLEANUP_POLICY.key).contains(policy)
+        })
     }
 }
 
 fn differences(before: &Settings, after: &Settings) -> String {
     let changed = KEYS.into_iter().filter(|key| before.get(key) != after.get(key));
     changed
-        .map(|key| format!("{key} changes from {} to {}", before.get(key), after.get(key)))
+        .map(|key| format!("{} changes from {} to {}", key.name, before.get(key), after.get(key)))
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -210,20 +210,21 @@ enum Risk {
 }
 
 fn risks(before: &Settings, after: &Settings) -> Vec<Risk> {
-    let lowered = |policy, name| {
+    let lowered = |policy, key| {
         after
-            .limit(policy, name)
-            .filter(|new| before.limit(policy, name).is_none_or(|old| *new < old))
+            .limit(policy, key)
+            .filter(|new| before.limit(policy, key).is_none_or(|old| *new < old))
     };
-    let turns = |name, value: &str| before.get(name) != value && after.get(name) == value;
-    let compacts_more =
-        lowered("compact", "min.compaction.lag.ms").or(lowered("compact", "delete.retention.ms"));
+    let turns = |key, value: &str| before.get(key) != value && after.get(key) == value;
+    let compacts_more = lowered("compact", topic_keys::MIN_COMPACTION_LAG_MS.key)
+        .or(lowered("compact", topic_keys::DELETE_RETENTION_MS.key));
     let risks = [
-        lowered("delete", "retention.ms").map(|ms| Risk::Age { ms }),
-        lowered("delete", "retention.bytes").map(|bytes| Risk::Size { bytes }),
+        lowered("delete", topic_keys::RETENTION_MS.key).map(|ms| Risk::Age { ms }),
+        lowered("delete", topic_keys::RETENTION_BYTES.key).map(|bytes| Risk::Size { bytes }),
         compacts_more.map(|_| Risk::Compaction),
-        turns("remote.storage.enable", "false").then_some(Risk::Untiering),
-        turns("unclean.leader.election.enable", "true").then_some(Risk::UncleanElection),
+        turns(topic_keys::REMOTE_STORAGE_ENABLE.key, "false").then_some(Risk::Untiering),
+        turns(topic_keys::UNCLEAN_LEADER_ELECTION_ENABLE.key, "true")
+            .then_some(Risk::UncleanElection),
     ];
     risks.into_iter().flatten().collect()
 }
@@ -267,7 +268,7 @@ impl Risk {
         }
         // Brokers report only the local size of a tiered partition.
         if let Self::Size { bytes } = self
-            && after.get("remote.storage.enable") != "true"
+            && after.get(topic_keys::REMOTE_STORAGE_ENABLE.key) != "true"
         {
             let (metadata, mut dirs) =
                 (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());

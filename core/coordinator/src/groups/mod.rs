@@ -35,13 +35,13 @@ use crate::runtime::Runtime;
 use consumer::Assignor;
 use entry::{AnyGroup, GroupEntry};
 use group::{Context, Outcome};
-use klamm_config::BrokerConfig;
 use klamm_config::Layers;
 use klamm_config::Properties;
 use klamm_config::consumer_groups::{Migration, Timeouts};
 use klamm_config::limits::Limits;
 use klamm_config::share::ShareConfig;
 use klamm_config::streams::StreamsConfig;
+use klamm_config::{BrokerConfig, keys};
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
@@ -119,9 +119,9 @@ impl GroupConfig {
         let ms = |ms: i64| Duration::from_millis(ms.max(0).unsigned_abs());
         let size = |size: i32| usize::try_from(size).unwrap_or(0);
         Self {
-            partitions: config.offsets_partitions,
-            initial_delay: ms(config.group_initial_rebalance_delay_ms.into()),
-            max_size: size(config.group_max_size),
+            partitions: config.get(keys::OFFSETS_TOPIC_NUM_PARTITIONS),
+            initial_delay: ms(config.get(keys::GROUP_INITIAL_REBALANCE_DELAY_MS).into()),
+            max_size: size(config.get(keys::GROUP_MAX_SIZE)),
             consumer_session: ms(config.consumer_groups.timeouts.session_ms.into()),
             consumer_heartbeat_ms: config.consumer_groups.timeouts.heartbeat_ms,
             consumer_min: config.consumer_groups.min,
@@ -134,11 +134,11 @@ impl GroupConfig {
                 .iter()
                 .filter_map(|name| Assignor::named(name))
                 .collect(),
-            session_min_ms: config.group_min_session_ms,
-            session_max_ms: config.group_max_session_ms,
-            metadata_max: size(config.offset_metadata_max_bytes),
-            retention: ms(config.offsets_retention_ms),
-            retention_check: ms(config.offsets_retention_check_ms),
+            session_min_ms: config.get(keys::GROUP_MIN_SESSION_TIMEOUT_MS),
+            session_max_ms: config.get(keys::GROUP_MAX_SESSION_TIMEOUT_MS),
+            metadata_max: size(config.get(keys::OFFSET_METADATA_MAX_BYTES)),
+            retention: ms(i64::from(config.get(keys::OFFSETS_RETENTION_MINUTES)) * 60_000),
+            retention_check: ms(config.get(keys::OFFSETS_RETENTION_CHECK_INTERVAL_MS)),
             ..Self::default()
         }
     }

@@ -11,7 +11,7 @@ use crate::Topics;
 use crate::groups::partition_for;
 use crate::runtime::{Failure, Lifecycle, Mark, Runtime, StateMachine, Wait};
 use klamm_config::Layers;
-use klamm_config::broker::number;
+use klamm_config::keys;
 use klamm_config::limits::{Limit, Limits, share_of_new};
 use klamm_config::share::GROUP_ID_MAX;
 use klamm_protocol::ApiKey;
@@ -76,8 +76,10 @@ impl ShareCoordinator {
     pub fn new(layers: Layers<'_>) -> Self {
         Self {
             prune_interval: Duration::from_millis(
-                number(layers.fixed, "share.coordinator.state.topic.prune.interval.ms")
-                    .unsigned_abs(),
+                layers
+                    .get(keys::SHARE_COORDINATOR_STATE_TOPIC_PRUNE_INTERVAL_MS)
+                    .unsigned_abs()
+                    .into(),
             ),
             bytes_max: Limits::new(layers).get(Limit::GroupCoordinatorBytes),
             partitions: 1,

@@ -22,7 +22,7 @@ pub use state::{Partitions, Producer, Status};
 
 use crate::runtime::{Lifecycle, Mark, Runtime, WaitId, rebuild};
 use klamm_config::Layers;
-use klamm_config::broker::number;
+use klamm_config::keys;
 use klamm_config::limits::{Limit, Limits};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -58,12 +58,11 @@ pub struct Config {
 impl Config {
     /// Reads the settings from a broker's properties.
     pub fn of(layers: Layers<'_>) -> Self {
-        let check_ms =
-            number(layers.fixed, "transaction.remove.expired.transaction.cleanup.interval.ms");
+        let check_ms = layers.get(keys::TRANSACTION_REMOVE_EXPIRED_TRANSACTION_CLEANUP_INTERVAL_MS);
         Self {
-            timeout_max_ms: number(layers.fixed, "transaction.max.timeout.ms"),
-            expiration_ms: number(layers.fixed, "transactional.id.expiration.ms"),
-            expiration_check: Duration::from_millis(check_ms.unsigned_abs())
+            timeout_max_ms: layers.get(keys::TRANSACTION_MAX_TIMEOUT_MS).into(),
+            expiration_ms: layers.get(keys::TRANSACTIONAL_ID_EXPIRATION_MS).into(),
+            expiration_check: Duration::from_millis(check_ms.unsigned_abs().into())
                 .max(EXPIRATION_CHECK_MIN),
             bytes_max: Limits::new(layers).get(Limit::TransactionCoordinatorBytes),
         }

@@ -5,7 +5,7 @@ use super::verified::{Transactions, Verified};
 use super::{Error, Options};
 use crate::remote::{Catalog, CatalogTopic, Manifest};
 use klamm_config::remote::{ORIGIN, Origin, RESTORED_UNTIERED, RemoteTopicId};
-use klamm_config::{Properties, topic};
+use klamm_config::{Properties, topic, topic_keys};
 use klamm_protocol::id::LeaderEpoch;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
@@ -91,7 +91,7 @@ pub(super) fn select(catalog: &Catalog, options: &Options) -> Result<Vec<Topic>,
 
 /// A cluster that was taken over from Kafka may have stored configs that klamm ignores.
 fn has_effect(name: &str, value: &str) -> bool {
-    topic::key(name).is_some_and(|known| known.key.parse(value).is_ok())
+    topic::key(name).is_some_and(|known| known.parse(value).is_ok())
 }
 
 impl Topic {
@@ -189,11 +189,9 @@ impl Topic {
         let leader_epoch = LeaderEpoch(highest.saturating_add(EPOCH_MARGIN));
         // Kafka and older releases refuse the origin of a topic that is not tiered, so it is sent
         // only where defaults could conflict.
-        let may_conflict = self
-            .entry
-            .configs
-            .keys()
-            .any(|name| name.ends_with(".compaction.lag.ms") || name == "flush.messages");
+        let may_conflict = self.entry.configs.keys().any(|name| {
+            name.ends_with(".compaction.lag.ms") || name == topic_keys::FLUSH_MESSAGES.name
+        });
         let origin = match self.entry.remote {
             Some(source) => Some(Origin::Restored { source, partitions, leader_epoch }.to_string()),
             None => may_conflict.then(|| RESTORED_UNTIERED.to_owned()),
@@ -220,11 +218,12 @@ impl Topic {
         effective: &Properties,
         now: Timestamp,
     ) -> Option<String> {
-        if !effective.get("cleanup.policy")?.contains("delete") {
+        if !effective.get(topic_keys::CLEANUP_POLICY.name)?.contains("delete") {
             return None;
         }
         let limit = |name: &str| effective.get(name)?.parse::<u64>().ok();
-        let (ms, bytes) = (limit("retention.ms"), limit("retention.bytes"));
+        let (ms, bytes) =
+            (limit(topic_keys::RETENTION_MS.name), limit(topic_keys::RETENTION_BYTES.name));
         let expired = |manifest: &Manifest| {
             let mut left = manifest.bytes();
             let expired = manifest.segments().iter().take_while(|segment| {

@@ -12,8 +12,8 @@ use klamm_config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
 use klamm_config::share::ShareConfig;
 use klamm_config::streams::StreamsConfig;
 use klamm_config::{
-    Durability, Key, Kind, Layers, Properties, broker, changed, connections, dynamic, group,
-    remote, security, topic,
+    Durability, Key, Kind, Layers, Properties, changed, connections, dynamic, group, keys, known,
+    remote, security, topic, topic_keys,
 };
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
@@ -38,7 +38,7 @@ type Ops = SortedMap<String, Op>;
 /// The latest `metadata.version` of Kafka 3.9.
 const KAFKA_3_9: i16 = 21;
 /// The retention of topics that do not set their own.
-const RETENTION: &str = "log.retention.ms";
+const RETENTION: &str = keys::LOG_RETENTION_MS.name;
 
 impl Planner<'_> {
     /// Plans `IncrementalAlterConfigs`, which changes individual configs.
@@ -357,7 +357,8 @@ impl Planner<'_> {
     ) -> Result<(), String> {
         // A time-based interval is allowed: it promises nothing about acknowledged records, and
         // tools set it.
-        const FLUSHES: [&str; 2] = ["flush.messages", "log.flush.interval.messages"];
+        const FLUSHES: [&str; 2] =
+            [topic_keys::FLUSH_MESSAGES.name, keys::LOG_FLUSH_INTERVAL_MESSAGES.name];
         let is_newly_set = |name: &&str| {
             after.get(*name).is_some_and(|value| {
                 value.trim() != i64::MAX.to_string() && before.get(*name) != Some(value)
@@ -550,8 +551,8 @@ fn current_list(
 ) -> Result<Vec<String>, ApiError> {
     let (key, message): (Option<&Key>, String) = match resource.kind {
         ResourceKind::Broker => {
-            let known = broker::key(name)
-                .or((name == dynamic::METRIC_REPORTERS.name).then_some(&dynamic::METRIC_REPORTERS));
+            let known = known::key(name)
+                .or((name == keys::METRIC_REPORTERS.name).then_some(keys::METRIC_REPORTERS.key));
             let message = match known {
                 Some(_) => format!(
                     "Config value {} is not allowed for config key: {name}",
@@ -564,10 +565,9 @@ fn current_list(
         ResourceKind::Topic
         | ResourceKind::BrokerLogger
         | ResourceKind::ClientMetrics
-        | ResourceKind::Group => (
-            topic::key(name).map(|k| &k.key),
-            format!("Can't {op} to key {name} because its type is not LIST."),
-        ),
+        | ResourceKind::Group => {
+            (topic::key(name), format!("Can't {op} to key {name} because its type is not LIST."))
+        }
     };
     let Some(key) = key.filter(|key| key.kind == Kind::List) else {
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));

@@ -3,10 +3,11 @@
 
 use super::image::{Image, Resource};
 use super::record::Record;
+use klamm_config::keys;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::wire::records::metadata::ConfigRecord;
 
-const KEY: &str = "cordoned.log.dirs";
+const KEY: &str = keys::CORDONED_LOG_DIRS.name;
 
 /// Whether this dynamic config of a broker cordons it.
 #[must_use]

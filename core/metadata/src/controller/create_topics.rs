@@ -11,8 +11,7 @@ use super::record::Record;
 use super::{internal_topics, placement, tiering};
 use klamm_config::limits::{Limit, Limits};
 use klamm_config::remote::Origin;
-use klamm_config::topic::{self, TopicKey};
-use klamm_config::{Properties, Source};
+use klamm_config::{Key, Properties, Source, keys, topic, topic_keys};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
@@ -73,7 +72,8 @@ impl Planner<'_> {
     ) -> Plan<CreateTopicsResponse> {
         let mut records = Vec::new();
         let mut topics = Vec::new();
-        let too_many = wanted_partitions(request, self.config.num_partitions) > PARTITIONS_MAX;
+        let too_many =
+            wanted_partitions(request, self.config.get(keys::NUM_PARTITIONS)) > PARTITIONS_MAX;
         let (unique, duplicates) = split_duplicates(request);
         let mut taken = collisions(self.image);
         let mut budget = PartitionBudget::of(self);
@@ -221,7 +221,7 @@ impl Planner<'_> {
             ));
         }
         let partitions = if requested.num_partitions == -1 {
-            self.config.num_partitions
+            self.config.get(keys::NUM_PARTITIONS)
         } else {
             requested.num_partitions
         };
@@ -283,11 +283,11 @@ impl Planner<'_> {
     /// The effective configs of a topic whose overrides are `own`, for the CreateTopics response.
     fn effective_settings(&self, own: &Properties) -> Vec<CreatableTopicConfigs> {
         let layers = self.image.layers(self.config);
-        let entry = |topic_key: &TopicKey| {
+        let entry = |topic_key: &Key| {
             let (value, source) = topic_key.effective(own, layers);
             let shown = match source {
                 // Kafka returns a requested value verbatim.
-                Source::Topic => own.get(topic_key.key.name).cloned(),
+                Source::Topic => own.get(topic_key.name).cloned(),
                 Source::Group
                 | Source::Broker
                 | Source::Cluster
@@ -295,14 +295,14 @@ impl Planner<'_> {
                 | Source::Default => value.map(|v| v.to_string()),
             };
             CreatableTopicConfigs {
-                name: topic_key.key.name.to_owned(),
+                name: topic_key.name.to_owned(),
                 value: shown,
                 read_only: false,
                 config_source: source.wire(),
-                is_sensitive: topic_key.key.is_sensitive(),
+                is_sensitive: topic_key.is_sensitive(),
             }
         };
-        topic::keys().iter().filter(|k| !k.is_internal).map(entry).collect()
+        topic_keys::ALL.iter().copied().filter(|k| !k.is_internal).map(entry).collect()
     }
 }
 

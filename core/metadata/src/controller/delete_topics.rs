@@ -4,6 +4,7 @@
 use super::image::Resource;
 use super::plan::{ApiError, Plan, Planner};
 use super::record::Record;
+use klamm_config::keys;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
@@ -101,9 +102,7 @@ impl Planner<'_> {
         requested: &TopicRef,
         is_duplicate: bool,
     ) -> Result<(String, Uuid), ApiError> {
-        let key =
-            klamm_config::broker::key("delete.topic.enable").expect("the key is in the table");
-        if self.image.layers(self.config).of(key).0.as_deref() != Some("true") {
+        if !self.image.layers(self.config).get(keys::DELETE_TOPIC_ENABLE) {
             return Err(match version {
                 ..3 => ApiError::new(ErrorCode::INVALID_REQUEST, "Topic deletion is disabled."),
                 _ => {

@@ -6,7 +6,7 @@ use super::features::{ISR_CONFIRMATION, LOG_END_REPORTS};
 use super::image::{Image, Partition, Registration, Resource};
 use super::plan::Planner;
 use super::record::Record;
-use klamm_config::{BrokerConfig, Value, topic};
+use klamm_config::{BrokerConfig, topic_keys};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
@@ -295,14 +295,10 @@ fn topic_rules(image: &Image, config: &BrokerConfig, topic: Uuid) -> TopicRules 
     let own = image
         .topic_by_id(topic)
         .map_or(&none, |topic| image.properties(&Resource::topic(&topic.name)));
-    let effective =
-        |name| topic::key(name).and_then(|key| key.effective(own, image.layers(config)).0);
-    let min_isr = match effective("min.insync.replicas") {
-        Some(Value::Number(min)) => usize::try_from(min).unwrap_or(1),
-        Some(Value::Flag(_) | Value::Ratio(_) | Value::Text(_) | Value::List(_)) | None => 1,
-    };
+    let layers = image.layers(config);
     TopicRules {
-        min_isr,
-        is_unclean: effective("unclean.leader.election.enable") == Some(Value::Flag(true)),
+        min_isr: usize::try_from(layers.of_topic(topic_keys::MIN_INSYNC_REPLICAS, own))
+            .unwrap_or(1),
+        is_unclean: layers.of_topic(topic_keys::UNCLEAN_LEADER_ELECTION_ENABLE, own),
     }
 }

@@ -6,7 +6,7 @@ use super::bootstrap::{METADATA_VERSION, METADATA_VERSION_MIN};
 use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE, STREAMS_FEATURE};
 use super::plan::{ApiError, Plan, Planner, outcome};
 use super::record::Record;
-use klamm_config::topic;
+use klamm_config::keys;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
 use klamm_protocol::wire::api::update_features::{
@@ -23,7 +23,7 @@ pub const KRAFT_FEATURE: &str = "kraft.version";
 /// `eligible.leader.replicas.version` 1 needs 4.0-IV1. Earlier records have no ELR fields.
 const METADATA_VERSION_OF_ELR: i16 = 23;
 /// The number of in-sync replicas that an acknowledgement needs.
-pub(super) const MIN_ISR: &str = "min.insync.replicas";
+pub(super) const MIN_ISR: &str = keys::MIN_INSYNC_REPLICAS.name;
 
 /// The features that this build supports, with their level ranges. Each node announces them when it
 /// registers.
@@ -151,13 +151,8 @@ impl Planner<'_> {
             .map(|r| record(r, None))
             .collect();
         if !self.image.properties(&Resource::all_brokers()).contains_key(MIN_ISR) {
-            let key = topic::key(MIN_ISR).expect("the key is in the table");
-            let value =
-                key.effective(&klamm_config::Properties::new(), self.image.layers(self.config)).0;
-            records.push(record(
-                Resource::all_brokers(),
-                Some(value.map_or_else(|| "1".to_owned(), |v| v.to_string())),
-            ));
+            let value = self.image.layers(self.config).get(keys::MIN_INSYNC_REPLICAS);
+            records.push(record(Resource::all_brokers(), Some(value.to_string())));
         }
         records
     }

@@ -3,25 +3,23 @@
 
 use super::image::Resource;
 use super::plan::{ApiError, Planner};
-use klamm_config::{Properties, TopicConfig, broker};
+use klamm_config::keys::INTERNAL_TOPIC_PROTECTION_ENABLE;
+use klamm_config::{Properties, TopicConfig, topic_keys};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::name;
-
-const PROTECTION: &str = "internal.topic.protection.enable";
 
 impl Planner<'_> {
     /// Refuses an action on an internal topic, unless the operator has turned the protection off.
     /// `what` says what it would do.
     pub(super) fn protect_internal_topic(&self, topic: &str, what: &str) -> Result<(), ApiError> {
-        let key = broker::key(PROTECTION).expect("the property is in the key table");
         if !name::is_internal(topic)
-            || self.image.layers(self.config).of(key).0.as_deref() == Some("false")
+            || !self.image.layers(self.config).get(INTERNAL_TOPIC_PROTECTION_ENABLE)
         {
             return Ok(());
         }
         let message = format!(
             "{topic} is an internal topic. {what}. To do it anyway, first set the cluster config \
-             {PROTECTION}=false."
+             {INTERNAL_TOPIC_PROTECTION_ENABLE}=false."
         );
         Err(ApiError::new(ErrorCode::POLICY_VIOLATION, message))
     }
@@ -63,10 +61,14 @@ impl Planner<'_> {
 /// The configs that an internal topic gets if its creator has not set them.
 pub(super) fn required_configs(topic: &str) -> &'static [(&'static str, &'static str)] {
     match topic {
-        name::OFFSETS_TOPIC | name::TRANSACTIONS_TOPIC => &[("cleanup.policy", "compact")],
-        name::SHARE_STATE_TOPIC => {
-            &[("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")]
+        name::OFFSETS_TOPIC | name::TRANSACTIONS_TOPIC => {
+            &[(topic_keys::CLEANUP_POLICY.name, "compact")]
         }
+        name::SHARE_STATE_TOPIC => &[
+            (topic_keys::CLEANUP_POLICY.name, "delete"),
+            (topic_keys::RETENTION_BYTES.name, "-1"),
+            (topic_keys::RETENTION_MS.name, "-1"),
+        ],
         _ => &[],
     }
 }

@@ -5,8 +5,8 @@ use super::Agreement;
 use super::features::MIN_ISR;
 use super::image::{Resource, ResourceKind};
 use super::plan::Planner;
-use klamm_config::Properties;
 use klamm_config::quorum::Roles;
+use klamm_config::{Properties, keys};
 use klamm_protocol::id::Uuid;
 use klamm_protocol::mutant;
 
@@ -16,7 +16,7 @@ pub const DEFAULT_REPLICAS: usize = 3;
 impl Planner<'_> {
     /// `brokers` is the size of the cluster.
     pub(super) fn default_replication_factor(&self, brokers: usize) -> i16 {
-        if self.config.fixed.contains_key("default.replication.factor") {
+        if self.config.is_set(keys::DEFAULT_REPLICATION_FACTOR) {
             return self.config.replication_factor;
         }
         i16::try_from(brokers.clamp(1, DEFAULT_REPLICAS)).expect("at most three")

@@ -1,11 +1,10 @@
 //! Builds the [`QuorumConfig`] at startup from the static configuration and the metadata snapshots
 //! found on disk.
 
-use klamm_config::broker::{BrokerConfig, number, text};
 use klamm_config::quorum::{
     METADATA_FOLDER, MetadataLog, addresses, listener_names, voter, voters,
 };
-use klamm_config::{Endpoint, QuorumConfig, Roles};
+use klamm_config::{BrokerConfig, Endpoint, QuorumConfig, Roles, keys};
 use klamm_log::log::FoundDir;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_protocol::address::Address;
@@ -30,8 +29,8 @@ pub fn configure(
     let directory = broker.dirs.get(usize::from(dir.0)).map_or(Uuid::ZERO, |dir| dir.id);
     let fixed = &broker.fixed;
     let roles = Roles::of(fixed);
-    let voters = voters(&text(fixed, "controller.quorum.voters"))?;
-    let servers = addresses(&text(fixed, "controller.quorum.bootstrap.servers"))?;
+    let voters = voters(&broker.get(keys::CONTROLLER_QUORUM_VOTERS).join(","))?;
+    let servers = addresses(&broker.get(keys::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS).join(","))?;
     let names_others = voters.iter().any(|(id, _)| *id != broker.id) || !servers.is_empty();
     let saved =
         metadata.map_or(Ok(None), |found| newest_quorum(found, names_others))?.unwrap_or_default();
@@ -49,8 +48,7 @@ pub fn configure(
     } else {
         QuorumOf::default()
     };
-    let ms = |name: &str| Duration::from_millis(u64::try_from(number(fixed, name)).unwrap_or(0));
-    let int = |name: &str| i32::try_from(number(fixed, name)).expect("the table makes it an INT");
+    let ms = |key| Duration::from_millis(broker.get::<i32>(key).unsigned_abs().into());
     Ok(QuorumConfig {
         roles,
         dir,
@@ -62,12 +60,12 @@ pub fn configure(
             servers
         },
         listeners,
-        election_timeout: ms("controller.quorum.election.timeout.ms"),
-        election_backoff_max: ms("controller.quorum.election.backoff.max.ms"),
-        fetch_timeout: ms("controller.quorum.fetch.timeout.ms"),
-        request_timeout: ms("controller.quorum.request.timeout.ms"),
-        fetch_max_bytes: int("controller.quorum.fetch.max.bytes"),
-        fetch_snapshot_max_bytes: int("controller.quorum.fetch.snapshot.max.bytes"),
+        election_timeout: ms(keys::CONTROLLER_QUORUM_ELECTION_TIMEOUT_MS),
+        election_backoff_max: ms(keys::CONTROLLER_QUORUM_ELECTION_BACKOFF_MAX_MS),
+        fetch_timeout: ms(keys::CONTROLLER_QUORUM_FETCH_TIMEOUT_MS),
+        request_timeout: ms(keys::CONTROLLER_QUORUM_REQUEST_TIMEOUT_MS),
+        fetch_max_bytes: broker.get(keys::CONTROLLER_QUORUM_FETCH_MAX_BYTES),
+        fetch_snapshot_max_bytes: broker.get(keys::CONTROLLER_QUORUM_FETCH_SNAPSHOT_MAX_BYTES),
         log: MetadataLog::new(fixed),
     })
 }

@@ -7,18 +7,18 @@ use super::acl::{
     WILDCARD,
 };
 use super::policy::{Policy, Registered};
-use klamm_config::Properties;
+use klamm_config::{Properties, keys};
 use klamm_protocol::mutant;
 use std::net::IpAddr;
 
 /// The key that enables authorization.
-pub const AUTHORIZER: &str = "authorizer.class.name";
+pub const AUTHORIZER: &str = keys::AUTHORIZER_CLASS_NAME.name;
 /// Its only supported value.
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 /// The key of the principals that may do everything, separated by semicolons.
-pub const SUPER_USERS: &str = "super.users";
+pub const SUPER_USERS: &str = keys::SUPER_USERS.name;
 /// The key that opens the resources to which no ACL applies.
-pub const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+pub const ALLOW_EVERYONE: &str = keys::ALLOW_EVERYONE_IF_NO_ACL_FOUND.name;
 
 /// Why a node refuses to serve, and what the operator can do.
 pub const MISSING_AUTHORIZER: &str = "the cluster has ACLs, but this node has no authorizer and would give every client full \

@@ -8,7 +8,7 @@ use crate::broker::context::{CallOutcome, Calls, Context};
 use crate::broker::io::Lane;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use klamm_config::broker::number;
+use klamm_config::{BrokerKey, keys, topic_keys};
 use klamm_metadata::controller::{Image, Plan};
 use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
@@ -22,10 +22,7 @@ use klamm_protocol::wire::api::create_topics::{
 };
 use std::time::Duration;
 
-const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
-const TRANSACTIONS_FACTOR: &str = "transaction.state.log.replication.factor";
-const SHARE_STATE_FACTOR: &str = "share.coordinator.state.topic.replication.factor";
-const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const COMPACT: (&str, &str) = (topic_keys::CLEANUP_POLICY.name, "compact");
 /// Topics that one request creates. The client asks again for the rest, as it does for these.
 const TOPICS_MAX: usize = 250;
 /// Topics whose failure is logged. Clients choose the names, so there must be a limit.
@@ -108,10 +105,10 @@ impl AutoTopicCreation {
             let why =
                 error_message.as_deref().unwrap_or("no reason was given").trim_end_matches('.');
             let key = match name.as_str() {
-                OFFSETS_TOPIC => OFFSETS_FACTOR,
-                TRANSACTIONS_TOPIC => TRANSACTIONS_FACTOR,
-                SHARE_STATE_TOPIC => SHARE_STATE_FACTOR,
-                _ => "default.replication.factor",
+                OFFSETS_TOPIC => keys::OFFSETS_TOPIC_REPLICATION_FACTOR.name,
+                TRANSACTIONS_TOPIC => keys::TRANSACTION_STATE_LOG_REPLICATION_FACTOR.name,
+                SHARE_STATE_TOPIC => keys::SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR.name,
+                _ => keys::DEFAULT_REPLICATION_FACTOR.name,
             };
             let hint = if *code == ErrorCode::INVALID_REPLICATION_FACTOR && !why.contains(key) {
                 format!(". Start more brokers, or lower {key}")
@@ -140,8 +137,8 @@ impl AutoTopicCreation {
 fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
     let config = cx.config();
     let num_partitions =
-        if config.fixed.contains_key("num.partitions") { config.num_partitions } else { -1 };
-    let replication_factor = if config.fixed.contains_key("default.replication.factor") {
+        if config.is_set(keys::NUM_PARTITIONS) { config.get(keys::NUM_PARTITIONS) } else { -1 };
+    let replication_factor = if config.is_set(keys::DEFAULT_REPLICATION_FACTOR) {
         config.replication_factor
     } else {
         -1
@@ -156,76 +153,61 @@ fn client_topic(cx: &Context, name: &str) -> CreatableTopic {
 
 fn offsets_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
     let config = cx.config();
-    let factor =
-        replication_factor(cx, metadata, OFFSETS_FACTOR, config.offsets_replication_factor);
     coordinator_topic(
         OFFSETS_TOPIC,
-        config.offsets_partitions,
-        factor,
-        config.offsets_segment_bytes.into(),
-        &[COMPACT, ("compression.type", "producer")],
+        config.get(keys::OFFSETS_TOPIC_NUM_PARTITIONS),
+        replication_factor(cx, metadata, keys::OFFSETS_TOPIC_REPLICATION_FACTOR),
+        config.get(keys::OFFSETS_TOPIC_SEGMENT_BYTES),
+        &[COMPACT, (topic_keys::COMPRESSION_TYPE.name, "producer")],
     )
 }
 
 fn transactions_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
-    let number = |key| number(&cx.config().fixed, key);
-    let factor = replication_factor(
-        cx,
-        metadata,
-        TRANSACTIONS_FACTOR,
-        i16::try_from(number(TRANSACTIONS_FACTOR)).unwrap_or(i16::MAX),
-    );
-    let min_isr = number("transaction.state.log.min.isr").min(factor.into()).to_string();
-    let partitions =
-        i32::try_from(number("transaction.state.log.num.partitions")).unwrap_or(i32::MAX);
+    let config = cx.config();
+    let factor = replication_factor(cx, metadata, keys::TRANSACTION_STATE_LOG_REPLICATION_FACTOR);
+    let min_isr = config.get(keys::TRANSACTION_STATE_LOG_MIN_ISR).min(factor.into()).to_string();
+    let partitions = config.get(keys::TRANSACTION_STATE_LOG_NUM_PARTITIONS);
+    let segment_bytes = config.get(keys::TRANSACTION_STATE_LOG_SEGMENT_BYTES);
     let configs = [
         COMPACT,
-        ("compression.type", "uncompressed"),
-        ("min.insync.replicas", &min_isr),
-        ("unclean.leader.election.enable", "false"),
+        (topic_keys::COMPRESSION_TYPE.name, "uncompressed"),
+        (topic_keys::MIN_INSYNC_REPLICAS.name, &min_isr),
+        (topic_keys::UNCLEAN_LEADER_ELECTION_ENABLE.name, "false"),
     ];
-    coordinator_topic(
-        TRANSACTIONS_TOPIC,
-        partitions,
-        factor,
-        number("transaction.state.log.segment.bytes"),
-        &configs,
-    )
+    coordinator_topic(TRANSACTIONS_TOPIC, partitions, factor, segment_bytes, &configs)
 }
 
 /// Only its coordinator deletes records.
 fn share_state_topic(cx: &Context, metadata: &MetadataManager) -> CreatableTopic {
-    let number = |key| number(&cx.config().fixed, &format!("share.coordinator.state.topic.{key}"));
-    let factor = replication_factor(
-        cx,
-        metadata,
-        SHARE_STATE_FACTOR,
-        i16::try_from(number("replication.factor")).unwrap_or(i16::MAX),
-    );
-    let (min_isr, partitions) = (
-        number("min.isr").min(factor.into()).to_string(),
-        i32::try_from(number("num.partitions")).unwrap_or(i32::MAX),
-    );
+    let config = cx.config();
+    let factor =
+        replication_factor(cx, metadata, keys::SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR);
+    let min_isr = config.get(keys::SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR).min(factor).to_string();
+    let partitions = config.get(keys::SHARE_COORDINATOR_STATE_TOPIC_NUM_PARTITIONS);
+    let segment_bytes = config.get(keys::SHARE_COORDINATOR_STATE_TOPIC_SEGMENT_BYTES);
     let configs = [
-        ("cleanup.policy", "delete"),
-        ("compression.type", "producer"),
-        ("min.insync.replicas", &min_isr),
-        ("retention.bytes", "-1"),
-        ("retention.ms", "-1"),
+        (topic_keys::CLEANUP_POLICY.name, "delete"),
+        (topic_keys::COMPRESSION_TYPE.name, "producer"),
+        (topic_keys::MIN_INSYNC_REPLICAS.name, &min_isr),
+        (topic_keys::RETENTION_BYTES.name, "-1"),
+        (topic_keys::RETENTION_MS.name, "-1"),
     ];
-    coordinator_topic(SHARE_STATE_TOPIC, partitions, factor, number("segment.bytes"), &configs)
+    coordinator_topic(SHARE_STATE_TOPIC, partitions, factor, segment_bytes, &configs)
 }
 
 fn coordinator_topic(
     name: &str,
     num_partitions: i32,
     replication_factor: i16,
-    segment_bytes: i64,
+    segment_bytes: i32,
     more: &[(&str, &str)],
 ) -> CreatableTopic {
     // Below the minimum of `segment.bytes`, Kafka's key for tests is needed.
-    let segment_key =
-        if segment_bytes < 1 << 20 { "internal.segment.bytes" } else { "segment.bytes" };
+    let segment_key = if segment_bytes < 1 << 20 {
+        topic_keys::INTERNAL_SEGMENT_BYTES.name
+    } else {
+        topic_keys::SEGMENT_BYTES.name
+    };
     let segment_bytes = segment_bytes.to_string();
     let configs = [more, &[(segment_key, &segment_bytes)]].concat();
     let config = |(name, value): (&str, &str)| CreatableTopicConfig {
@@ -244,9 +226,10 @@ fn coordinator_topic(
 /// With Kafka's default of three, groups and transactions would never work on one or two nodes. So
 /// an unset factor is limited to the number of brokers, but only once every voter has registered as
 /// a broker. Otherwise a cluster that is still starting would keep one replica for good.
-fn replication_factor(cx: &Context, metadata: &MetadataManager, key: &str, configured: i16) -> i16 {
+fn replication_factor(cx: &Context, metadata: &MetadataManager, key: BrokerKey<i16>) -> i16 {
     let (config, brokers) = (cx.config(), metadata.planned().brokers());
-    if config.fixed.contains_key(key) || !metadata.are_voters_registered() {
+    let configured = config.get(key);
+    if config.is_set(key) || !metadata.are_voters_registered() {
         return configured;
     }
     configured.min(i16::try_from(brokers.len()).unwrap_or(i16::MAX))

@@ -5,10 +5,9 @@
 use super::log_level::LogLevel;
 use klamm_config::known::{self, Class};
 use klamm_config::layers::Layers;
-use klamm_config::topic::{self, TopicKey};
 use klamm_config::{
-    BrokerConfig, Key, Kind, Source, Synonym, broker, client_metrics, dynamic, group, remote,
-    security,
+    BrokerConfig, Key, Kind, Source, Synonym, client_metrics, dynamic, group_keys, keys, remote,
+    security, topic_keys,
 };
 use klamm_metadata::controller::image::{Resource, ResourceKind};
 use klamm_metadata::controller::{ApiError, Image};
@@ -144,12 +143,12 @@ impl Configs<'_> {
             return Err(ApiError::without_message(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         }
         let own = self.image.properties(&Resource::topic(topic));
-        let describe = |topic_key: &TopicKey| {
+        let describe = |topic_key: &Key| {
             let (value, _) = topic_key.effective(own, self.image.layers(self.config));
             let synonyms = topic_key.synonyms(own, self.image.layers(self.config));
-            describe_key(&topic_key.key, value.map(|v| v.to_string()), false, synonyms)
+            describe_key(topic_key, value.map(|v| v.to_string()), false, synonyms)
         };
-        let shown = |k: &&TopicKey| !k.is_internal || own.contains_key(k.key.name);
+        let shown = |key: &&Key| !key.is_internal || own.contains_key(key.name);
         let hidden = own.iter().filter(|(name, _)| remote::is_hidden(name)).map(|(name, value)| {
             DescribeConfigsResourceResult {
                 name: name.clone(),
@@ -159,23 +158,18 @@ impl Configs<'_> {
                 ..Default::default()
             }
         });
-        Ok(topic::keys().iter().filter(shown).map(describe).chain(hidden).collect())
+        Ok(topic_keys::ALL.iter().copied().filter(shown).map(describe).chain(hidden).collect())
     }
 
     fn describe_group_settings(&self, name: &str) -> Described {
         let own =
             self.image.properties(&Resource { kind: ResourceKind::Group, name: name.to_owned() });
         let entry = |key: &Key| {
-            let broker_key = format!("group.{}", key.name);
-            let mut synonyms = self.layers().synonyms(&broker_key, &synonym_keys(&broker_key));
+            let name = key.inherits.first().map_or(key.name, |broker_key| broker_key.name);
+            let mut synonyms = self.layers().synonyms(name, &synonym_keys(name));
             if synonyms.is_empty() {
-                let name = if key.name == "streams.assignment.interval.ms" {
-                    broker_key
-                } else {
-                    key.name.to_owned()
-                };
                 synonyms.push(Synonym {
-                    name,
+                    name: name.to_owned(),
                     value: key.default.map(str::to_owned),
                     source: Source::Default,
                 });
@@ -192,7 +186,7 @@ impl Configs<'_> {
             let value = synonyms.first().and_then(|first| first.value.clone());
             describe_key(key, value, false, synonyms)
         };
-        group::keys().iter().map(entry).collect()
+        group_keys::ALL.iter().copied().map(entry).collect()
     }
 
     fn describe_subscription(&self, name: &str) -> Described {
@@ -216,14 +210,14 @@ impl Configs<'_> {
                 ..describe_key(key, value, false, Vec::new())
             }
         };
-        client_metrics::KEYS.iter().map(entry).collect()
+        client_metrics::ALL.iter().copied().map(entry).collect()
     }
 
     /// The dynamic cluster-wide defaults.
     fn describe_all_brokers(&self) -> Described {
         let set = self.image.properties(&Resource::all_brokers());
         let entry = |(name, value): (&String, &String)| {
-            let Some(key) = broker::key(name) else {
+            let Some(key) = known::key(name) else {
                 return describe_unused(name, value, Source::Cluster);
             };
             let synonyms = self
@@ -252,12 +246,12 @@ impl Configs<'_> {
             }
             Ok(_) => {}
         }
-        let used = broker::keys().iter().map(|key| self.describe_broker_key(key));
+        let used = known::keys().map(|key| self.describe_broker_key(key));
         // Keys that are set but unused by klamm are listed too, because the operator configured
         // them.
         let mut unused = SortedMap::new();
         for (source, properties) in self.layers().each() {
-            for (name, value) in properties.iter().filter(|(name, _)| broker::key(name).is_none()) {
+            for (name, value) in properties.iter().filter(|(name, _)| known::key(name).is_none()) {
                 unused.entry(name).or_insert((value, source));
             }
         }
@@ -298,14 +292,13 @@ impl Configs<'_> {
     }
 
     fn describe_broker_key(&self, key: &Key) -> DescribeConfigsResourceResult {
-        let (value, _) = self.layers().of(key);
-        let value = if matches!(key.name, "node.id" | "broker.id") {
+        let value = if [keys::NODE_ID.name, keys::BROKER_ID.name].contains(&key.name) {
             Some(self.config.id.to_string())
         } else {
-            value
+            self.layers().value(key).map(|value| value.to_string())
         };
         let synonyms = self.layers().synonyms(key.name, &synonym_keys(key.name));
-        describe_key(key, value, !dynamic::is_dynamic(key.name), synonyms)
+        describe_key(key, value, !key.is_dynamic, synonyms)
     }
 }
 
@@ -314,7 +307,7 @@ impl Configs<'_> {
 fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsResourceResult {
     // The TLS and SASL settings of a listener are used, but are not in the table under their full
     // names.
-    if let Some(key) = broker::key(known::without_listener(name))
+    if let Some(key) = known::key(known::without_listener(name))
         && known::is_tls_or_sasl(name)
     {
         let own = Synonym { name: name.to_owned(), value: Some(value.to_owned()), source };
@@ -341,13 +334,12 @@ fn describe_unused(name: &str, value: &str, source: Source) -> DescribeConfigsRe
 fn synonym_keys(name: &str) -> Vec<&'static Key> {
     // `log.flush.scheduler.interval.ms` is a fallback for `log.flush.interval.ms`, but not the
     // reverse.
-    let of_topic =
-        topic::keys().iter().find(|k| k.server.iter().any(|(server, _)| *server == name));
+    let of_topic = topic_keys::ALL.iter().find(|key| key.inherits.iter().any(|it| it.name == name));
     match of_topic {
-        Some(topic_key) if name != "log.flush.scheduler.interval.ms" => {
-            topic_key.server.iter().filter_map(|(n, _)| broker::key(n)).collect()
+        Some(topic_key) if name != keys::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name => {
+            topic_key.inherits.to_vec()
         }
-        Some(_) | None => broker::key(name).into_iter().collect(),
+        Some(_) | None => known::key(name).into_iter().collect(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `DescribeTopicPartitions`: topics sorted by name, with pagination (KIP-966).
 
 use super::cluster::{ClusterView, TOPIC_OPERATIONS, unknown_topic_error};
+use klamm_config::keys;
 use klamm_metadata::controller::image::{Partition, Topic};
 use klamm_metadata::security::Identity;
 use klamm_metadata::security::acl::{Operation, ResourceType};
@@ -43,8 +44,12 @@ fn page(
     };
     let (names, hidden): (Vec<&str>, Vec<&str>) =
         names.into_iter().partition(|name| is_visible(name));
-    let mut left =
-        cluster.cx.config().describe_partitions_max.min(body.response_partition_limit).max(1);
+    let mut left = cluster
+        .cx
+        .config()
+        .get(keys::MAX_REQUEST_PARTITION_SIZE_LIMIT)
+        .min(body.response_partition_limit)
+        .max(1);
     let mut response = DescribeTopicPartitionsResponse::default();
     for name in names {
         if left == 0 {

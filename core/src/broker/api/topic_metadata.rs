@@ -13,6 +13,7 @@ use super::cluster::{
 use super::delayed::Delayed;
 use crate::broker::context::{Context, Deadline};
 use crate::broker::fetcher::ReplicaFetchers;
+use klamm_config::keys;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::{self, Topic};
 use klamm_metadata::security::Identity;
@@ -175,7 +176,7 @@ pub(crate) fn describe(
                 .iter()
                 .map(|name| image.topic(name).map_or_else(|| unknown(name), known))
                 .collect();
-            if body.allow_auto_topic_creation && config.auto_create_topics {
+            if body.allow_auto_topic_creation && config.get(keys::AUTO_CREATE_TOPICS_ENABLE) {
                 to_create = names;
             }
             topics

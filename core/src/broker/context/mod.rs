@@ -28,7 +28,7 @@ pub(crate) use timers::{Deadline, TimerKind, Timers, earliest};
 use super::config::Config;
 use super::io::{Halt, Level};
 use crate::broker::{Effect, SaslConfig};
-use klamm_config::{BrokerConfig, LogDir, Properties, QuorumConfig, broker};
+use klamm_config::{BrokerConfig, BrokerKey, LogDir, Properties, QuorumConfig, ValueType};
 use klamm_metadata::controller::{Image, Planner};
 use klamm_metadata::security::Authorizer;
 use klamm_protocol::Response;
@@ -38,7 +38,6 @@ use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use rand::RngExt as _;
 use std::collections::VecDeque;
-use std::str::FromStr;
 
 /// The end of a request, on its way to the connection.
 #[derive(Clone, Debug)]
@@ -136,10 +135,8 @@ impl Context {
     }
 
     /// The current value of a broker property: dynamic, static or default.
-    pub(crate) fn property<T: FromStr>(&self, image: &Image, name: &str) -> T {
-        let key = broker::key(name).expect("the property is in the key table");
-        let (value, _) = image.layers(self.config()).of(key);
-        value.and_then(|text| text.parse().ok()).expect("the property has a default of this type")
+    pub(crate) fn property<T: ValueType>(&self, image: &Image, key: BrokerKey<T>) -> T {
+        image.layers(self.config()).get(key)
     }
 
     pub(crate) fn set_clock(&mut self, now: Now) {

@@ -7,6 +7,7 @@ use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_metadata::controller::{LogEnd, Plan, Record};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::vote::VoteResponse;
@@ -61,12 +62,8 @@ impl QuorumController {
     }
 
     pub(super) fn start_elections(&mut self, cx: &Context) {
-        if cx.config().auto_leader_rebalance {
-            self.timers.reset(
-                cx,
-                period(cx.config().leader_imbalance_check_ms),
-                Timer::ElectPreferredLeaders,
-            );
+        if cx.config().get(keys::AUTO_LEADER_REBALANCE_ENABLE) {
+            self.timers.reset(cx, imbalance_check_interval(cx), Timer::ElectPreferredLeaders);
         }
         // The previous controller may have left a config change unapplied.
         self.timers.reset(cx, Duration::ZERO, Timer::ElectUncleanLeaders);
@@ -86,8 +83,7 @@ impl QuorumController {
             probe!("leaders move back to their preferred replicas by themselves");
             metadata.propose(cx, replicas, records);
         }
-        let delay =
-            if has_more { NEXT_BATCH } else { period(cx.config().leader_imbalance_check_ms) };
+        let delay = if has_more { NEXT_BATCH } else { imbalance_check_interval(cx) };
         guard!(BalancedOnce, self.timers.reset(cx, delay, Timer::ElectPreferredLeaders));
     }
 
@@ -103,8 +99,15 @@ impl QuorumController {
             probe!("a leaderless partition gets an unclean leader after a config change");
             metadata.propose(cx, replicas, records);
         }
-        let delay =
-            if has_more { NEXT_BATCH } else { period(cx.config().unclean_election_interval_ms) };
+        let delay = if has_more {
+            NEXT_BATCH
+        } else {
+            period(cx.config().get(keys::UNCLEAN_LEADER_ELECTION_INTERVAL_MS))
+        };
         self.timers.reset(cx, delay, Timer::ElectUncleanLeaders);
     }
+}
+
+fn imbalance_check_interval(cx: &Context) -> Duration {
+    period(cx.config().get(keys::LEADER_IMBALANCE_CHECK_INTERVAL_SECONDS).saturating_mul(1000))
 }

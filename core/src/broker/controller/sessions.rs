@@ -10,6 +10,7 @@ use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Context, LOCAL, broke
 use crate::broker::io::{Lane, Unreachable};
 use crate::broker::metadata::{FETCH_WAIT_MAX, MetadataManager};
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_metadata::controller::{Image, Liveness, Plan};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId, ConnId};
@@ -37,7 +38,8 @@ pub(super) struct Sessions {
 
 impl Sessions {
     pub(super) fn new(cx: &Context, metadata: &MetadataManager) -> Self {
-        let mut liveness = Liveness::new(cx.now(), ms(cx.config().session_timeout_ms.into()));
+        let mut liveness =
+            Liveness::new(cx.now(), ms(cx.config().get(keys::BROKER_SESSION_TIMEOUT_MS).into()));
         let voters: Vec<BrokerId> = metadata
             .quorum()
             .into_iter()
@@ -141,7 +143,7 @@ impl QuorumController {
                 break;
             }
             probe!("a silent broker is fenced");
-            let timeout = cx.config().session_timeout_ms;
+            let timeout = cx.config().get(keys::BROKER_SESSION_TIMEOUT_MS);
             for broker in fenced {
                 cx.warn(format!(
                     "fenced broker {broker}: no heartbeat for {timeout} ms \

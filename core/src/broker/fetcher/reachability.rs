@@ -8,13 +8,12 @@ use super::{Call, ReplicaFetchers, timeout};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
+use klamm_config::keys::REPLICA_FETCH_UNREACHABLE_TIMEOUT_MS;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::probe;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::fetch::{FetchRequest, ReplicaState};
-
-const TIMEOUT_KEY: &str = "replica.fetch.unreachable.timeout.ms";
 
 /// An uninterrupted series of failed requests to one broker.
 #[derive(Clone, Copy, Debug)]
@@ -57,12 +56,15 @@ impl ReplicaFetchers {
             is_unreachable: false,
         });
         let lasted = now.since(failures.first);
-        if !failures.is_unreachable && lasted >= ms(cx.property(image, TIMEOUT_KEY)) {
+        if !failures.is_unreachable
+            && lasted >= ms(cx.property(image, REPLICA_FETCH_UNREACHABLE_TIMEOUT_MS).into())
+        {
             probe!("a follower cannot reach a leader that is not fenced");
             failures.is_unreachable = true;
             cx.warn(format!(
-                "broker {broker} is unreachable: requests have failed for {} ms ({TIMEOUT_KEY}). \
-                 Check the network and its inter-broker listener",
+                "broker {broker} is unreachable: requests have failed for {} ms \
+                 ({REPLICA_FETCH_UNREACHABLE_TIMEOUT_MS}). Check the network and its \
+                 inter-broker listener",
                 lasted.as_millis()
             ));
         }

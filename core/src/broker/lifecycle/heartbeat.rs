@@ -8,6 +8,7 @@ use crate::broker::context::{CallOutcome, Context, Phase};
 use crate::broker::io::{Halt, Lane};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_metadata::controller::Image;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
@@ -127,7 +128,7 @@ impl Lifecycle {
         let delay = if std::mem::take(&mut self.heartbeats.is_due) {
             Duration::ZERO
         } else {
-            period(cx.config().heartbeat_interval_ms.into())
+            period(cx.config().get(keys::BROKER_HEARTBEAT_INTERVAL_MS).into())
         };
         mutant!(HeartbeatsLate, let delay = 5 * delay);
         self.timers.reset(cx, delay, Timer::Heartbeat);

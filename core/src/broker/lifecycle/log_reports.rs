@@ -7,6 +7,7 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Lane;
 use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_log::partition::{Loss, Partition, Role};
 use klamm_metadata::controller::{Image, LogDefect, LogEnd};
 use klamm_protocol::id::{LeaderEpoch, Offset};
@@ -40,7 +41,7 @@ impl Lifecycle {
         }
         self.timers.reset(
             cx,
-            period(cx.config().heartbeat_interval_ms.into()),
+            period(cx.config().get(keys::BROKER_HEARTBEAT_INTERVAL_MS).into()),
             Timer::ReportLogEnds,
         );
         if cx.phase() != Phase::Running || self.calls.is_in_flight(&Call::ReportLogEnds) {

@@ -18,6 +18,7 @@ use super::context::{CallOutcome, Calls, Context, Deadline, Phase, TimerKind, Ti
 use super::io::Halt;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_metadata::controller::image::Registration;
 use klamm_metadata::controller::{Change, Image};
 use klamm_metadata::security::MISSING_AUTHORIZER;
@@ -218,7 +219,7 @@ impl Lifecycle {
             Some(Timer::StartRegistrationTimeout) => {
                 self.timers.set(
                     cx,
-                    ms(cx.config().registration_timeout_ms.into()),
+                    ms(cx.config().get(keys::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS).into()),
                     Timer::RegistrationTimeout,
                 );
             }

@@ -7,7 +7,7 @@ use crate::broker::context::{CallOutcome, Context};
 use crate::broker::io::{Halt, Unreachable};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
-use klamm_config::Endpoint;
+use klamm_config::{Endpoint, keys};
 use klamm_metadata::controller::features::{
     self, HANDOVER, ISR_CONFIRMATION, LOG_END_REPORTS, PRODUCER_SNAPSHOTS, SHARE_GROUPS,
     STREAMS_GROUPS,
@@ -132,7 +132,7 @@ impl Lifecycle {
         replicas: &mut ReplicaManager,
     ) {
         let why = self.explain(cx, self.registration.last_failure.unwrap_or(Failure::NoController));
-        let timeout = cx.config().registration_timeout_ms;
+        let timeout = cx.config().get(keys::INITIAL_BROKER_REGISTRATION_TIMEOUT_MS);
         let why = format!(
             "this broker could not register within \
              initial.broker.registration.timeout.ms={timeout}: {why}"

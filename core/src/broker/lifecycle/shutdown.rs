@@ -7,6 +7,7 @@ use crate::broker::context::{Context, Phase};
 use crate::broker::io::Halt;
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
@@ -74,7 +75,8 @@ impl Lifecycle {
         if !matches!(self.shutdown, Shutdown::NotRequested) {
             return;
         }
-        let can_hand_over = cx.config().controlled_shutdown && metadata.image().brokers().len() > 1;
+        let can_hand_over = cx.config().get(keys::CONTROLLED_SHUTDOWN_ENABLE)
+            && metadata.image().brokers().len() > 1;
         if !can_hand_over || cx.phase() != Phase::Running || cx.status().broker_epoch().is_none() {
             return self.stop(cx, metadata, replicas, Halt::Stopped);
         }

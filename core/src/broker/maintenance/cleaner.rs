@@ -9,6 +9,7 @@ use super::peer_progress::PeerProgress;
 use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use crate::broker::storage::LogManager;
+use klamm_config::keys;
 use klamm_log::log::Log;
 use klamm_log::log::clean::DirtySection;
 use klamm_log::partition::Partition;
@@ -68,7 +69,7 @@ impl Cleaner {
     ) {
         if self.state != State::Idle
             || cx.phase() != Phase::Running
-            || !cx.property::<bool>(image, "log.cleaner.enable")
+            || !cx.property(image, keys::LOG_CLEANER_ENABLE)
         {
             return;
         }
@@ -144,7 +145,7 @@ impl Cleaner {
         let Some((partition, log)) = replicas.get(id).zip(replicas.log(id)) else { return };
         let (life, peers_cleaned) = (partition.incarnation, self.peers.cleaned(cx, image, id));
         let keeps_tombstones = replicas.must_keep_tombstones(cx, image, id, dirt.until);
-        let key_bytes = cx.property(image, "log.cleaner.dedupe.buffer.size");
+        let key_bytes = cx.property(image, keys::LOG_CLEANER_DEDUPE_BUFFER_SIZE).unsigned_abs();
         let mut terms = Box::new(log.clean_options(
             &partition.config,
             cx.time().earliest(),
@@ -198,7 +199,7 @@ impl Cleaner {
             replicas.on_compacted(cx, id, &cleaned);
             cleaned.fault.iter().for_each(|fault| replicas.on_read_fault(cx, image, id, fault));
         }
-        let rate: f64 = cx.property(image, "log.cleaner.io.max.bytes.per.second");
+        let rate = cx.property(image, keys::LOG_CLEANER_IO_MAX_BYTES_PER_SECOND);
         Some(
             Duration::try_from_secs_f64(cleaned.bytes as f64 / rate.max(1.0))
                 .unwrap_or(PAUSE_MAX)

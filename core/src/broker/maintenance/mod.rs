@@ -11,6 +11,7 @@ pub use scrubber::ScrubGauges;
 use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Context, Deadline, StoreOutcome, TimerKind, Timers};
 use super::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{CallId, Ticket};
@@ -69,12 +70,14 @@ impl LogMaintenance {
 
     fn schedule(&mut self, cx: &Context, image: &Image, timer: Timer) {
         let interval = match timer {
-            Timer::Retention => period(cx.config().retention_check_ms),
-            Timer::Clean => period(cx.property(image, "log.cleaner.backoff.ms")),
+            Timer::Retention => period(cx.config().get(keys::LOG_RETENTION_CHECK_INTERVAL_MS)),
+            Timer::Clean => period(cx.property(image, keys::LOG_CLEANER_BACKOFF_MS)),
             Timer::ExpireProducers => {
-                period(cx.property(image, "producer.id.expiration.check.interval.ms"))
+                period(cx.property(image, keys::PRODUCER_ID_EXPIRATION_CHECK_INTERVAL_MS).into())
             }
-            Timer::Scrub if cx.config().scrub_bytes_per_second > 0 => scrubber::INTERVAL,
+            Timer::Scrub if cx.config().get(keys::LOG_SCRUB_MAX_BYTES_PER_SECOND) > 0 => {
+                scrubber::INTERVAL
+            }
             Timer::Scrub | Timer::ResumeCleaner => return,
         };
         self.timers.set(cx, interval, timer);

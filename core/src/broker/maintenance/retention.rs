@@ -3,7 +3,7 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use klamm_config::TopicConfig;
+use klamm_config::{TopicConfig, keys};
 use klamm_log::partition::leader::Leader;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::PartitionId;
@@ -74,7 +74,7 @@ fn advance_log_start(cx: &mut Context, replicas: &mut ReplicaManager, id: Partit
 /// Followers expire producers too. Otherwise the next leader would reject batches that the current
 /// one accepts.
 pub(super) fn expire_producers(cx: &mut Context, image: &Image, replicas: &mut ReplicaManager) {
-    let expiration_ms: i64 = cx.property(image, "producer.id.expiration.ms");
+    let expiration_ms: i64 = cx.property(image, keys::PRODUCER_ID_EXPIRATION_MS).into();
     mutant!(ProducerExpiryEarly, let expiration_ms = expiration_ms / 2);
     replicas.expire_producers(
         cx,

@@ -8,6 +8,7 @@
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, StateFile, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys;
 use klamm_log::log::Log;
 use klamm_log::partition::{Partition, Role};
 use klamm_log::store::StoreFault;
@@ -147,7 +148,8 @@ impl Scrubber {
     }
 
     pub(super) fn begin_interval(&mut self, cx: &mut Context, replicas: &ReplicaManager) {
-        self.budget = u64::try_from(cx.config().scrub_bytes_per_second).unwrap_or(0);
+        self.budget =
+            u64::try_from(cx.config().get(keys::LOG_SCRUB_MAX_BYTES_PER_SECOND)).unwrap_or(0);
         if self.budget == 0 || cx.phase() == Phase::Stopping {
             return self.position = None;
         }

@@ -4,6 +4,7 @@
 use super::MetadataManager;
 use crate::broker::context::{Alert, Context, Jump, Phase};
 use crate::broker::replica::ReplicaManager;
+use klamm_config::keys::LOG_CLOCK_JUMP_PROBATION_MS;
 use klamm_metadata::controller::{Record, record};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{BrokerId, Offset};
@@ -13,7 +14,6 @@ use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::metadata::NoOpRecord;
 use std::time::Duration;
 
-const PROBATION_KEY: &str = "log.clock.jump.probation.ms";
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// The active controller appends a record when the last one is this old.
 const RECORD_INTERVAL_MS: u64 = 10 * 60_000;
@@ -106,7 +106,8 @@ impl MetadataManager {
             return;
         }
         self.clocks.next_review = cx.now().after(REVIEW_INTERVAL);
-        let (nodes, probation_ms) = (self.live_nodes(), cx.property(self.image(), PROBATION_KEY));
+        let (nodes, probation_ms) =
+            (self.live_nodes(), cx.property(self.image(), LOG_CLOCK_JUMP_PROBATION_MS));
         if self.is_active() || cx.time().confirmed().is_none() {
             cx.time_mut().compare_clocks(nodes);
         }
@@ -215,7 +216,7 @@ fn describe_jump(cx: &Context, probation_ms: i64) -> Option<String> {
     };
     Some(format!(
         "the clock of node {} is {} the last trusted time, so expiry is held back {until}. If the \
-         clock is right, {PROBATION_KEY}=0 ends the wait",
+         clock is right, {LOG_CLOCK_JUMP_PROBATION_MS}=0 ends the wait",
         cx.me(),
         describe_skew(skew)
     ))

@@ -2,11 +2,9 @@
 
 use super::MetadataManager;
 use crate::broker::context::Context;
-use klamm_config::broker::number;
+use klamm_config::keys;
 use klamm_metadata::controller::DEFAULT_REPLICAS;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
-
-const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 
 impl MetadataManager {
     /// Whether every voter has registered as a broker. Until then, the cluster may still be
@@ -28,8 +26,8 @@ impl MetadataManager {
         // cluster is meant to be smaller.
         let offsets =
             self.planned().topic(OFFSETS_TOPIC).and_then(|topic| topic.partitions.values().next());
-        let configured =
-            usize::try_from(number(&cx.config().fixed, OFFSETS_FACTOR)).unwrap_or(DEFAULT_REPLICAS);
+        let configured = usize::try_from(cx.config().get(keys::OFFSETS_TOPIC_REPLICATION_FACTOR))
+            .unwrap_or(DEFAULT_REPLICAS);
         registered.max(offsets.map_or(configured, |partition| partition.replicas.len()))
     }
 }

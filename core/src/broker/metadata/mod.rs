@@ -29,6 +29,7 @@ use super::context::{
 };
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
+use klamm_config::keys;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_metadata::controller::snapshot::Contents;
 use klamm_metadata::controller::{Change, CommitId, Committed, Controller, Image, Record};
@@ -311,7 +312,11 @@ impl MetadataManager {
 
     /// Starts the periodic snapshot and retention check.
     pub(crate) fn start_retention(&mut self, cx: &Context) {
-        self.timers.set(cx, period(cx.config().retention_check_ms), Timer::Retention);
+        self.timers.set(
+            cx,
+            period(cx.config().get(keys::LOG_RETENTION_CHECK_INTERVAL_MS)),
+            Timer::Retention,
+        );
     }
 
     /// Without the quorum's own deadline: see `quorum_deadline`.

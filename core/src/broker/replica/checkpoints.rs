@@ -10,6 +10,7 @@ use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
 use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
+use klamm_config::keys;
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
 use klamm_log::store::{StoreFault, StoreOp};
@@ -25,7 +26,11 @@ const START_DELAY_PER_REPLICA: Duration = Duration::from_micros(20);
 impl ReplicaManager {
     /// The periodic task: writes what has changed, and repeats failed writes.
     pub(super) fn checkpoint_all(&mut self, cx: &mut Context, image: &Image) {
-        self.timers.set(cx, period(cx.config().high_watermark_checkpoint_ms), Timer::Checkpoint);
+        self.timers.set(
+            cx,
+            period(cx.config().get(keys::REPLICA_HIGH_WATERMARK_CHECKPOINT_INTERVAL_MS)),
+            Timer::Checkpoint,
+        );
         self.write_checkpoints(cx, CheckpointFile::HighWatermarks);
         self.write_checkpoints(cx, CheckpointFile::LogStarts);
         let unsaved = self

@@ -58,6 +58,7 @@ use super::context::{
 };
 use super::health_reports::CurrentLeader;
 use super::storage::{CheckpointFile, LogManager, StorageEvent};
+use klamm_config::keys;
 use klamm_log::log::Log;
 use klamm_log::log::tail::TailCache;
 use klamm_log::partition::follower::Follower;
@@ -229,11 +230,10 @@ impl ReplicaManager {
             deferred_expansions: SortedMap::new(),
             committed_last: None,
             tails: TailCache::new(tail_bytes_max),
-            recovery_interval_bytes: klamm_config::broker::number(
-                &cx.config().fixed,
-                "log.recovery.interval.bytes",
-            )
-            .unsigned_abs(),
+            recovery_interval_bytes: cx
+                .config()
+                .get(keys::LOG_RECOVERY_INTERVAL_BYTES)
+                .unsigned_abs(),
             remote: remote::RemoteLogs::new(cx),
             quotas: quotas::Quotas::default(),
             producer_limits: producer_limits::ProducerLimits::new(cx.config().static_layers()),

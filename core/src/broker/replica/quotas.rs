@@ -5,7 +5,7 @@
 //! `ReplicationQuotaManager`.
 
 use crate::broker::context::Context;
-use klamm_config::broker;
+use klamm_config::keys;
 use klamm_config::topic::Throttled;
 use klamm_log::partition::Partition;
 use klamm_log::partition::leader::Leader;
@@ -127,14 +127,11 @@ impl Quotas {
 /// The rates for leaders, for followers and for moves between directories.
 fn configured_rates(cx: &Context, image: &Image) -> [u64; 3] {
     [
-        "leader.replication.throttled.rate",
-        "follower.replication.throttled.rate",
-        "replica.alter.log.dirs.io.max.bytes.per.second",
+        keys::LEADER_REPLICATION_THROTTLED_RATE,
+        keys::FOLLOWER_REPLICATION_THROTTLED_RATE,
+        keys::REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND,
     ]
-    .map(|name| {
-        let key = broker::key(name).expect("the property is in the key table");
-        image.layers(cx.config()).of(key).0.and_then(|text| text.parse().ok()).unwrap_or(UNLIMITED)
-    })
+    .map(|key| cx.property(image, key).unsigned_abs())
 }
 
 /// Whether the follower quota applies to this replica.

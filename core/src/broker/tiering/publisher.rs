@@ -10,7 +10,7 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use bytes::Bytes;
 use klamm_config::remote::{self, ORIGIN, Origin, Owner, RemoteConfig, RemoteTopicId};
-use klamm_config::{Properties, Source, topic};
+use klamm_config::{Key, Properties, Source, topic_keys};
 use klamm_coordinator::groups::offsets::Offsets;
 use klamm_log::remote::{
     Catalog, CatalogTopic, GroupOffset, RemoteOp, RemoteOutcome, SharedTopic, Uploaded, layout,
@@ -26,12 +26,12 @@ use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use std::time::Duration;
 
 /// The topic configs whose cluster defaults a restore must keep, or it could delete records.
-const DEFAULTS: [&str; 5] = [
-    "cleanup.policy",
-    "local.retention.bytes",
-    "local.retention.ms",
-    "retention.bytes",
-    "retention.ms",
+const DEFAULTS: [&Key; 5] = [
+    topic_keys::CLEANUP_POLICY.key,
+    topic_keys::LOCAL_RETENTION_BYTES.key,
+    topic_keys::LOCAL_RETENTION_MS.key,
+    topic_keys::RETENTION_BYTES.key,
+    topic_keys::RETENTION_MS.key,
 ];
 /// The pause after a catalog for each of its topics, so that encoding catalogs takes a small share
 /// of the time.
@@ -360,10 +360,9 @@ impl Publisher {
 }
 
 fn catalog(cx: &Context, image: &Image) -> Catalog {
-    let default = |name: &str| {
-        let (value, source) =
-            topic::key(name)?.effective(&Properties::new(), image.layers(cx.config()));
-        (source != Source::Default).then_some((name.to_owned(), value?.to_string()))
+    let default = |key: &Key| {
+        let (value, source) = key.effective(&Properties::new(), image.layers(cx.config()));
+        (source != Source::Default).then_some((key.name.to_owned(), value?.to_string()))
     };
     let describe = |topic: &Topic| {
         let mut configs = image.properties(&Resource::topic(&topic.name)).clone();

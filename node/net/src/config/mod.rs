@@ -23,7 +23,7 @@ pub mod validate;
 use given::Given;
 pub use klamm_config::broker::Durability;
 use klamm_config::{
-    BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, broker, connections, known,
+    BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, connections, keys, known,
     quorum,
 };
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
@@ -84,9 +84,6 @@ pub struct Loaded {
 /// otherwise.
 const HELD_BYTES_DEFAULT: i64 = 48 << 20;
 
-/// Connections that may wait to be accepted, unless `socket.listen.backlog.size` says otherwise.
-const BACKLOG_DEFAULT: i64 = 1024;
-
 impl Config {
     /// The core's configuration for a node that was formatted as `cluster` with these directory
     /// ids. `ports` are the bound ports of the listeners, those for clients before those for the
@@ -141,8 +138,12 @@ impl Config {
     /// passwords are set, but not their values. Unknown keys may be secrets too.
     fn core_properties(&self) -> (Properties, BTreeSet<String>) {
         // Metadata responses tell these to every client anyway.
-        const PUBLISHED: [&str; 4] =
-            ["advertised.listeners", "broker.id", "broker.rack", "node.id"];
+        const PUBLISHED: [&str; 4] = [
+            keys::ADVERTISED_LISTENERS.name,
+            keys::BROKER_ID.name,
+            keys::BROKER_RACK.name,
+            keys::NODE_ID.name,
+        ];
         let known = || {
             let set = self
                 .given
@@ -153,7 +154,7 @@ impl Config {
             })
         };
         let is_password = |key| {
-            broker::key(known::without_listener(key)).is_some_and(|key| key.kind == Kind::Password)
+            known::key(known::without_listener(key)).is_some_and(|key| key.kind == Kind::Password)
         };
         let hidden = known()
             .filter(|(key, value)| self.given.is_hidden(key, value) && !PUBLISHED.contains(key));
@@ -166,8 +167,7 @@ impl Config {
     /// Whether the last of `log_dirs` holds only the metadata log.
     #[must_use]
     pub fn has_separate_metadata_dir(&self) -> bool {
-        let mut dirs =
-            data_dirs(&mut ValueParser { given: &self.given, problems: &mut Vec::new() });
+        let mut dirs = data_dirs(&self.given);
         let count = dirs.len();
         usize::from(metadata_dir(&self.given, &mut dirs).0) == count
     }
@@ -244,8 +244,8 @@ fn check_and_take(mut given: Given, is_strict: bool) -> Result<Loaded, Vec<Strin
 /// Rewrites the other spellings that Kafka accepts to those of core's table.
 fn respell(given: &mut Given) {
     const ASSIGNORS: &str = "org.apache.kafka.coordinator.group.assignor.";
-    given.respell("group.consumer.migration.policy", str::to_ascii_lowercase);
-    given.respell("group.consumer.assignors", |list| {
+    given.respell(keys::GROUP_CONSUMER_MIGRATION_POLICY.name, str::to_ascii_lowercase);
+    given.respell(keys::GROUP_CONSUMER_ASSIGNORS.name, |list| {
         list.replace(&format!("{ASSIGNORS}UniformAssignor"), "uniform")
             .replace(&format!("{ASSIGNORS}RangeAssignor"), "range")
     });
@@ -254,15 +254,11 @@ fn respell(given: &mut Given) {
 /// Every key that klamm acts upon has a type and a range in core's table.
 fn check_values(given: &Given, problems: &mut Vec<String>) {
     for (name, value) in given.iter() {
-        let Some(key) = broker::key(name).filter(|_| !validate::is_inactive(given, name, value))
+        let Some(key) = known::key(name).filter(|_| !validate::is_inactive(given, name, value))
         else {
             continue;
         };
         let Err(wrong) = key.parse(value) else { continue };
-        // Kafka's words begin with the value and the name, which the citation has said.
-        let why = wrong
-            .rsplit_once(&format!(" for configuration {name}: "))
-            .map_or(wrong.as_str(), |(_, why)| why);
         let remedy = match (key.default, key.valid) {
             (Some(default), _) => format!("; the default is `{default}`"),
             // Kafka's words have named them.
@@ -278,27 +274,27 @@ fn check_values(given: &Given, problems: &mut Vec<String>) {
                 format!("; expected {}", key.kind.example())
             }
         };
-        problems.push(format!("{}: {why}{remedy}", given.cite(name)));
+        problems.push(format!("{}: {}{remedy}", given.cite(name), wrong.reason));
     }
 }
 
 fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     check_values(given, problems);
     let mut t = ValueParser { given, problems };
-    let roles = t.list("process.roles", "broker,controller");
+    let roles = list(given.get(keys::PROCESS_ROLES.name).unwrap_or("broker,controller"));
     let roles = Roles {
         broker: roles.iter().any(|r| r == "broker"),
         controller: roles.iter().any(|r| r == "controller"),
     };
-    let node = t.number(
-        if given.get("node.id").is_none() { "broker.id" } else { "node.id" },
-        1,
-        0,
-        i64::from(i32::MAX),
-    );
-    let mut dirs = data_dirs(&mut t);
+    let id_key = if given.get(keys::NODE_ID.name).is_none() {
+        keys::BROKER_ID.name
+    } else {
+        keys::NODE_ID.name
+    };
+    let node = t.number(id_key, 0, i64::from(i32::MAX)).unwrap_or(1);
+    let mut dirs = data_dirs(given);
     if dirs.is_empty() {
-        t.wrong("log.dirs", "expected at least one directory");
+        t.wrong(keys::LOG_DIRS.name, "expected at least one directory");
     }
     let metadata_dir = metadata_dir(given, &mut dirs);
     check_quorum(&mut t, roles, node);
@@ -306,24 +302,24 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     {
         t.wrong(connections::OVERRIDES, &why);
     }
-    let idle = t.number("connections.max.idle.ms", 600_000, -1, i64::MAX);
-    let held = t.number("queued.max.request.bytes", HELD_BYTES_DEFAULT, -1, i64::MAX);
+    let idle = t
+        .number(keys::CONNECTIONS_MAX_IDLE_MS.name, -1, i64::MAX)
+        .unwrap_or(keys::CONNECTIONS_MAX_IDLE_MS.default_value());
+    let held =
+        t.number(keys::QUEUED_MAX_REQUEST_BYTES.name, -1, i64::MAX).filter(|bytes| *bytes > 0);
+    let size = |number: i32| usize::try_from(number).unwrap_or(0);
     Config {
         node: BrokerId(i32::try_from(node).unwrap_or(0)),
         roles,
         metadata_dir,
-        durability: t.choice(
-            "log.durability",
-            &[("fsync", Durability::Fsync), ("page-cache", Durability::PageCache)],
-        ),
-        frame_bytes_max: t.size("socket.request.max.bytes", 104_857_600, 1),
-        held_bytes_max: usize::try_from(if held < 1 { HELD_BYTES_DEFAULT } else { held })
-            .unwrap_or(usize::MAX),
+        durability: Durability::named(&t.value(keys::LOG_DURABILITY)),
+        frame_bytes_max: size(t.value(keys::SOCKET_REQUEST_MAX_BYTES)),
+        held_bytes_max: usize::try_from(held.unwrap_or(HELD_BYTES_DEFAULT)).unwrap_or(usize::MAX),
         sockets: sockets(&mut t),
-        connections_max: t.size("max.connections", i64::from(i32::MAX), 0),
-        connections_per_ip_max: t.size("max.connections.per.ip", i64::from(i32::MAX), 0),
+        connections_max: size(t.value(keys::MAX_CONNECTIONS)),
+        connections_per_ip_max: size(t.value(keys::MAX_CONNECTIONS_PER_IP)),
         idle_max: u64::try_from(idle).ok().map(Duration::from_millis),
-        rack: given.get("broker.rack").filter(|r| !r.is_empty()).map(str::to_owned),
+        rack: given.get(keys::BROKER_RACK.name).filter(|r| !r.is_empty()).map(str::to_owned),
         http: http(&mut t),
         listeners: listeners::read(given, roles.controller, roles.broker, t.problems),
         log_dirs: dirs.into_iter().map(PathBuf::from).collect(),
@@ -332,13 +328,14 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
 }
 
 fn http(t: &mut ValueParser<'_>) -> Option<String> {
-    let address = t.given.get("http.listen").filter(|address| !address.is_empty())?.to_owned();
+    let address =
+        t.given.get(keys::HTTP_LISTEN.name).filter(|address| !address.is_empty())?.to_owned();
     let has_port = address
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !has_port {
         t.wrong(
-            "http.listen",
+            keys::HTTP_LISTEN.name,
             "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)",
         );
     }
@@ -351,7 +348,7 @@ fn http(t: &mut ValueParser<'_>) -> Option<String> {
 /// Each login of the HTTP port, as `name:password`. A config provider that supplies none must not
 /// leave the port open.
 pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
-    const USERS: &str = "http.basic.auth.users";
+    const USERS: &str = keys::HTTP_BASIC_AUTH_USERS.name;
     let scope = scope::Scope::global(given);
     let logins = scope.list(USERS);
     let is_login = |login: &&str| {
@@ -373,27 +370,27 @@ pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
 
 /// `-1` leaves a buffer to the system, which fits it to each connection.
 fn sockets(t: &mut ValueParser<'_>) -> Sockets {
-    let mut bytes = |key| u32::try_from(t.number(key, -1, -1, i64::from(i32::MAX))).ok();
-    let (send_bytes, receive_bytes) =
-        (bytes("socket.send.buffer.bytes"), bytes("socket.receive.buffer.bytes"));
-    let backlog = t.size("socket.listen.backlog.size", BACKLOG_DEFAULT, 1);
+    let mut bytes = |key| u32::try_from(t.number(key, -1, i64::from(i32::MAX))?).ok();
     Sockets {
-        send_bytes,
-        receive_bytes,
-        backlog: u32::try_from(backlog).expect("an `int` of Kafka's"),
+        send_bytes: bytes(keys::SOCKET_SEND_BUFFER_BYTES.name),
+        receive_bytes: bytes(keys::SOCKET_RECEIVE_BUFFER_BYTES.name),
+        backlog: t.value(keys::SOCKET_LISTEN_BACKLOG_SIZE).unsigned_abs(),
     }
 }
 
-fn data_dirs(t: &mut ValueParser<'_>) -> Vec<String> {
-    t.list(
-        if t.given.get("log.dirs").is_some() { "log.dirs" } else { "log.dir" },
-        "/tmp/kafka-logs",
-    )
+fn data_dirs(given: &Given) -> Vec<String> {
+    let configured = given.get(keys::LOG_DIRS.name).or(given.get(keys::LOG_DIR.name));
+    configured.map_or_else(|| keys::LOG_DIR.default_value(), list)
+}
+
+/// The parts between commas.
+fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
 }
 
 /// The position of the metadata log's directory in `dirs`, to which it is added if necessary.
 fn metadata_dir(given: &Given, dirs: &mut Vec<String>) -> DirId {
-    let Some(own) = given.get("metadata.log.dir").filter(|dir| !dir.is_empty()) else {
+    let Some(own) = given.get(keys::METADATA_LOG_DIR.name).filter(|dir| !dir.is_empty()) else {
         return DirId(0);
     };
     let at = dirs
@@ -408,8 +405,8 @@ fn metadata_dir(given: &Given, dirs: &mut Vec<String>) -> DirId {
 
 /// Who else is in the quorum, and whether this node can be.
 fn check_quorum(t: &mut ValueParser<'_>, roles: Roles, node: i64) {
-    const VOTERS: &str = "controller.quorum.voters";
-    const SERVERS: &str = "controller.quorum.bootstrap.servers";
+    const VOTERS: &str = keys::CONTROLLER_QUORUM_VOTERS.name;
+    const SERVERS: &str = keys::CONTROLLER_QUORUM_BOOTSTRAP_SERVERS.name;
     let voters = quorum::voters(t.given.get(VOTERS).unwrap_or_default());
     let servers = quorum::addresses(t.given.get(SERVERS).unwrap_or_default());
     match (&voters, &servers) {
@@ -428,7 +425,7 @@ fn check_quorum(t: &mut ValueParser<'_>, roles: Roles, node: i64) {
             }
             if !roles.controller && voters.is_empty() && servers.is_empty() {
                 t.wrong(
-                    "process.roles",
+                    keys::PROCESS_ROLES.name,
                     &format!(
                         "a broker-only node needs the addresses of the controllers; set \
                          `{SERVERS}=HOST:PORT,...`"

@@ -3,7 +3,7 @@
 
 use super::given::Given;
 use super::jvm::SystemProperties;
-use klamm_config::broker;
+use klamm_config::known;
 #[cfg(feature = "http")]
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::Mechanism;
@@ -94,7 +94,7 @@ impl<'a> Scope<'a> {
 
     /// The value, or else the default in the table of keys.
     pub fn text(&self, key: &str) -> &'a str {
-        self.get(key).or_else(|| broker::key(key)?.default).unwrap_or_default()
+        self.get(key).or_else(|| known::key(key)?.default).unwrap_or_default()
     }
 
     /// The items of a comma-separated value.

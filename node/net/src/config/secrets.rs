@@ -1,7 +1,7 @@
 //! Decides which of the operator's text may appear in a message.
 
+use klamm_config::Key;
 use klamm_config::known::{self, Class};
-use klamm_config::{Key, broker};
 
 /// Printed in place of a secret, as in Kafka.
 pub const HIDDEN: &str = "[hidden]";
@@ -47,7 +47,7 @@ pub fn is_secret(key: &str, value: &str) -> bool {
             // A URL may have a login or a token in it.
             Some(Class::Used) => {
                 key.ends_with(".url")
-                    || broker::key(known::without_listener(key)).is_some_and(Key::is_sensitive)
+                    || known::key(known::without_listener(key)).is_some_and(Key::is_sensitive)
             }
             Some(Class::Ignored) => false,
             Some(Class::Refused) => {

@@ -1,6 +1,7 @@
 //! Parses typed values from the raw properties, collecting one error line per invalid value.
 
 use super::given::Given;
+use klamm_config::{BrokerKey, ValueType};
 
 pub(super) struct ValueParser<'a> {
     pub(super) given: &'a Given,
@@ -17,49 +18,23 @@ impl ValueParser<'_> {
         }
     }
 
-    /// A whole number from `min` to `max`.
-    pub(super) fn number(&mut self, key: &str, default: i64, min: i64, max: i64) -> i64 {
-        let Some(text) = self.given.get(key) else { return default };
-        match text.parse::<i64>() {
-            Ok(number) if (min..=max).contains(&number) => number,
-            _ => {
-                let want = if max == i64::MAX {
-                    format!("expected an integer of at least {min}")
-                } else {
-                    format!("expected an integer from {min} to {max}")
-                };
-                self.wrong(key, &want);
-                default
-            }
+    /// The value of `key`. If that is invalid, `check_values` has reported it, and this is the
+    /// default.
+    pub(super) fn value<T: ValueType>(&self, key: BrokerKey<T>) -> T {
+        key.read(self.given.get(key.name))
+    }
+
+    /// A whole number from `min` to `max`, for a key whose row allows more because Kafka's does.
+    pub(super) fn number(&mut self, key: &str, min: i64, max: i64) -> Option<i64> {
+        let number = self.given.get(key)?.parse().ok().filter(|it| (min..=max).contains(it));
+        if number.is_none() {
+            let want = if max == i64::MAX {
+                format!("expected an integer of at least {min}")
+            } else {
+                format!("expected an integer from {min} to {max}")
+            };
+            self.wrong(key, &want);
         }
-    }
-
-    /// A count of bytes or things, from `min` to Kafka's `int`.
-    pub(super) fn size(&mut self, key: &str, default: i64, min: i64) -> usize {
-        usize::try_from(self.number(key, default, min, i64::from(i32::MAX))).expect("not negative")
-    }
-
-    /// The parts between commas.
-    pub(super) fn list(&mut self, key: &str, default: &str) -> Vec<String> {
-        self.given
-            .get(key)
-            .unwrap_or(default)
-            .split(',')
-            .map(|part| part.trim().to_owned())
-            .filter(|part| !part.is_empty())
-            .collect()
-    }
-
-    /// One of a few words; the first one is the default.
-    pub(super) fn choice<T: Copy>(&mut self, key: &str, choices: &[(&str, T)]) -> T {
-        let default = choices[0].1;
-        let Some(text) = self.given.get(key) else { return default };
-        if let Some((_, value)) = choices.iter().find(|(word, _)| *word == text) {
-            return *value;
-        }
-        let want =
-            choices.iter().map(|(word, _)| format!("`{word}`")).collect::<Vec<_>>().join(" or ");
-        self.wrong(key, &format!("expected {want}"));
-        default
+        number
     }
 }

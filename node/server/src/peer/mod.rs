@@ -9,7 +9,7 @@ mod link;
 mod tests;
 pub mod versions;
 
-use klamm_config::broker;
+use klamm_config::{BrokerKey, keys};
 use klamm_core::broker::io::{Peer, Unreachable};
 use klamm_core::broker::{Input, is_for_controller};
 use klamm_net::config::given::Given;
@@ -84,16 +84,12 @@ pub(crate) struct SetupTimeout {
 
 impl SetupTimeout {
     pub(crate) fn of(given: &Given) -> Self {
-        let duration = |name: &str| {
-            let ms = given
-                .get(name)
-                .or_else(|| broker::key(name)?.default)
-                .and_then(|ms| ms.parse().ok());
-            Duration::from_millis(ms.unwrap_or(0))
+        let duration = |key: BrokerKey<i64>| {
+            Duration::from_millis(u64::try_from(key.read(given.get(key.name))).unwrap_or(0))
         };
         Self {
-            first: duration("socket.connection.setup.timeout.ms"),
-            max: duration("socket.connection.setup.timeout.max.ms"),
+            first: duration(keys::SOCKET_CONNECTION_SETUP_TIMEOUT_MS),
+            max: duration(keys::SOCKET_CONNECTION_SETUP_TIMEOUT_MAX_MS),
         }
     }
 

@@ -11,7 +11,7 @@ fn released_keys_are_known() {
         ("ignored", key) => matches!(class(key), Some(Class::Used | Class::Ignored)),
         ("refused", key) => class(key).is_some(),
         ("topic", key) => topic::key(key).is_some(),
-        ("group", key) => group::keys().iter().any(|known| known.name == key),
+        ("group", key) => group::key(key).is_some(),
         (kind, _) => panic!("unknown kind of key: {kind}"),
     };
     let keys = of_all_releases("config-keys.txt");

@@ -1,41 +1,30 @@
 //! Generates `docs/reference/config.md` from the tables of configuration keys.
 
 use super::{assert_page_is_current, table};
-use klamm_config::{Class, Key, Valid, broker, class, dynamic, group, ineffective, known, topic};
+use klamm_config::{Class, Key, Valid, group_keys, ineffective, keys, known, topic_keys};
 use klamm_net::config::given::Given;
 
 #[test]
 fn reference_is_current() {
-    let broker_keys =
-        broker::keys().iter().filter(|key| class(key.name) == Some(Class::Used)).map(|key| {
-            let is_dynamic = if dynamic::is_dynamic(key.name) { "yes" } else { "no" };
-            [
-                code(key.name),
-                node_default(key.name).unwrap_or_else(|| default(key)),
-                is_dynamic.to_owned(),
-                description(key),
-            ]
-        });
+    let broker_keys = known::keys().map(|key| {
+        let is_dynamic = if key.is_dynamic { "yes" } else { "no" };
+        let default = node_default(key.name).unwrap_or_else(|| default(key));
+        [code(key.name), default, is_dynamic.to_owned(), description(key)]
+    });
     let broker_keys = table(["Key", "Default", "Dynamic", "Description"], broker_keys);
 
-    let topic_keys = topic::keys().iter().filter(|topic| !topic.is_internal).map(|topic| {
-        let inherits =
-            topic.server.iter().map(|(name, _)| code(name)).collect::<Vec<_>>().join(", ");
-        [code(topic.key.name), default(&topic.key), inherits, description(&topic.key)]
+    let topic_keys = topic_keys::ALL.iter().filter(|key| !key.is_internal).map(|key| {
+        let inherits: Vec<_> = key.inherits.iter().map(|it| code(it.name)).collect();
+        [code(key.name), default(key), inherits.join(", "), description(key)]
     });
     let topic_keys = table(["Key", "Default", "Broker default", "Description"], topic_keys);
 
     let group_keys =
-        group::keys().iter().map(|key| [code(key.name), default(key), description(key)]);
+        group_keys::ALL.iter().map(|key| [code(key.name), default(key), description(key)]);
     let group_keys = table(["Key", "Default", "Description"], group_keys);
 
-    let of_class = |wanted| known::names().filter(move |name| class(name) == Some(wanted));
-    let undescribed: Vec<_> =
-        of_class(Class::Used).filter(|name| broker::key(name).is_none()).collect();
-    assert!(
-        undescribed.is_empty(),
-        "klamm uses these keys, but has no description of them: {undescribed:?}"
-    );
+    let of_class =
+        |class| keys::ALL.iter().filter(move |key| key.class == class).map(|key| key.name);
     let ignored = list(of_class(Class::Ignored));
     let rejected = list(of_class(Class::Refused).filter(|name| prevents_startup(name)));
     let security = list(of_class(Class::Refused).filter(|name| !prevents_startup(name)));

@@ -172,7 +172,7 @@ proptest! {
             prop_assert!(topic.partitions.keys().enumerate().all(|(at, index)| i32::try_from(at) == Ok(index.0)), "partitions have a gap");
             // Every config that passed validation can still be parsed, so none is ignored.
             let own = again.image().properties(&crate::controller::image::Resource::topic(&topic.name));
-            prop_assert!(own.iter().all(|(name, text)| klamm_config::topic::key(name).is_some_and(|k| k.key.parse(text).is_ok())));
+            prop_assert!(own.iter().all(|(name, text)| klamm_config::topic::key(name).is_some_and(|k| k.parse(text).is_ok())));
         }
     }
 }

@@ -11,6 +11,7 @@ use super::connections::Connections;
 use crate::broker::config::ms;
 use crate::broker::context::Context;
 use bytes::Bytes;
+use klamm_config::keys::TELEMETRY_MAX_BYTES;
 use klamm_metadata::controller::Image;
 use klamm_protocol::RequestHeader;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
@@ -31,7 +32,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use subscriptions::{Requested, Subscriptions};
 
-const MAX_BYTES_KEY: &str = "telemetry.max.bytes";
 /// The latest pushes of all connections together.
 const PUSHED_BYTES_MAX: usize = 16 << 20;
 /// Client ids, software names and versions are cut to this length.
@@ -156,7 +156,7 @@ impl ClientMetrics {
             subscription_id: instance.subscription_id,
             accepted_compression_types: COMPRESSION_TYPES.to_vec(),
             push_interval_ms: requested.interval_ms,
-            telemetry_max_bytes: cx.property(image, MAX_BYTES_KEY),
+            telemetry_max_bytes: cx.property(image, TELEMETRY_MAX_BYTES),
             delta_temporality: false,
             requested_metrics: requested.prefixes,
             ..Default::default()
@@ -190,7 +190,7 @@ impl ClientMetrics {
         let (instance, requested) = self.instance(cx, image, client, body.client_instance_id);
         let (now, interval) = (cx.now(), ms(requested.interval_ms.into()));
         let compression = instance.admit(now, interval, body)?;
-        let max_bytes = cx.property(image, MAX_BYTES_KEY);
+        let max_bytes = cx.property(image, TELEMETRY_MAX_BYTES).unsigned_abs() as usize;
         if body.metrics.len() > max_bytes {
             return Err(ErrorCode::TELEMETRY_TOO_LARGE);
         }

@@ -2,9 +2,7 @@
 
 use crate::broker::context::Context;
 use klamm_config::Properties;
-use klamm_config::client_metrics::{
-    INTERVAL_MS_DEFAULT, SELECTORS, SUBSCRIPTIONS_MAX, Subscription,
-};
+use klamm_config::client_metrics::{INTERVAL_MS, SELECTORS, SUBSCRIPTIONS_MAX, Subscription};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::Uuid;
@@ -49,7 +47,7 @@ impl Subscriptions {
         client: &[&str; SELECTORS.len()],
     ) -> Requested {
         self.refresh(cx, image);
-        let (mut prefixes, mut interval_ms) = (SortedSet::new(), INTERVAL_MS_DEFAULT);
+        let (mut prefixes, mut interval_ms) = (SortedSet::new(), INTERVAL_MS.default_value());
         for subscription in &mut self.parsed {
             if required!(SubscriptionMatchesAll, subscription.matches(client)) {
                 prefixes.extend(subscription.prefixes.iter().cloned());

@@ -5,6 +5,7 @@
 use super::buckets::{Buckets, Meter};
 use crate::broker::api::errors::Rejected;
 use crate::broker::context::Context;
+use klamm_config::keys;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Topic;
 use klamm_protocol::Request;
@@ -83,7 +84,7 @@ pub(super) fn charge(
 
 fn partitions(cx: &Context, topic: &CreatableTopic) -> i64 {
     match topic.assignments.len() {
-        0 if topic.num_partitions == -1 => cx.config().num_partitions.into(),
+        0 if topic.num_partitions == -1 => cx.config().get(keys::NUM_PARTITIONS).into(),
         0 => topic.num_partitions.into(),
         assigned => assigned as i64,
     }

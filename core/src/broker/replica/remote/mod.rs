@@ -20,6 +20,7 @@ use super::events::ReplicaEvent;
 use super::quotas::Quota;
 use crate::broker::context::{Context, Deadline};
 use cache::BlockCache;
+use klamm_config::keys;
 use klamm_config::remote::{Origin, RemoteConfig, TieredTopic};
 use klamm_log::log::Log;
 use klamm_log::remote::layout::{PartitionDir, SegmentName};
@@ -103,10 +104,14 @@ impl RemoteLogs {
         }
         if has_new_defaults {
             image.tiered_topics().for_each(|(name, _)| self.configure_topic(cx, image, name));
-            self.upload_quota
-                .set(cx.property(image, "remote.log.manager.copy.max.bytes.per.second"));
-            self.cache
-                .set_rate(cx.property(image, "remote.log.manager.fetch.max.bytes.per.second"));
+            self.upload_quota.set(
+                cx.property(image, keys::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND)
+                    .unsigned_abs(),
+            );
+            self.cache.set_rate(
+                cx.property(image, keys::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND)
+                    .unsigned_abs(),
+            );
         }
     }
 

@@ -7,6 +7,7 @@ use super::{RemoteLogs, RemoteLogsMut};
 use crate::broker::config::ms;
 use crate::broker::context::{Context, Operations, StoreOutcome};
 use crate::broker::replica::ReplicaEvent;
+use klamm_config::keys;
 use klamm_log::remote::{RemoteOp, RemoteOutcome, RemoteReply, RemoteSegment};
 use klamm_log::store::{FoundTime, StoreFault, StoreOp, Stored};
 use klamm_metadata::controller::Image;
@@ -55,7 +56,7 @@ enum Next {
 /// Until when a search that begins now waits for the bucket. A positive `requested_ms` can shorten
 /// that (KIP-1075).
 pub(crate) fn search_deadline(cx: &Context, image: &Image, requested_ms: i32) -> Instant {
-    let limit = ms(cx.property(image, "remote.list.offsets.request.timeout.ms"));
+    let limit = ms(cx.property(image, keys::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS));
     cx.now().after(if requested_ms > 0 { limit.min(ms(requested_ms.into())) } else { limit })
 }
 

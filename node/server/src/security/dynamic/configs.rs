@@ -2,7 +2,7 @@
 
 use crate::security::{BROKER_MECHANISM, CONTROLLER_MECHANISM};
 use klamm_config::known::{self, Class};
-use klamm_config::{broker, security};
+use klamm_config::security;
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::security::Secret;
@@ -135,7 +135,7 @@ impl<'a> Key<'a> {
             None if known::class(self.name) == Some(Class::Refused) => {
                 known::is_allowed(self.name, value)
             }
-            None => broker::key(self.property).and_then(|key| key.default) == Some(value),
+            None => known::key(self.property).and_then(|key| key.default) == Some(value),
         }
     }
 }
