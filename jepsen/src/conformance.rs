@@ -1,5 +1,6 @@
 //! The `conformance` command: runs the sequences of `klamm_spec` against a running cluster.
 
+use anyhow::{Context as _, Result};
 use klamm_net::client::Connector;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
@@ -59,17 +60,18 @@ fn seeds(text: &str) -> Result<Range<u64>, &'static str> {
 }
 
 impl Conformance {
-    pub(crate) fn run(&self) -> Result<ExitCode, String> {
+    pub(crate) fn run(&self) -> Result<ExitCode> {
         let connector = self
             .command_config
             .as_deref()
             .map(Connector::from_file)
-            .transpose()?
+            .transpose()
+            .map_err(anyhow::Error::msg)?
             .unwrap_or_default();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|e| format!("cannot start: {e}"))?;
+            .context("cannot start")?;
         runtime.block_on(async {
             [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
                 .into_iter()
@@ -115,8 +117,8 @@ impl Conformance {
 }
 
 /// The first signal lets the current sequence clean up, and the second one exits.
-fn watch(kind: SignalKind) -> Result<(), String> {
-    let mut signals = signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"))?;
+fn watch(kind: SignalKind) -> Result<()> {
+    let mut signals = signal(kind).context("cannot install signal handlers")?;
     tokio::spawn(async move {
         while signals.recv().await.is_some() {
             if INTERRUPTED.swap(true, Ordering::Relaxed) && kind != SignalKind::hangup() {
@@ -170,7 +172,7 @@ impl Transport for Brokers {
                 None => admin.send(request, version).await,
             };
             self.idle.borrow_mut().push(admin);
-            response
+            response.map_err(|why| format!("{why:#}"))
         })
     }
 }

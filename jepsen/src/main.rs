@@ -5,6 +5,7 @@
 mod conformance;
 mod run;
 
+use anyhow::{Context as _, Result};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -82,7 +83,7 @@ const NOT_RUN: u8 = 3;
 fn main() -> ExitCode {
     let (verdict, failure) = match Arguments::parse().command {
         Command::Check(arguments) => (
-            check_history(&arguments).map_err(|why| format!("{}: {why}", arguments.file.display())),
+            check_history(&arguments).with_context(|| arguments.file.display().to_string()),
             UNDECIDED,
         ),
         Command::Run(arguments) => (arguments.run(), NOT_RUN),
@@ -96,14 +97,14 @@ fn main() -> ExitCode {
         Ok(Verdict::Invalid) => ExitCode::FAILURE,
         Ok(Verdict::Undecided) => ExitCode::from(UNDECIDED),
         Err(why) => {
-            eprintln!("{why}");
+            eprintln!("{why:#}");
             ExitCode::from(failure)
         }
     }
 }
 
-fn check_history(arguments: &Check) -> Result<Verdict, String> {
-    let text = read(&arguments.file).map_err(|e| e.to_string())?;
+fn check_history(arguments: &Check) -> Result<Verdict> {
+    let text = read(&arguments.file)?;
     let history = history(&text)?;
     let report = check(&history, &options(arguments));
     let text = if arguments.json {
@@ -121,7 +122,7 @@ fn read(file: &Path) -> io::Result<String> {
 }
 
 /// A JSON line begins with `{` and a quoted name; no EDN operation does.
-fn history(text: &str) -> Result<History, String> {
+fn history(text: &str) -> Result<History> {
     let json = text
         .trim_start_matches('\u{feff}')
         .trim_start()
@@ -129,7 +130,7 @@ fn history(text: &str) -> Result<History, String> {
         .is_some_and(|rest| rest.trim_start().starts_with('"'));
     let ops: Result<Vec<Op>, _> =
         if json { JsonLines::new(text.as_bytes()).collect() } else { EdnOps::new(text).collect() };
-    History::new(ops.map_err(|e| e.to_string())?).map_err(|e| e.to_string())
+    Ok(History::new(ops?)?)
 }
 
 fn options(arguments: &Check) -> Options {
@@ -143,8 +144,8 @@ fn options(arguments: &Check) -> Options {
     }
 }
 
-fn anomaly(name: &str) -> Result<Kind, String> {
-    Kind::parse(name).ok_or_else(|| {
+fn anomaly(name: &str) -> Result<Kind> {
+    Kind::parse(name).with_context(|| {
         let names: Vec<&str> = Kind::ALL.iter().map(|kind| kind.name()).collect();
         format!("unknown anomaly; valid names: {}", names.join(", "))
     })

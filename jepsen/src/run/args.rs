@@ -3,6 +3,7 @@
 
 use super::client::{self, Clients, Make, Transactions};
 use super::nemesis::Nemesis;
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::ValueEnum;
 use klamm_checker::check;
 use klamm_checker::workload::{self, SubVia};
@@ -116,28 +117,28 @@ enum Protocol {
 
 impl Run {
     /// Refuses what cannot work together, and settles what chance decides.
-    pub(super) fn check(&mut self) -> Result<(), String> {
+    pub(super) fn check(&mut self) -> Result<()> {
         self.seed.get_or_insert(Clock::new().now().wall.0.unsigned_abs());
         if self.no_namespaces && self.nemesis.iter().any(|nemesis| nemesis.needs_namespaces()) {
-            return Err("network faults require namespaces: with --no-namespaces, choose \
-                        --nemesis from kill,pause,restart,clock"
-                .to_owned());
+            bail!(
+                "network faults require namespaces: with --no-namespaces, choose --nemesis from \
+                 kill,pause,restart,clock"
+            );
         }
         let restarts = |nemesis: &Nemesis| {
             matches!(nemesis, Nemesis::Mixed | Nemesis::Restart | Nemesis::Swap)
         };
         if self.upgrade_to.is_some() && !self.nemesis.iter().any(restarts) {
-            return Err("--upgrade-to takes effect when a node restarts: use --nemesis mixed or \
-                        --nemesis restart"
-                .to_owned());
+            bail!(
+                "--upgrade-to takes effect when a node restarts: use --nemesis mixed or --nemesis \
+                 restart"
+            );
         }
         if self.nemesis.contains(&Nemesis::Swap)
             && self.upgrade_to.is_none()
             && self.target != Target::Mixed
         {
-            return Err(
-                "--nemesis swap needs two programs: use --target mixed or --upgrade-to".to_owned()
-            );
+            bail!("--nemesis swap needs two programs: use --target mixed or --upgrade-to");
         }
         if self.target == Target::Mixed
             && self
@@ -145,57 +146,54 @@ impl Run {
                 .iter()
                 .any(|nemesis| matches!(nemesis, Nemesis::PowerLoss | Nemesis::DiskFull))
         {
-            return Err("--target mixed cannot be combined with power-loss or disk-full, which \
-                        Apache Kafka does not survive"
-                .to_owned());
+            bail!(
+                "--target mixed cannot be combined with power-loss or disk-full, which Apache \
+                 Kafka does not survive"
+            );
         }
         if self.target == Target::Kafka && self.klamm.is_some() {
-            return Err("--klamm cannot be used with --target kafka".to_owned());
+            bail!("--klamm cannot be used with --target kafka");
         }
         if self.tiered && self.target != Target::Klamm {
-            return Err("--tiered supports only --target klamm".to_owned());
+            bail!("--tiered supports only --target klamm");
         }
         if self.txn && self.client != Make::Klamm {
-            return Err("--txn supports only klamm's own client: omit --client".to_owned());
+            bail!("--txn supports only klamm's own client: omit --client");
         }
         if self.shares() && self.client != Make::Klamm {
-            return Err(
-                "--workload share supports only klamm's own client: omit --client".to_owned()
-            );
+            bail!("--workload share supports only klamm's own client: omit --client");
         }
         if self.folder().to_string_lossy().contains(',') {
-            return Err("the --store path must not contain a comma, because `log.dirs` is a \
-                        comma-separated list"
-                .to_owned());
+            bail!(
+                "the --store path must not contain a comma, because `log.dirs` is a \
+                 comma-separated list"
+            );
         }
         if self.nemesis.contains(&Nemesis::DiskFull) && self.nemesis.contains(&Nemesis::PowerLoss) {
-            return Err(
-                "--nemesis disk-full and power-loss cannot be combined: choose one".to_owned()
-            );
+            bail!("--nemesis disk-full and power-loss cannot be combined: choose one");
         }
         if self.nemesis.iter().any(|it| it.freezes())
             && self.nemesis.iter().filter(|it| it.conflicts_with_freezing()).count() > 1
         {
-            return Err("--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, \
-                        restart, swap, membership or another disk fault"
-                .to_owned());
+            bail!(
+                "--nemesis disk-hang and disk-slow cannot be combined with mixed, kill, restart, \
+                 swap, membership or another disk fault"
+            );
         }
         Ok(())
     }
 
     /// The program to test: the one that was named, or a fresh build.
-    pub(super) fn program(&self) -> Result<PathBuf, String> {
+    pub(super) fn program(&self) -> Result<PathBuf> {
         if let Some(path) = &self.klamm {
             return named(path);
         }
         if self.target == Target::Kafka {
             let hint = "--target kafka needs a checkout of klamm: pass the path of its \
                         jepsen/system/kafka/node with --klamm PATH";
-            return named(&workspace().join("jepsen/system/kafka/node"))
-                .map_err(|_| hint.to_owned());
+            return named(&workspace().join("jepsen/system/kafka/node")).map_err(|_| anyhow!(hint));
         }
-        let me = env::current_exe()
-            .map_err(|e| format!("cannot locate the klamm-jepsen executable: {e}"))?;
+        let me = env::current_exe().context("cannot locate the klamm-jepsen executable")?;
         let beside = me.with_file_name("klamm");
         // Cargo names itself to what it runs. What it finds up to date costs nothing.
         if let Some(cargo) = env::var_os("CARGO")
@@ -219,15 +217,13 @@ impl Run {
                 .current_dir(workspace())
                 .status();
             if !built.is_ok_and(|status| status.success()) {
-                return Err("building klamm failed; fix the build or pass a binary with --klamm \
-                            PATH"
-                    .to_owned());
+                bail!("building klamm failed; fix the build or pass a binary with --klamm PATH");
             }
         }
         if beside.is_file() {
             Ok(beside)
         } else {
-            Err(format!(
+            Err(anyhow!(
                 "{} does not exist: install klamm there, or pass a binary with --klamm PATH",
                 beside.display()
             ))
@@ -235,11 +231,11 @@ impl Run {
     }
 
     /// The second program, if nodes switch between two.
-    pub(super) fn other_program(&self) -> Result<Option<PathBuf>, String> {
+    pub(super) fn other_program(&self) -> Result<Option<PathBuf>> {
         let hint = "--target mixed needs a checkout of klamm: pass the path of its \
                     jepsen/system/kafka/node with --upgrade-to PATH";
         let kafka =
-            || named(&workspace().join("jepsen/system/kafka/node")).map_err(|_| hint.to_owned());
+            || named(&workspace().join("jepsen/system/kafka/node")).map_err(|_| anyhow!(hint));
         self.upgrade_to
             .as_deref()
             .map(named)
@@ -300,7 +296,7 @@ impl Run {
         }
     }
 
-    pub(super) fn clients(&self, bootstrap: Vec<Address>) -> Result<Clients, String> {
+    pub(super) fn clients(&self, bootstrap: Vec<Address>) -> Result<Clients> {
         let python = if self.client == Make::Librdkafka { Some(client::python()?) } else { None };
         let protocol = match self.protocol {
             Protocol::Classic => consumer::Protocol::Classic,
@@ -342,7 +338,7 @@ impl Run {
         properties
     }
 
-    pub(super) fn faketime(&self) -> Result<Option<PathBuf>, String> {
+    pub(super) fn faketime(&self) -> Result<Option<PathBuf>> {
         if !self.nemesis.iter().any(|nemesis| nemesis.needs_faketime()) {
             return Ok(None);
         }
@@ -351,11 +347,10 @@ impl Run {
         let found = folders
             .map(|folder| PathBuf::from(format!("{}{after}", folder.path().display())))
             .find(|path| path.is_file());
-        found.map(Some).ok_or_else(|| {
+        found.map(Some).context(
             "clock faults require libfaketime: install faketime or choose other faults with \
-             --nemesis"
-                .to_owned()
-        })
+             --nemesis",
+        )
     }
 
     /// The run's parameters, for its page.
@@ -391,30 +386,30 @@ impl Run {
 }
 
 /// The binary at a path from the command line.
-fn named(path: &Path) -> Result<PathBuf, String> {
+fn named(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path)
         .ok()
         .filter(|path| path.is_file())
-        .ok_or_else(|| format!("no such file: {}", path.display()))
+        .with_context(|| format!("no such file: {}", path.display()))
 }
 
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+fn duration(text: &str) -> Result<Duration> {
     let (number, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let seconds = match unit {
         "s" | "" => 1,
         "m" => 60,
         "h" => 3600,
-        _ => return Err("expected a duration such as 90s or 10m".to_owned()),
+        _ => bail!("expected a duration such as 90s or 10m"),
     };
     let number: u64 =
-        number.parse().map_err(|_| "expected a duration such as 90s or 10m".to_owned())?;
+        number.parse().map_err(|_| anyhow!("expected a duration such as 90s or 10m"))?;
     if number == 0 {
-        Err("the duration must be at least 1s".to_owned())
+        Err(anyhow!("the duration must be at least 1s"))
     } else {
         Ok(Duration::from_secs(number * seconds))
     }

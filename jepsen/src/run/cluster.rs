@@ -6,6 +6,7 @@ mod freeze;
 mod shape;
 
 use super::world::World;
+use anyhow::{Context as _, Result, anyhow, bail};
 use disk::Disk;
 use freeze::Freezer;
 use klamm_protocol::address::Address;
@@ -47,9 +48,9 @@ enum State {
 
 impl Cluster {
     /// Formats all nodes.
-    pub(super) fn found(shape: Shape) -> Result<Self, String> {
+    pub(super) fn found(shape: Shape) -> Result<Self> {
         if let Some(bucket) = shape.bucket() {
-            std::fs::create_dir(&bucket).map_err(|e| format!("{}: {e}", bucket.display()))?;
+            std::fs::create_dir(&bucket).with_context(|| bucket.display().to_string())?;
         }
         let mut rng = rng::stream(shape.seed, "identities");
         let id = uuid(&mut rng);
@@ -80,21 +81,21 @@ impl Cluster {
     }
 
     /// Starts the guest, on a new disk.
-    pub(super) fn join(&mut self) -> Result<(), String> {
+    pub(super) fn join(&mut self) -> Result<()> {
         let guest = self.guest();
         self.add(guest, &["--no-initial-controllers"])?;
         self.start(guest)
     }
 
     /// Forgets the guest, which is down, and all it had.
-    pub(super) fn dismiss(&mut self) -> Result<(), String> {
+    pub(super) fn dismiss(&mut self) -> Result<()> {
         let guest = self.guest();
         self.nodes.remove(&guest);
         self.exchanged.remove(&guest);
         self.disks.remove(&guest).map_or(Ok(()), |disk| disk.remove())
     }
 
-    fn add(&mut self, node: u32, voters: &[&str]) -> Result<(), String> {
+    fn add(&mut self, node: u32, voters: &[&str]) -> Result<()> {
         let disk = Disk::create(&self.shape.disk(node), self.shape.own_disks)?;
         self.disks.insert(node, disk);
         self.nodes.insert(node, State::Down);
@@ -118,29 +119,29 @@ impl Cluster {
     }
 
     /// Starts a node that is down; it will listen in a while.
-    pub(super) fn start(&mut self, node: u32) -> Result<(), String> {
+    pub(super) fn start(&mut self, node: u32) -> Result<()> {
         if matches!(self.nodes[&node], State::Down) {
             let child = self
                 .shape
                 .spawn(node, self.exchanged.contains(&node))
-                .map_err(|e| format!("cannot start node {node}: {e}"))?;
+                .with_context(|| format!("cannot start node {node}"))?;
             self.nodes.insert(node, State::Up(child));
         }
         Ok(())
     }
 
     /// Waits until these nodes listen, for so long at most.
-    pub(super) async fn listening(&mut self, nodes: &[u32], most: Duration) -> Result<(), String> {
+    pub(super) async fn listening(&mut self, nodes: &[u32], most: Duration) -> Result<()> {
         let all = async {
             for node in nodes {
                 let at = self.shape.world.broker(*node).to_string();
                 while TcpStream::connect(&at).await.is_err() {
                     self.reap_exited();
                     if matches!(self.nodes[node], State::Down) {
-                        return Err(format!(
+                        bail!(
                             "node {node} exited before it started listening; see {}",
                             self.shape.log(*node).display()
-                        ));
+                        );
                     }
                     tokio::time::sleep(LOOK).await;
                 }
@@ -149,7 +150,7 @@ impl Cluster {
         };
         let waited = tokio::time::timeout(most, all).await;
         waited.unwrap_or_else(|_| {
-            Err(format!("not all nodes are listening after {} s; see their logs", most.as_secs()))
+            Err(anyhow!("not all nodes are listening after {} s; see their logs", most.as_secs()))
         })
     }
 
@@ -186,7 +187,7 @@ impl Cluster {
     }
 
     /// Lets a node that is down start with the other program next time, if there are two.
-    pub(super) fn exchange(&mut self, node: u32) -> Result<(), String> {
+    pub(super) fn exchange(&mut self, node: u32) -> Result<()> {
         if !matches!(self.nodes[&node], State::Down) || self.exchanged.remove(&node) {
             return Ok(());
         }
@@ -203,28 +204,28 @@ impl Cluster {
     }
 
     /// Sets a node's wall clock so many seconds off the true time.
-    pub(super) fn set_clock(&self, node: u32, seconds: f64) -> Result<(), String> {
+    pub(super) fn set_clock(&self, node: u32, seconds: f64) -> Result<()> {
         self.shape.set_clock(node, seconds)
     }
 
-    pub(super) fn stall_disk(&mut self, node: u32, stall: Stall) -> Result<(), String> {
+    pub(super) fn stall_disk(&mut self, node: u32, stall: Stall) -> Result<()> {
         self.freezers.push(self.disks[&node].stall(stall)?);
         Ok(())
     }
 
-    pub(super) fn thaw_disks(&mut self) -> Result<(), String> {
+    pub(super) fn thaw_disks(&mut self) -> Result<()> {
         self.freezers.drain(..).try_for_each(|mut freezer| freezer.stop())
     }
 
     /// Leaves a node's disk no room.
-    pub(super) fn fill_disk(&mut self, node: u32) -> Result<(), String> {
+    pub(super) fn fill_disk(&mut self, node: u32) -> Result<()> {
         self.reap_exited();
         self.excused.insert(node);
         self.disks[&node].fill()
     }
 
     /// Frees space and restarts the node, as its operator would.
-    pub(super) fn free_disk(&mut self, node: u32) -> Result<(), String> {
+    pub(super) fn free_disk(&mut self, node: u32) -> Result<()> {
         self.disks[&node].free()?;
         self.kill(node);
         self.excused.remove(&node);
@@ -232,7 +233,7 @@ impl Cluster {
     }
 
     /// Takes the power from these nodes, all at once.
-    pub(super) fn cut_power(&mut self, nodes: &BTreeSet<u32>) -> Result<(), String> {
+    pub(super) fn cut_power(&mut self, nodes: &BTreeSet<u32>) -> Result<()> {
         self.reap_exited();
         self.excused.extend(nodes);
         nodes.iter().try_for_each(|node| self.disks[node].cut_power())?;
@@ -244,7 +245,7 @@ impl Cluster {
     }
 
     /// Gives a node its power back, and starts it on what its disk holds.
-    pub(super) fn restore_power(&mut self, node: u32) -> Result<(), String> {
+    pub(super) fn restore_power(&mut self, node: u32) -> Result<()> {
         // Another fault may have started it on the dead disk.
         self.kill(node);
         self.disks[&node].restore_power()?;
@@ -252,10 +253,10 @@ impl Cluster {
     }
 
     /// Ends all nodes, and deletes their data.
-    pub(super) fn remove(mut self) -> Result<(), String> {
+    pub(super) fn remove(mut self) -> Result<()> {
         self.ids().into_iter().for_each(|node| self.kill(node));
         if let Some(bucket) = self.shape.bucket() {
-            std::fs::remove_dir_all(&bucket).map_err(|e| format!("{}: {e}", bucket.display()))?;
+            std::fs::remove_dir_all(&bucket).with_context(|| bucket.display().to_string())?;
         }
         self.disks.values().try_for_each(Disk::remove)
     }

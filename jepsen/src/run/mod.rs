@@ -13,6 +13,7 @@ mod tiered;
 mod worker;
 mod world;
 
+use anyhow::{Context as _, Result, anyhow};
 use cluster::{Cluster, START_MAX, Shape};
 use indicatif::{ProgressBar, ProgressStyle};
 use klamm_checker::check::{self, Verdict};
@@ -37,7 +38,7 @@ const LAST_PHASE_MIN: Duration = Duration::from_secs(60);
 
 impl Run {
     /// Runs the test, and says what came of it.
-    pub(crate) fn run(mut self) -> Result<Verdict, String> {
+    pub(crate) fn run(mut self) -> Result<Verdict> {
         let program = self.program()?;
         self.check()?;
         world::require(&["setpriv"])?;
@@ -57,10 +58,9 @@ impl Run {
         }
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = runtime.map_err(|e| format!("cannot start threads: {e}"))?;
+        let runtime = runtime.context("cannot start threads")?;
         runtime.block_on(async {
-            let signals =
-                |kind| signal(kind).map_err(|e| format!("cannot install signal handlers: {e}"));
+            let signals = |kind| signal(kind).context("cannot install signal handlers");
             let (mut int, mut term) =
                 (signals(SignalKind::interrupt())?, signals(SignalKind::terminate())?);
             let (stop, stopped) = watch::channel(false);
@@ -75,17 +75,13 @@ impl Run {
             };
             tokio::select! {
                 verdict = self.test(&program, stopped) => verdict,
-                () = interrupted => Err("interrupted".to_owned()),
-                _ = term.recv() => Err("terminated".to_owned()),
+                () = interrupted => Err(anyhow!("interrupted")),
+                _ = term.recv() => Err(anyhow!("terminated")),
             }
         })
     }
 
-    async fn test(
-        &self,
-        program: &Path,
-        stopped: watch::Receiver<bool>,
-    ) -> Result<Verdict, String> {
+    async fn test(&self, program: &Path, stopped: watch::Receiver<bool>) -> Result<Verdict> {
         let store = Store::create(&self.folder())?;
         let bar = progress(self.time);
         eprintln!("store {}, seed {}", store.folder().display(), self.seed());
@@ -96,7 +92,7 @@ impl Run {
         cluster.listening(&ids, START_MAX).await?;
         let whole = tokio::time::timeout(START_MAX, nemesis::assembled(&cluster)).await;
         whole.map_err(|_| {
-            format!(
+            anyhow!(
                 "the nodes did not form a cluster within {} s; see their logs",
                 START_MAX.as_secs()
             )
@@ -158,7 +154,7 @@ impl Run {
         operations: &Arc<Operations>,
         bar: &ProgressBar,
         mut stopped: watch::Receiver<bool>,
-    ) -> Result<(Cluster, BTreeMap<String, usize>, Vec<Worker>), String> {
+    ) -> Result<(Cluster, BTreeMap<String, usize>, Vec<Worker>)> {
         let (stop, stops) = watch::channel(false);
         let (wrong, mut active_faults) = watch::channel(String::new());
         let period = Duration::from_secs(1) * self.concurrency / self.rate;
@@ -219,7 +215,7 @@ impl Run {
         }
     }
 
-    fn shape(&self, program: &Path, folder: &Path) -> Result<Shape, String> {
+    fn shape(&self, program: &Path, folder: &Path) -> Result<Shape> {
         let world = if self.no_namespaces {
             world::World::Shared { port: self.port }
         } else {

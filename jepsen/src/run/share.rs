@@ -1,6 +1,7 @@
 //! The share workload: every client sends to a few keys, polls as a member of one share group, and
 //! acknowledges each poll.
 
+use anyhow::{Result, bail};
 use klamm_checker::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
@@ -49,7 +50,7 @@ pub(super) fn properties(nodes: u32) -> Vec<String> {
 }
 
 /// Sets the group's configs, before any fault.
-pub(super) async fn configure(bootstrap: Vec<Address>, isolation: &str) -> Result<(), String> {
+pub(super) async fn configure(bootstrap: Vec<Address>, isolation: &str) -> Result<()> {
     let limit = DELIVERIES_MAX.to_string();
     let configs = [
         ("share.auto.offset.reset", "earliest"),
@@ -75,10 +76,10 @@ pub(super) async fn configure(bootstrap: Vec<Address>, isolation: &str) -> Resul
         return Err(unexpected_response(&response));
     };
     if let Some(it) = response.responses.iter().find(|it| !it.error_code.is_none()) {
-        return Err(format!(
+        bail!(
             "cannot configure the share group: {}",
             it.error_message.as_deref().unwrap_or(it.error_code.name())
-        ));
+        );
     }
     // A broker has them at the latest when it has the topics, which are created afterwards.
     Ok(())

@@ -2,6 +2,7 @@
 //! makes a run invalid besides its history.
 
 use super::page::page;
+use anyhow::{Result, anyhow, bail};
 use klamm_checker::check::{Kind, Report, Verdict};
 use klamm_checker::edn::write_edn_line;
 use klamm_checker::history::{History, Op, write_json_line};
@@ -38,14 +39,11 @@ pub(super) struct Outcome {
 
 impl Store {
     /// A new folder, or one that is empty.
-    pub(super) fn create(folder: &Path) -> Result<Self, String> {
-        let failed = |e: io::Error| format!("{}: {e}", folder.display());
+    pub(super) fn create(folder: &Path) -> Result<Self> {
+        let failed = |e: io::Error| anyhow!("{}: {e}", folder.display());
         fs::create_dir_all(folder).map_err(failed)?;
         if fs::read_dir(folder).map_err(failed)?.next().is_some() {
-            return Err(format!(
-                "{} is not empty: pass a new or empty directory with --store",
-                folder.display()
-            ));
+            bail!("{} is not empty: pass a new or empty directory with --store", folder.display());
         }
         Ok(Self { folder: folder.to_owned() })
     }
@@ -54,8 +52,8 @@ impl Store {
         &self.folder
     }
 
-    pub(super) fn write(&self, history: &History, outcome: &Outcome) -> Result<(), String> {
-        let failed = |e: io::Error| format!("{}: {e}", self.folder.display());
+    pub(super) fn write(&self, history: &History, outcome: &Outcome) -> Result<()> {
+        let failed = |e: io::Error| anyhow!("{}: {e}", self.folder.display());
         self.history("history.jsonl", history, |op, file| write_json_line(op, file))
             .map_err(failed)?;
         self.history("history.edn", history, |op, file| write_edn_line(op, file))

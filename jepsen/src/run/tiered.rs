@@ -2,6 +2,7 @@
 //! that the nodes read from the bucket.
 
 use super::world::World;
+use anyhow::Result;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::wire::api::incremental_alter_configs::{
@@ -71,7 +72,7 @@ impl Tiering {
 }
 
 /// Enables tiering on the topics that are not in `tiered`.
-async fn enable(admin: &mut Admin, tiered: &mut BTreeSet<String>) -> Result<(), String> {
+async fn enable(admin: &mut Admin, tiered: &mut BTreeSet<String>) -> Result<()> {
     let names = admin
         .metadata(None)
         .await?

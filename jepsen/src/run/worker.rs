@@ -98,7 +98,7 @@ impl Worker {
             Some(client) => client,
             none => match self.clients.client(self.process) {
                 Ok(client) => none.insert(client),
-                Err(why) => return Completion::fail(why),
+                Err(why) => return Completion::fail(format!("{why:#}")),
             },
         };
         let acted = tokio::time::timeout(OPERATION_MAX, client.act(&action)).await;

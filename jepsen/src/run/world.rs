@@ -4,6 +4,7 @@
 //! The networks, the mounts and every process live in kernel namespaces of this run. They end with
 //! it however it ends, so that nothing is ever left to be removed.
 
+use anyhow::{Context as _, Result, anyhow};
 use klamm_protocol::address::Address;
 use std::collections::BTreeSet;
 use std::env;
@@ -44,7 +45,7 @@ fn is_root() -> bool {
 
 /// Checks that programs are on the `PATH`. The error names the missing ones and their Debian
 /// packages.
-pub(super) fn require(programs: &[&str]) -> Result<(), String> {
+pub(super) fn require(programs: &[&str]) -> Result<()> {
     let path = env::var_os("PATH").unwrap_or_default();
     let is_missing =
         |program: &&str| !env::split_paths(&path).any(|folder| folder.join(program).is_file());
@@ -61,7 +62,7 @@ pub(super) fn require(programs: &[&str]) -> Result<(), String> {
     if missing.is_empty() {
         Ok(())
     } else {
-        Err(format!(
+        Err(anyhow!(
             "cannot find {} on the PATH: run `apt-get install {packages}`",
             missing.join(", ")
         ))
@@ -69,9 +70,9 @@ pub(super) fn require(programs: &[&str]) -> Result<(), String> {
 }
 
 /// Becomes the same command in namespaces of its own; returns only if that fails, with the reason.
-pub(super) fn enter(has_pid_namespace: bool) -> String {
+pub(super) fn enter(has_pid_namespace: bool) -> anyhow::Error {
     if let Err(why) = require(&["unshare", "nsenter", "mount", "ip", "nft", "tc"]) {
-        return format!("{why}, or use --no-namespaces with --nemesis kill,pause,restart");
+        return anyhow!("{why:#}, or use --no-namespaces with --nemesis kill,pause,restart");
     }
     let apart = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let apart = if has_pid_namespace { &apart[..] } else { &apart[..2] };
@@ -83,14 +84,14 @@ pub(super) fn enter(has_pid_namespace: bool) -> String {
         .stderr(Stdio::null())
         .status();
     if !permitted.is_ok_and(|status| status.success()) {
-        return "cannot create namespaces: run as root, or use --no-namespaces with --nemesis \
-                kill,pause,restart"
-            .to_owned();
+        return anyhow!(
+            "cannot create namespaces: run as root, or use --no-namespaces with --nemesis \
+             kill,pause,restart"
+        );
     }
-    let me = env::current_exe().map_err(|e| e.to_string());
-    let me = match me {
+    let me = match env::current_exe() {
         Ok(me) => me,
-        Err(why) => return format!("cannot locate the klamm-jepsen executable: {why}"),
+        Err(why) => return anyhow!("cannot locate the klamm-jepsen executable: {why}"),
     };
     let failed = Command::new("unshare")
         .args(as_root)
@@ -99,12 +100,12 @@ pub(super) fn enter(has_pid_namespace: bool) -> String {
         .args(env::args_os().skip(1))
         .env(INSIDE, "1")
         .exec();
-    format!("cannot start `unshare`: {failed}")
+    anyhow!("cannot start `unshare`: {failed}")
 }
 
 impl World {
     /// Builds it for `nodes` nodes.
-    pub(super) fn build(self, nodes: u32) -> Result<Self, String> {
+    pub(super) fn build(self, nodes: u32) -> Result<Self> {
         if let Self::Shared { .. } = self {
             return Ok(self);
         }
@@ -187,7 +188,7 @@ impl World {
     }
 
     /// From now on exactly these ways are closed.
-    pub(super) fn cut(self, ways: &Ways) -> Result<(), String> {
+    pub(super) fn cut(self, ways: &Ways) -> Result<()> {
         line("nft", "flush set bridge jepsen cut")?;
         if ways.is_empty() {
             return Ok(());
@@ -198,7 +199,7 @@ impl World {
     }
 
     /// Lets so much through to and from a node in a second, and the rest wait; or everything again.
-    pub(super) fn slow(self, node: u32, kbit: Option<u32>) -> Result<(), String> {
+    pub(super) fn slow(self, node: u32, kbit: Option<u32>) -> Result<()> {
         for (place, device) in
             [(String::new(), format!("v{node}")), (format!("-n n{node} "), "eth0".to_owned())]
         {
@@ -226,18 +227,18 @@ fn small(node: u32) -> u16 {
 }
 
 /// Runs a command whose arguments hold no blanks.
-fn line(program: &str, arguments: &str) -> Result<(), String> {
+fn line(program: &str, arguments: &str) -> Result<()> {
     run(program, &arguments.split(' ').collect::<Vec<_>>())
 }
 
 /// Runs a command to its end, which must be a good one.
-pub(super) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+pub(super) fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let output =
-        Command::new(program).args(arguments).output().map_err(|e| format!("`{program}`: {e}"))?;
+        Command::new(program).args(arguments).output().with_context(|| format!("`{program}`"))?;
     if output.status.success() {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "`{program} {}` failed: {}",
         arguments.join(" "),
         String::from_utf8_lossy(&output.stderr).trim()

@@ -2,6 +2,7 @@
 //! login, path and query may be secrets.
 
 use crate::tls::Trust;
+use anyhow::{Context as _, Result, anyhow, bail};
 use hyper::{Method, StatusCode};
 use klamm_protocol::time::Timestamp;
 use reqwest::Url;
@@ -37,7 +38,7 @@ pub struct Question<'a> {
 ///
 /// # Errors
 /// One line: the URL is invalid, the connection failed, or there was no response within `wait`.
-pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, String> {
+pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode> {
     Client::new(Trust::new(None, false)?)?
         .request(question, wait)
         .await
@@ -48,7 +49,7 @@ pub async fn ask(question: Question<'_>, wait: Duration) -> Result<StatusCode, S
 ///
 /// # Errors
 /// As `ask`, or the body is larger than 1 MiB.
-pub async fn fetch(question: Question<'_>, wait: Duration) -> Result<(StatusCode, String), String> {
+pub async fn fetch(question: Question<'_>, wait: Duration) -> Result<(StatusCode, String)> {
     Client::new(Trust::new(None, false)?)?.fetch(question, wait).await
 }
 
@@ -62,15 +63,12 @@ pub struct Client {
 
 impl Client {
     /// Redirects are not followed: most would turn a POST into a GET without a body.
-    pub fn new(trust: Trust) -> Result<Self, String> {
+    pub fn new(trust: Trust) -> Result<Self> {
         Self::with_tls(&Arc::new(trust).client_config(), 0)
     }
 
     /// As in Java, a redirect to another scheme is never followed, so TLS cannot be dropped.
-    pub(crate) fn with_tls(
-        tls: &rustls::ClientConfig,
-        redirects_max: usize,
-    ) -> Result<Self, String> {
+    pub(crate) fn with_tls(tls: &rustls::ClientConfig, redirects_max: usize) -> Result<Self> {
         let builder = || {
             let redirects = Policy::custom(move |attempt| {
                 let keeps_scheme =
@@ -88,7 +86,7 @@ impl Client {
                 .redirect(redirects)
                 .pool_max_idle_per_host(0)
         };
-        let failed = |e| format!("cannot create an HTTP client: {}", cause(e));
+        let failed = |e| anyhow!("cannot create an HTTP client: {}", cause(e));
         Ok(Self {
             remote: builder().build().map_err(failed)?,
             loopback: builder().no_proxy().build().map_err(failed)?,
@@ -100,17 +98,15 @@ impl Client {
         &self,
         question: Question<'_>,
         wait: Duration,
-    ) -> Result<(StatusCode, String), String> {
+    ) -> Result<(StatusCode, String)> {
         let target = origin(question.url);
         let (mut response, mut body) = (self.request(question, wait).await?, Vec::new());
         while let Some(chunk) =
-            response.chunk().await.map_err(|e| format!("{target}: {}", cause(e)))?
+            response.chunk().await.map_err(|e| anyhow!("{target}: {}", cause(e)))?
         {
             body.extend(chunk);
             if body.len() > BODY_BYTES_MAX {
-                return Err(format!(
-                    "{target}: the response is larger than {BODY_BYTES_MAX} bytes"
-                ));
+                bail!("{target}: the response is larger than {BODY_BYTES_MAX} bytes");
             }
         }
         Ok((response.status(), String::from_utf8_lossy(&body).into_owned()))
@@ -121,11 +117,11 @@ impl Client {
         &self,
         question: Question<'_>,
         wait: Duration,
-    ) -> Result<reqwest::Response, String> {
-        let url = Url::parse(question.url).map_err(|e| format!("invalid URL: {e}"))?;
+    ) -> Result<reqwest::Response> {
+        let url = Url::parse(question.url).context("invalid URL")?;
         let target = origin(question.url);
         if has_login(question.url) && is_exposed(question.url) {
-            return Err(format!("{target}: refusing to send a login without TLS; use https://"));
+            bail!("{target}: refusing to send a login without TLS; use https://");
         }
         let client = if is_loopback(&url) { &self.loopback } else { &self.remote };
         let request = client
@@ -135,9 +131,9 @@ impl Client {
         match request.timeout(wait).send().await {
             Ok(response) => Ok(response),
             Err(e) if e.is_timeout() => {
-                Err(format!("{target}: no response within {} s", wait.as_secs()))
+                Err(anyhow!("{target}: no response within {} s", wait.as_secs()))
             }
-            Err(e) => Err(format!("{target}: {}", cause(e))),
+            Err(e) => Err(anyhow!("{target}: {}", cause(e))),
         }
     }
 }
@@ -171,14 +167,14 @@ pub fn requested_pause(
 }
 
 /// The headers of a request. An error names the header, never its value.
-pub fn header_map(headers: &BTreeMap<String, String>) -> Result<HeaderMap, String> {
+pub fn header_map(headers: &BTreeMap<String, String>) -> Result<HeaderMap> {
     let mut map =
         HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
     for (name, value) in headers {
         let name = HeaderName::try_from(name)
-            .map_err(|_| format!("{name:?} is not a valid header name"))?;
+            .map_err(|_| anyhow!("{name:?} is not a valid header name"))?;
         let mut value = HeaderValue::try_from(value)
-            .map_err(|_| format!("the value of header `{name}` has a control character"))?;
+            .map_err(|_| anyhow!("the value of header `{name}` has a control character"))?;
         value.set_sensitive(true);
         map.insert(name, value);
     }

@@ -338,14 +338,16 @@ impl Driver {
                     .expect("the listener has OAUTHBEARER enabled");
                 let (events, now) = (self.events.clone(), self.broker.view().time_for_tokens());
                 tokio::spawn(async move {
-                    let outcome = validator.verify(token, now).await;
+                    let outcome =
+                        validator.verify(token, now).await.map_err(|why| format!("{why:#}"));
                     drop(events.send(Event::Input(Input::TokenVerified { conn, outcome })).await);
                 });
             }
             SecurityEvent::ValidateConfigs { conn, configs } => {
                 let (events, outcome) = (self.events.clone(), self.dynamic.validate(configs));
                 tokio::spawn(async move {
-                    let input = Input::ConfigsValidated { conn, outcome: outcome.await };
+                    let outcome = outcome.await.map_err(|why| format!("{why:#}"));
+                    let input = Input::ConfigsValidated { conn, outcome };
                     drop(events.send(Event::Input(input)).await);
                 });
             }

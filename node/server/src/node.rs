@@ -13,6 +13,7 @@ use crate::remote::Bucket;
 use crate::security::{DynamicSecurity, Security};
 use crate::slow_lane::SlowLane;
 use crate::storage::{self, StoreShutdown};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{self, Broker, RecoveredNode, View};
@@ -171,7 +172,7 @@ impl Node {
         security: Security,
         bucket: Option<Arc<dyn Bucket>>,
         world: World,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         // An unusable address or an invalid setting is reported before the logs are opened, which
         // consumes their clean shutdown markers.
         drop(bind(config).await?);
@@ -198,8 +199,8 @@ impl Node {
         let (done, stored) = super::outcomes::channel();
         let (stop, stopping) = watch::channel(false);
         let files = store.files();
-        let (to_store, store_shutdown) = storage::start(store, world.run_store, done)
-            .map_err(|e| format!("cannot start the store: {e}"))?;
+        let (to_store, store_shutdown) =
+            storage::start(store, world.run_store, done).context("cannot start the store")?;
 
         let (link_events, from_peers) = mpsc::unbounded_channel();
         let inbox =
@@ -357,7 +358,7 @@ impl Sides {
 }
 
 /// Validates the broker's settings, and derives the store's from them.
-fn store_options(config: &Config, world: &World) -> Result<store::Options, String> {
+fn store_options(config: &Config, world: &World) -> Result<store::Options> {
     let ports = vec![0; config.listeners.clients.len() + config.listeners.controllers.len()];
     let dir_ids = vec![Uuid::ZERO; config.log_dirs.len()];
     let broker = config.broker(&world.cluster, &dir_ids, &ports)?;
@@ -382,11 +383,11 @@ fn broker_config(
     cluster: &str,
     recovered: &RecoveredNode,
     listeners: &[Listener],
-) -> Result<broker::Config, String> {
+) -> Result<broker::Config> {
     let ports = listeners.iter().map(|listener| listener.local_addr().map(|at| at.port()));
-    let ports = ports.collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+    let ports = ports.collect::<Result<Vec<_>, _>>()?;
     let broker = config.broker(cluster, &directory_ids(config, recovered), &ports)?;
-    broker::Config::of(broker, config.metadata_dir, &recovered.dirs)
+    broker::Config::of(broker, config.metadata_dir, &recovered.dirs).map_err(anyhow::Error::msg)
 }
 
 /// Creates the broker, and shows a simulation what it has recovered.
@@ -429,11 +430,11 @@ async fn open(
     cluster: &str,
     disks: &[AnyFs],
     options: store::Options,
-) -> Result<(Store, RecoveredNode), String> {
+) -> Result<(Store, RecoveredNode)> {
     // Opening a directory changes it, so none is opened while another one is in use.
     for (disk, path) in disks.iter().zip(&config.log_dirs).filter(|_| config.log_dirs.len() > 1) {
         if let Err(why @ OpenError::Locked) = store::lock_dir(disk).await {
-            return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
+            bail!("cannot use {}: {why}{}", path.display(), remedy(&why));
         }
     }
     let dirs = (0..).map(DirId).zip(disks.iter().cloned());
@@ -456,9 +457,7 @@ async fn open(
             Err(OpenError::Disk(why)) if id != config.metadata_dir => {
                 recovered.offline.push((id, why))
             }
-            Err(why) => {
-                return Err(format!("cannot use {}: {why}{}", path.display(), remedy(&why)));
-            }
+            Err(why) => bail!("cannot use {}: {why}{}", path.display(), remedy(&why)),
         }
     }
     if let Some((id, why)) = recovered
@@ -466,10 +465,10 @@ async fn open(
         .first()
         .filter(|_| config.has_separate_metadata_dir() && recovered.dirs.len() == 1)
     {
-        return Err(format!(
+        bail!(
             "cannot use {}: {why}; no directory in `log.dirs` works",
             config.log_dirs[usize::from(id.0)].display()
-        ));
+        );
     }
     for found in &recovered.dirs {
         disks[usize::from(found.dir.0)].keep_spare().await;
@@ -503,7 +502,7 @@ fn directory_ids(config: &Config, recovered: &RecoveredNode) -> Vec<Uuid> {
 }
 
 /// Binds the listeners, those of clients first; says where they listen.
-async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
+async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>)> {
     let mut listeners = Vec::new();
     let mut addresses = Vec::new();
     for endpoint in config.listeners.clients.iter().chain(&config.listeners.controllers) {
@@ -513,7 +512,7 @@ async fn bind(config: &Config) -> Result<(Vec<Listener>, Vec<String>), String> {
             } else {
                 "`listeners` must use an address of this machine and a port that this user may bind"
             };
-            format!("cannot listen on {}://{}: {e}; {remedy}", endpoint.name, endpoint.address())
+            anyhow!("cannot listen on {}://{}: {e}; {remedy}", endpoint.name, endpoint.address())
         };
         if endpoint.host.is_empty() {
             let listener = net::bind_all(endpoint.port, config.sockets).await.map_err(cannot)?;
@@ -564,13 +563,16 @@ impl Shutdown {
         let closed = self.store.wait(&self.paths, self.durability);
         drop(tokio::time::timeout(DRAIN_TIMEOUT, self.all_left.recv()).await);
         match halt {
-            Halt::Stopped => closed.await.map_or_else(Stopped::Failed, |()| Stopped::Clean),
+            Halt::Stopped => match closed.await {
+                Ok(()) => Stopped::Clean,
+                Err(why) => Stopped::Failed(format!("{why:#}")),
+            },
             Halt::Unregistered { why } | Halt::Misconfigured { why } => Stopped::Failed(
-                closed.await.err().map_or(why.clone(), |also| format!("{why}; {also}")),
+                closed.await.err().map_or(why.clone(), |also| format!("{why}; {also:#}")),
             ),
             Halt::DirsOffline { why } => Stopped::Failed(format!(
-                "{why}; the node cannot run without that log directory. Repair or replace its disk, \
-             then restart"
+                "{why}; the node cannot run without that log directory. Repair or replace its \
+                 disk, then restart"
             )),
             // The disk is not at fault, and the message has its own remedy.
             Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),

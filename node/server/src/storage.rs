@@ -1,6 +1,7 @@
 //! Runs each log directory on threads of its own, and connects them to the driver.
 
 use super::outcomes::OutcomeSender;
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
@@ -77,22 +78,19 @@ struct Closing {
 impl Closing {
     /// Gives up after `patience` seconds without progress. They are counted one by one, so that a
     /// pause of the process counts only once.
-    async fn wait(mut self, patience: u32) -> Result<(), String> {
+    async fn wait(mut self, patience: u32) -> Result<()> {
         let mut idle = 0;
         while idle < patience {
             match tokio::time::timeout(Duration::from_secs(1), &mut self.closed).await {
                 // A corrupt log was reported when it was found. It only makes the next start scan
                 // its directory.
                 Ok(Ok(Ok(()) | Err(StoreFault::Damaged { .. }))) => return Ok(()),
-                Ok(Ok(Err(StoreFault::Full))) => {
-                    return Err("the disk is full. Before Apache Kafka may use the directory, \
-                                free space and run `klamm prepare-for-kafka`"
-                        .to_owned());
-                }
-                Ok(Ok(Err(fault))) => return Err(fault.to_string()),
-                Ok(Err(_)) => {
-                    return Err("the storage task ended unexpectedly; this is a bug".to_owned());
-                }
+                Ok(Ok(Err(StoreFault::Full))) => bail!(
+                    "the disk is full. Before Apache Kafka may use the directory, free space and \
+                     run `klamm prepare-for-kafka`"
+                ),
+                Ok(Ok(Err(fault))) => bail!("{fault}"),
+                Ok(Err(_)) => bail!("the storage task ended unexpectedly; this is a bug"),
                 Err(_) => {
                     idle = if self.has_progressed.swap(false, Ordering::Relaxed) {
                         0
@@ -102,7 +100,7 @@ impl Closing {
                 }
             }
         }
-        Err(format!("it has made no progress for {patience} s; the next start runs log recovery"))
+        Err(anyhow!("it has made no progress for {patience} s; the next start runs log recovery"))
     }
 }
 
@@ -114,11 +112,7 @@ impl StoreShutdown {
     }
 
     /// Waits for all directories, and returns the first failure.
-    pub(super) async fn wait(
-        self,
-        paths: &[PathBuf],
-        durability: Durability,
-    ) -> Result<(), String> {
+    pub(super) async fn wait(self, paths: &[PathBuf], durability: Durability) -> Result<()> {
         // Without syncs before, one sync may have to write a whole segment.
         let patience = if durability == Durability::Fsync { 20 } else { 120 };
         let mut outcome = Ok(());
@@ -128,7 +122,7 @@ impl StoreShutdown {
                 closing
                     .wait(patience)
                     .await
-                    .map_err(|why| format!("cannot close log directory {path} cleanly: {why}")),
+                    .with_context(|| format!("cannot close log directory {path} cleanly")),
             );
         }
         outcome

@@ -2,9 +2,9 @@
 
 mod selection;
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
 use super::output::{Output, Table, outln};
+use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use klamm_metadata::security::acl::{self, Operation, PatternType, Permission, ResourceType};
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -60,7 +60,7 @@ enum Action {
 }
 
 impl Acl {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -77,7 +77,7 @@ impl Acl {
     }
 }
 
-async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
+async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<()> {
     let creation = |acl: acl::Acl| AclCreation {
         resource_type: acl.resource.0,
         resource_name: acl.name,
@@ -103,7 +103,7 @@ async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
     })
 }
 
-async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
+async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<()> {
     let filter = |acl: acl::Acl| DeleteAclsFilter {
         resource_type_filter: acl.resource.0,
         resource_name_filter: Some(acl.name),
@@ -134,7 +134,7 @@ async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<(), String> {
     matching()
         .next()
         .map(drop)
-        .ok_or_else(|| "there is no such ACL; run `klamm acl list` to see the ACLs".to_owned())
+        .context("there is no such ACL; run `klamm acl list` to see the ACLs")
 }
 
 async fn list(
@@ -142,7 +142,7 @@ async fn list(
     principal_filter: Option<String>,
     resource: Option<(ResourceType, String)>,
     output: Output,
-) -> Result<(), String> {
+) -> Result<()> {
     let (kind, resource_name_filter) = resource.unzip();
     let request = DescribeAclsRequest {
         resource_type_filter: kind.unwrap_or(ResourceType::ANY).0,

@@ -1,11 +1,11 @@
 //! Shared by the commands that connect to a cluster: the connection options, argument parsers and
 //! error formatting.
 
-use super::Failure;
 use super::output::printable;
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use klamm_net::client::Connector;
-use klamm_net::client::admin::Admin;
+use klamm_net::client::admin::{Admin, NoResponse};
 use klamm_net::config::client;
 use klamm_net::config::given::Given;
 use klamm_protocol::address::Address;
@@ -67,14 +67,10 @@ impl Bootstrap {
         given
     }
 
-    pub(super) fn admin(&self) -> Result<Admin, Failure> {
+    pub(super) fn admin(&self) -> Result<Admin> {
         let file = self.file();
-        let connector = file
-            .as_deref()
-            .map(Connector::from_file)
-            .transpose()
-            .map_err(|why| vec![why])?
-            .unwrap_or_default();
+        let connector = file.as_deref().map(Connector::from_file).transpose();
+        let connector = connector.map_err(anyhow::Error::msg)?.unwrap_or_default();
         let (of_file, of_variable) = (
             connector.bootstrap_servers(),
             variable("KLAMM_BOOTSTRAP").map(|it| it.to_string_lossy().into_owned()),
@@ -87,10 +83,10 @@ impl Bootstrap {
             let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
             let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
             let port = port.parse().map_err(|_| {
-                vec![format!(
+                anyhow!(
                     "bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP): \
                      expected HOST:PORT, such as localhost:9092"
-                )]
+                )
             })?;
             Ok(Address { host, port })
         };
@@ -99,13 +95,11 @@ impl Bootstrap {
             .map(str::trim)
             .filter(|part| !part.is_empty())
             .map(parse)
-            .collect::<Result<_, Failure>>()?;
+            .collect::<Result<_>>()?;
         if addresses.is_empty() {
-            return Err(vec![
-                "the list of bootstrap servers is empty; expected HOST:PORT, such as \
-                 localhost:9092"
-                    .to_owned(),
-            ]);
+            bail!(
+                "the list of bootstrap servers is empty; expected HOST:PORT, such as localhost:9092"
+            );
         }
         Ok(Admin::new(addresses).with_connector(connector).with_connect_timeout(REACH_TIMEOUT))
     }
@@ -115,11 +109,11 @@ impl Bootstrap {
 /// consumer would retry that for minutes.
 ///
 /// It waits briefly for a broker that is starting.
-pub(super) async fn check_connection(admin: &mut Admin) -> Result<(), String> {
+pub(super) async fn check_connection(admin: &mut Admin) -> Result<()> {
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     while let Err(why) = admin.metadata(Some(&[])).await {
-        let may_pass =
-            admin.connector().is_plaintext() || why.contains("is a broker running there?");
+        let may_pass = admin.connector().is_plaintext()
+            || why.downcast_ref().is_some_and(NoResponse::has_unreachable_broker);
         if !may_pass || tokio::time::Instant::now() >= deadline {
             return Err(why);
         }
@@ -129,8 +123,8 @@ pub(super) async fn check_connection(admin: &mut Admin) -> Result<(), String> {
 }
 
 /// Runs a step that the command can do without.
-pub(super) async fn briefly<T>(step: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let late = |_| Err(format!("no response within {} s", PARTIAL_TIMEOUT.as_secs()));
+pub(super) async fn briefly<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Err(anyhow!("no response within {} s", PARTIAL_TIMEOUT.as_secs()));
     tokio::time::timeout(PARTIAL_TIMEOUT, step).await.unwrap_or_else(late)
 }
 
@@ -144,10 +138,7 @@ pub(super) fn user(text: &str) -> Result<String, &'static str> {
 }
 
 /// Sends a request to any broker, in the newest version that both support.
-pub(super) async fn ask_any(
-    admin: &mut Admin,
-    request: impl Into<Request>,
-) -> Result<Response, String> {
+pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<Request>) -> Result<Response> {
     admin.send(request.into(), i16::MAX).await
 }
 
@@ -172,17 +163,17 @@ pub(super) fn transactional_id(text: &str) -> Result<String, &'static str> {
 
 /// Runs `work` on this thread, and its connections on another: work that never pauses must not hold
 /// them up.
-pub(super) fn run(work: impl Future<Output = Result<(), String>>) -> Result<(), Failure> {
+pub(super) fn run(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
-        .map_err(|e| vec![format!("cannot start a thread: {e}")])?;
-    runtime.block_on(work).map_err(|e| vec![e])
+        .context("cannot start a thread")?;
+    runtime.block_on(work)
 }
 
 /// What a broker refused, in its own words where it gave some, and what may be done about it.
-pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> String {
+pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> anyhow::Error {
     let text = message.filter(|text| !text.is_empty()).unwrap_or_else(|| code.message());
     let remedy = match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => {
@@ -222,29 +213,26 @@ pub(super) fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> Str
         }
         _ => "",
     };
-    format!("{}: {} ({}){remedy}", printable(what), printable(text), code.name())
+    anyhow!("{}: {} ({}){remedy}", printable(what), printable(text), code.name())
 }
 
 /// `Err` with the refusal unless `code` is none.
-pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<(), String> {
+pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<()> {
     if code.is_none() { Ok(()) } else { Err(refusal(what, code, message)) }
 }
 
 /// The address of a partition's leader.
-pub(super) fn leader(
-    metadata: &MetadataResponse,
-    part: &TopicPartition,
-) -> Result<Address, String> {
+pub(super) fn leader(metadata: &MetadataResponse, part: &TopicPartition) -> Result<Address> {
     let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(&part.topic));
     let partition = topic
         .and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
     let leader = partition
         .and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
     let Some(leader) = leader else {
-        return Err(format!(
+        bail!(
             "{part} has no leader or does not exist; check with `klamm topic describe {}`",
             part.topic
-        ));
+        );
     };
     Ok(address(leader))
 }

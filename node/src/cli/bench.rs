@@ -1,9 +1,9 @@
 //! `klamm bench`: measures produce throughput, consume throughput and end-to-end latency.
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, run};
 use super::output::outln;
 use super::produce::{AcksArg, CompressionArg, describe_rejection, seed};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::{Bytes, BytesMut};
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -146,7 +146,7 @@ impl Figures {
 }
 
 impl Bench {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-bench".to_owned();
@@ -156,13 +156,10 @@ impl Bench {
         // A consumer decodes each response before its next fetch, so a second thread would add only
         // wake-ups.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime
-            .map_err(|e| vec![format!("cannot start the runtime: {e}")])?
-            .block_on(self.measure(admin, common))
-            .map_err(|e| vec![e])
+        runtime.context("cannot start the runtime")?.block_on(self.measure(admin, common))
     }
 
-    async fn measure(self, mut admin: Admin, common: Common) -> Result<(), String> {
+    async fn measure(self, mut admin: Admin, common: Common) -> Result<()> {
         self.make_topic(&mut admin).await?;
         let topic: Arc<str> = self.topic.as_str().into();
         let (name, mut figures) = match &self.what {
@@ -195,11 +192,11 @@ impl Bench {
         let Some(path) = &self.record else { return Ok(()) };
         let file = std::fs::OpenOptions::new().create(true).append(true).open(path);
         file.and_then(|mut file| writeln!(file, "{line}")).map_err(|e| {
-            format!("cannot append to {}: {e}; the results are printed above", path.display())
+            anyhow!("cannot append to {}: {e}; the results are printed above", path.display())
         })
     }
 
-    async fn make_topic(&self, admin: &mut Admin) -> Result<(), String> {
+    async fn make_topic(&self, admin: &mut Admin) -> Result<()> {
         let topic = CreatableTopic {
             name: self.topic.clone(),
             num_partitions: self.partitions,
@@ -236,7 +233,7 @@ impl Bench {
         admin: &mut Admin,
         common: Common,
         reset: Reset,
-    ) -> Result<Client<Consumer>, String> {
+    ) -> Result<Client<Consumer>> {
         let metadata = admin.metadata(Some(std::slice::from_ref(&self.topic))).await?;
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
         let parts: BTreeSet<_> = partitions
@@ -306,7 +303,7 @@ async fn produce(
     topic: &Arc<str>,
     count: u64,
     size: usize,
-) -> Result<Figures, String> {
+) -> Result<Figures> {
     let bar = progress(count);
     let start = client.now().at;
     let template = value(size, Instant(0));
@@ -345,9 +342,9 @@ async fn produce(
                     );
                 }
                 producer::Event::Settled { part, outcome: Err(failure), .. } => {
-                    return Err(format!("{part}: {}", describe_rejection(failure.why)));
+                    bail!("{part}: {}", describe_rejection(failure.why))
                 }
-                producer::Event::Rejected { why, .. } => return Err(describe_rejection(why)),
+                producer::Event::Rejected { why, .. } => bail!(describe_rejection(why)),
                 producer::Event::Flushed { .. } => {}
             }
         }
@@ -358,7 +355,7 @@ async fn produce(
     Ok(figures)
 }
 
-async fn consume(mut client: Client<Consumer>, count: u64) -> Result<Figures, String> {
+async fn consume(mut client: Client<Consumer>, count: u64) -> Result<Figures> {
     let bar = progress(count);
     let start = client.now().at;
     let mut figures = Figures::default();
@@ -376,7 +373,7 @@ async fn consume(mut client: Client<Consumer>, count: u64) -> Result<Figures, St
     Ok(figures)
 }
 
-fn values(event: consumer::Event) -> Result<Vec<Bytes>, String> {
+fn values(event: consumer::Event) -> Result<Vec<Bytes>> {
     match event {
         consumer::Event::Records { records } => Ok(records
             .into_iter()
@@ -384,7 +381,7 @@ fn values(event: consumer::Event) -> Result<Vec<Bytes>, String> {
             .map(|r| r.payload.value.unwrap_or_default())
             .collect()),
         consumer::Event::Refused { error } => Err(super::ask::refusal("refused", error, None)),
-        consumer::Event::Corrupt { part, at } => Err(format!(
+        consumer::Event::Corrupt { part, at } => Err(anyhow!(
             "{part}: cannot read the record batch at offset {at}; use another topic with `-t NAME`"
         )),
         consumer::Event::NoPosition { .. }
@@ -404,7 +401,7 @@ async fn end_to_end(
     rate: u64,
     seconds: u64,
     size: usize,
-) -> Result<Figures, String> {
+) -> Result<Figures> {
     let count = rate * seconds;
     let bar = progress(count);
     let mut figures = Figures { records: count, bytes: count * size as u64, ..Figures::default() };
@@ -435,9 +432,9 @@ async fn end_to_end(
         while let Some(event) = writer.take_event() {
             match event {
                 producer::Event::Settled { part, outcome: Err(failure), .. } => {
-                    return Err(format!("{part}: {}", describe_rejection(failure.why)));
+                    bail!("{part}: {}", describe_rejection(failure.why))
                 }
-                producer::Event::Rejected { why, .. } => return Err(describe_rejection(why)),
+                producer::Event::Rejected { why, .. } => bail!(describe_rejection(why)),
                 producer::Event::Settled { .. } | producer::Event::Flushed { .. } => {}
             }
         }

@@ -3,10 +3,11 @@
 
 mod live;
 
-use super::Failure;
 use super::ask::{self, Bootstrap};
+use super::failure;
 use super::format::load;
 use super::output::{Output, outln, printable};
+use anyhow::{Result, anyhow};
 use clap::Args;
 use klamm_config::keys::NODE_MEMORY_BYTES;
 use klamm_config::known::{self, Class};
@@ -65,17 +66,16 @@ struct Report {
 }
 
 impl Check {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let mut report = match load(Some(&self.file), &self.options, false, |_| {}) {
             Ok(loaded) => Report::of(loaded),
-            Err(refused) => Report { refused, ..Report::default() },
+            Err(why) => Report { refused: failure::messages(why), ..Report::default() },
         };
         if self.bootstrap.is_given() {
             let mut admin = self.bootstrap.admin()?;
-            let failures = ask::run(report.add_live(&mut admin)).err().unwrap_or_default();
-            report.refused.extend(
-                failures.into_iter().map(|why| format!("cannot check the running cluster: {why}")),
-            );
+            if let Err(why) = ask::run(report.add_live(&mut admin)) {
+                report.refused.push(format!("cannot check the running cluster: {why:#}"));
+            }
         }
         if self.output.json {
             outln!(
@@ -96,7 +96,7 @@ impl Check {
         if report.refused.is_empty() {
             Ok(())
         } else {
-            Err(vec![format!("cannot serve {}", self.file.display())])
+            Err(anyhow!("cannot serve {}", self.file.display()))
         }
     }
 }
@@ -111,16 +111,20 @@ impl Report {
         if report.lacks_authorizer && inspection.image().has_acls() {
             report.refused.push(MISSING_AUTHORIZER.to_owned());
         }
-        report.refused.extend(Security::load_with_metadata(&config, &inspection).err());
+        if let Err(why) = Security::load_with_metadata(&config, &inspection) {
+            report.refused.push(format!("{why:#}"));
+        }
         let bucket = remote::settings(&config);
-        report
-            .refused
-            .extend(bucket.as_ref().and_then(|(url, options)| remote::connect(url, options).err()));
+        if let Some((url, options)) = &bucket
+            && let Err(why) = remote::connect(url, options)
+        {
+            report.refused.push(format!("{why:#}"));
+        }
         if report.refused.is_empty() {
             for dir in &config.log_dirs {
                 match check_owner(&config, dir) {
                     Ok(cluster) => report.cluster = Some(cluster),
-                    Err(why) => report.refused.push(why),
+                    Err(why) => report.refused.push(format!("{why:#}")),
                 }
             }
         }
@@ -186,7 +190,7 @@ impl Report {
                     Agreement::before_start(image, &broker, config.roles.broker).differences(),
                 );
             }
-            Err(why) => self.refused.push(why),
+            Err(why) => self.refused.push(format!("{why:#}")),
         }
     }
 
@@ -262,16 +266,16 @@ fn describe(Resource { kind, name }: &Resource) -> String {
 }
 
 /// Returns the cluster id.
-fn check_owner(config: &Config, dir: &Path) -> Result<String, String> {
+fn check_owner(config: &Config, dir: &Path) -> Result<String> {
     let path = dir.join(MetaProperties::FILE);
     let text = std::fs::read_to_string(&path).map_err(|error| {
-        format!("cannot read {}: {error}; is the directory formatted?", path.display())
+        anyhow!("cannot read {}: {error}; is the directory formatted?", path.display())
     })?;
     let owner =
-        MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", dir.display()))?.owner;
+        MetaProperties::decode(&text).map_err(|why| anyhow!("{}: {why}", dir.display()))?.owner;
     if owner.node == config.node {
         Ok(owner.cluster)
     } else {
-        Err(format!("{} belongs to {owner}, but `node.id` is {}", dir.display(), config.node))
+        Err(anyhow!("{} belongs to {owner}, but `node.id` is {}", dir.display(), config.node))
     }
 }

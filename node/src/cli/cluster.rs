@@ -13,12 +13,12 @@ mod state;
 mod throttle;
 mod voters;
 
-use super::Failure;
 use super::ask::{Bootstrap, address, run};
 use super::configs::{self, BROKER};
 use super::configure::Target;
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln};
+use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
@@ -142,7 +142,7 @@ struct Config {
 }
 
 impl Cluster {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -170,7 +170,7 @@ impl Cluster {
     }
 }
 
-async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
+async fn health(admin: &mut Admin, wait: Duration) -> Result<()> {
     let deadline = tokio::time::Instant::now() + wait;
     let mut findings = state::State::check(admin).await;
     while !findings.problems.is_empty() && tokio::time::Instant::now() < deadline {
@@ -181,21 +181,21 @@ async fn health(admin: &mut Admin, wait: Duration) -> Result<(), String> {
         eprintln!("klamm: warning: {warning}");
     }
     if !findings.problems.is_empty() {
-        return Err(findings.problems.join("; "));
+        bail!(findings.problems.join("; "));
     }
     outln!("all replicas and voters are in sync");
     Ok(())
 }
 
 impl Config {
-    async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    async fn run(self, admin: &mut Admin) -> Result<()> {
         let brokers = admin.metadata(Some(&[])).await?.brokers;
         let find = |id| {
             brokers
                 .iter()
                 .find(|it| it.node_id.0 == id)
                 .map(address)
-                .ok_or(format!("broker {id} is offline or does not exist"))
+                .with_context(|| format!("broker {id} is offline or does not exist"))
         };
         let (at, name) = (
             self.broker.map(find).transpose()?,

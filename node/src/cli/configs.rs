@@ -1,6 +1,7 @@
 //! Reads and changes the dynamic configs of topics, brokers and groups.
 
 use super::ask::accept;
+use anyhow::{Context as _, Result, bail};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::wire::api::describe_configs::{
@@ -20,9 +21,9 @@ pub(super) const GROUP: i8 = 32;
 
 pub(super) type Described = Vec<DescribeConfigsResourceResult>;
 
-pub(super) fn pair(text: &str) -> Result<(String, String), String> {
+pub(super) fn pair(text: &str) -> Result<(String, String)> {
     let (key, value) =
-        text.split_once('=').ok_or_else(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
+        text.split_once('=').with_context(|| format!("`{text}` has no `=`; expected KEY=VALUE"))?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
@@ -34,7 +35,7 @@ pub(super) fn change(name: String, value: Option<String>) -> AlterableConfig {
 }
 
 /// The changes that `--set` and `--unset` name.
-pub(super) fn changes(set: &[String], unset: &[String]) -> Result<Vec<AlterableConfig>, String> {
+pub(super) fn changes(set: &[String], unset: &[String]) -> Result<Vec<AlterableConfig>> {
     let set = set.iter().map(|text| pair(text).map(|(name, value)| change(name, Some(value))));
     set.chain(unset.iter().map(|name| Ok(change(name.clone(), None)))).collect()
 }
@@ -45,7 +46,7 @@ async fn send(
     at: Option<&Address>,
     request: Request,
     version: i16,
-) -> Result<Response, String> {
+) -> Result<Response> {
     match at {
         Some(at) => admin.send_to(at, request, version).await,
         None => admin.send(request, version).await,
@@ -57,7 +58,7 @@ pub(super) async fn describe(
     at: Option<&Address>,
     resource_type: i8,
     name: &str,
-) -> Result<Described, String> {
+) -> Result<Described> {
     let resource = DescribeConfigsResource {
         resource_type,
         resource_name: name.to_owned(),
@@ -87,7 +88,7 @@ pub(super) async fn describe_topics(
     admin: &mut Admin,
     names: &[String],
     keys: &[&str],
-) -> Result<Vec<(String, Result<Described, String>)>, String> {
+) -> Result<Vec<(String, Result<Described>)>> {
     let keys = Some(keys.iter().map(|key| (*key).to_owned()).collect());
     let resource = |name: &String| DescribeConfigsResource {
         resource_type: TOPIC,
@@ -128,7 +129,7 @@ pub(super) async fn alter(
     resource_type: i8,
     names: &[String],
     configs: &[AlterableConfig],
-) -> Result<(), String> {
+) -> Result<()> {
     let resource = |name: &String| AlterConfigsResource {
         resource_type,
         resource_name: name.clone(),
@@ -152,7 +153,7 @@ pub(super) async fn validate(
     resource_type: i8,
     name: &str,
     configs: &[AlterableConfig],
-) -> Result<(), String> {
+) -> Result<()> {
     let resource = AlterConfigsResource {
         resource_type,
         resource_name: name.to_owned(),
@@ -174,15 +175,15 @@ pub(super) async fn check_keys(
     (resource_type, name): (i8, &str),
     changes: &[AlterableConfig],
     is_known: impl Fn(&str) -> bool,
-) -> Result<(), String> {
+) -> Result<()> {
     for key in changes.iter().map(|change| &change.name).filter(|key| !is_known(key)) {
         if describe(admin, at, resource_type, name).await?.iter().all(|config| config.name != *key)
         {
             let name = resource_name(resource_type, name);
-            return Err(format!(
+            bail!(
                 "cannot configure {name}: {key:?} is not a known key; check its spelling, or add \
                  --force"
-            ));
+            );
         }
     }
     Ok(())
@@ -192,7 +193,7 @@ async fn submit(
     admin: &mut Admin,
     at: Option<&Address>,
     request: IncrementalAlterConfigsRequest,
-) -> Result<(), String> {
+) -> Result<()> {
     let response = send(admin, at, Request::IncrementalAlterConfigs(request), 1).await?;
     let Response::IncrementalAlterConfigs(response) = response else {
         return Err(unexpected_response(&response));

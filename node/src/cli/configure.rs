@@ -8,6 +8,7 @@ use super::log_dirs::LogDirs;
 use super::output::outln;
 use super::position::Position;
 use super::{offsets, time};
+use anyhow::{Context as _, Result, bail};
 use klamm_config::{Key, Layers, Properties, Source, topic_keys};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
@@ -43,11 +44,12 @@ impl Target<'_> {
         admin: &mut Admin,
         changes: &[AlterableConfig],
         confirm: Confirm,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let name = configs::resource_name(self.kind, self.name);
         configs::validate(admin, self.at, self.kind, self.name, changes).await?;
-        let unknown =
-            |why| (vec![format!("{name}: cannot tell whether this deletes records: {why}")], false);
+        let unknown = |why| {
+            (vec![format!("{name}: cannot tell whether this deletes records: {why:#}")], false)
+        };
         let (losses, deletes_only_copy) = self.losses(admin, changes).await.unwrap_or_else(unknown);
         // The broker also accepts a value that was stored long ago, or that a restore has brought
         // along.
@@ -55,11 +57,11 @@ impl Target<'_> {
             && confirm.is_unattended()
             && changes.iter().all(|change| change.name != DELETE_ON_DISABLE)
         {
-            return Err(format!(
+            bail!(
                 "{}\nnothing was changed; to confirm, add `--set {DELETE_ON_DISABLE}=true` or \
                  `--yes`",
                 losses.join("\n")
-            ));
+            );
         }
         if confirm.approve(&losses)? {
             configs::alter(admin, self.at, self.kind, &[self.name.to_owned()], changes).await?;
@@ -74,7 +76,7 @@ impl Target<'_> {
         self,
         admin: &mut Admin,
         changes: &[AlterableConfig],
-    ) -> Result<(Vec<String>, bool), String> {
+    ) -> Result<(Vec<String>, bool)> {
         if !changes.iter().any(|change| decides_deletion(&change.name)) {
             return Ok((Vec::new(), false));
         }
@@ -116,7 +118,7 @@ impl Target<'_> {
         Ok((losses, deletes_only_copy))
     }
 
-    async fn describe_broker(self, admin: &mut Admin) -> Result<Described, String> {
+    async fn describe_broker(self, admin: &mut Admin) -> Result<Described> {
         if self.at.is_some() {
             return configs::describe(admin, self.at, BROKER, self.name).await;
         }
@@ -126,7 +128,7 @@ impl Target<'_> {
             .brokers
             .into_iter()
             .next()
-            .ok_or("the cluster has no broker")?;
+            .context("the cluster has no broker")?;
         configs::describe(admin, Some(&address(&broker)), BROKER, &broker.node_id.to_string()).await
     }
 }
@@ -255,7 +257,7 @@ impl Risk {
         }
     }
 
-    async fn count(self, admin: &mut Admin, topic: &str, after: &Settings) -> Result<i64, String> {
+    async fn count(self, admin: &mut Admin, topic: &str, after: &Settings) -> Result<i64> {
         let parts = offsets::partitions(admin, topic).await?;
         let bounds = offsets::bounds(admin, &parts).await?;
         let mut kept_from = bounds.1.clone();
@@ -285,7 +287,7 @@ impl Risk {
 
 /// From where every replica has the records of a tiered partition, since any of them may become the
 /// leader. It omits a partition if one does not say.
-async fn local_starts(admin: &mut Admin, topic: &str) -> Result<offsets::Offsets, String> {
+async fn local_starts(admin: &mut Admin, topic: &str) -> Result<offsets::Offsets> {
     let (metadata, mut dirs) =
         (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
     for broker in &metadata.brokers {

@@ -1,5 +1,6 @@
 //! The step before a command destroys something: it says what is lost, and asks on a terminal.
 
+use anyhow::{Context as _, Result, anyhow};
 use clap::Args;
 use std::io::{self, IsTerminal as _};
 
@@ -21,7 +22,7 @@ impl Confirm {
 
     /// Prints the `losses`, and returns whether to go on. A dry run does not. Fails if the user
     /// declines.
-    pub(super) fn approve(self, losses: &[String]) -> Result<bool, String> {
+    pub(super) fn approve(self, losses: &[String]) -> Result<bool> {
         if self.dry_run {
             losses.iter().for_each(|loss| println!("{loss}"));
             eprintln!("dry run: nothing was changed");
@@ -33,12 +34,10 @@ impl Confirm {
         }
         eprint!("Continue? [y/N] ");
         let mut answer = String::new();
-        io::stdin()
-            .read_line(&mut answer)
-            .map_err(|error| format!("cannot read the answer: {error}"))?;
+        io::stdin().read_line(&mut answer).context("cannot read the answer")?;
         match answer.trim().to_lowercase().as_str() {
             "y" | "yes" => Ok(true),
-            _ => Err("not confirmed; nothing was changed".to_owned()),
+            _ => Err(anyhow!("not confirmed; nothing was changed")),
         }
     }
 }

@@ -3,12 +3,12 @@
 mod print;
 mod share;
 
-use super::Failure;
 use super::ask::{Bootstrap, REACH_TIMEOUT, run};
 use super::offsets;
 use super::position::{self, Position};
 use super::produce::seed;
 use super::signals::StopSignals;
+use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};
 use klamm_client::consumer::{
     Command, Config, Consumer, Event, GroupConfig, Isolation, Protocol, Reset, Target,
@@ -22,7 +22,7 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::record::Record;
 use klamm_sys::clock::Clock;
-use print::{PIPE_CLOSED, Printer, Shape};
+use print::{PipeClosed, Printer, Shape};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,13 +44,13 @@ const UNUSED_KEYS: [(&str, &str); 5] = [
 /// needs heartbeats.
 async fn drive_while<M: Machine>(
     client: &mut Client<M>,
-    print: impl FnOnce() -> Result<Printer, String> + Send + 'static,
-) -> Result<Printer, String> {
+    print: impl FnOnce() -> Result<Printer> + Send + 'static,
+) -> Result<Printer> {
     let mut printing = tokio::task::spawn_blocking(print);
     loop {
         tokio::select! {
             biased;
-            printed = &mut printing => return printed.unwrap_or_else(|e| Err(format!("the output thread failed: {e}"))),
+            printed = &mut printing => return printed.unwrap_or_else(|e| Err(anyhow!("the output thread failed: {e}"))),
             () = client.turn() => {}
         }
     }
@@ -62,7 +62,7 @@ async fn print(
     mut printer: Printer,
     records: Vec<(TopicPartition, Vec<Record>)>,
     left: u64,
-) -> Result<Printer, String> {
+) -> Result<Printer> {
     let firsts: Vec<_> = records
         .iter()
         .filter_map(|(part, records)| Some((part.clone(), records.first()?.offset)))
@@ -174,13 +174,12 @@ impl AssignorArg {
 }
 
 impl Consume {
-    pub(super) fn run(mut self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<()> {
         if self.assignor.is_some() && !matches!(self.protocol, ProtocolArg::Classic) {
-            return Err(vec![
+            bail!(
                 "`--assignor` requires `--protocol classic`; with the others, the broker assigns \
                  the partitions"
-                    .to_owned(),
-            ]);
+            );
         }
         let shape = self.format.clone();
         let admin = self.bootstrap.admin()?;
@@ -196,13 +195,10 @@ impl Consume {
                 self.read_uncommitted = !self.read_committed
             }
             Some("read_uncommitted") | None => {}
-            Some(_) => {
-                return Err(vec![
-                    "`isolation.level` in the client's file: expected read_committed or \
-                     read_uncommitted"
-                        .to_owned(),
-                ]);
-            }
+            Some(_) => bail!(
+                "`isolation.level` in the client's file: expected read_committed or \
+                 read_uncommitted"
+            ),
         }
         let mut common = Common::new(admin.bootstrap().to_vec());
         common.client_id = "klamm-consume".to_owned();
@@ -234,12 +230,7 @@ impl Consume {
         run(self.consume(admin, config, Printer::new(shape)))
     }
 
-    async fn consume(
-        self,
-        mut admin: Admin,
-        config: Config,
-        printer: Printer,
-    ) -> Result<(), String> {
+    async fn consume(self, mut admin: Admin, config: Config, printer: Printer) -> Result<()> {
         super::ask::check_connection(&mut admin).await?;
         let mut client = Client::with_connector(
             Consumer::new(config, seed()),
@@ -256,10 +247,10 @@ impl Consume {
         tokio::select! {
             biased;
             () = async { while !matches!(client.event().await, Event::Closed) {} } => {}
-            signal = signals.next() => return Err(format!("received {signal} while closing; the last offsets may not be committed")),
+            signal = signals.next() => bail!("received {signal} while closing; the last offsets may not be committed"),
             () = tokio::time::sleep(REACH_TIMEOUT), if outcome.is_err() => {}
         }
-        outcome.or_else(|why| if why == PIPE_CLOSED { Ok(()) } else { Err(why) })
+        outcome.or_else(|why| if why.is::<PipeClosed>() { Ok(()) } else { Err(why) })
     }
 
     async fn read(
@@ -268,7 +259,7 @@ impl Consume {
         client: &mut Client<Consumer>,
         mut printer: Printer,
         signals: &mut StopSignals,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         self.poll(client, &printer);
         let mut end = End::default();
         loop {
@@ -303,7 +294,7 @@ impl Consume {
     }
 
     /// Checks the topics, and returns the partitions to read without a group.
-    async fn partitions(&self, admin: &mut Admin) -> Result<BTreeSet<TopicPartition>, String> {
+    async fn partitions(&self, admin: &mut Admin) -> Result<BTreeSet<TopicPartition>> {
         let mut parts = BTreeSet::new();
         for topic in admin.metadata(Some(&self.topics)).await?.topics {
             let (name, error) = (topic.name.unwrap_or_default(), topic.error_code);
@@ -327,10 +318,10 @@ impl Consume {
                 .peekable();
             if wanted.peek().is_none() {
                 let partition = self.partition.unwrap_or(0);
-                return Err(format!(
+                bail!(
                     "`{name}` has no partition {partition}; run `klamm topic describe {name}` to \
                      see its partitions"
-                ));
+                );
             }
             parts.extend(wanted.map(|p| TopicPartition::new(name.as_str(), p)));
         }
@@ -338,7 +329,7 @@ impl Consume {
     }
 
     /// Says what to read.
-    async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<(), String> {
+    async fn begin(&self, admin: &mut Admin, client: &mut Client<Consumer>) -> Result<()> {
         let parts = self.partitions(admin).await?;
         if self.group.is_some() {
             client.tell(Command::Subscribe {
@@ -375,7 +366,7 @@ impl Consume {
                     (Err(why), Position::Offset(offset)) => {
                         eprintln!(
                             "klamm: warning: cannot check that offset {offset} is in the log: \
-                             {why}"
+                             {why:#}"
                         );
                         Target::Offset(offset)
                     }
@@ -433,7 +424,7 @@ impl Consume {
         client: &mut Client<Consumer>,
         mut printer: Printer,
         event: Event,
-    ) -> Result<Printer, String> {
+    ) -> Result<Printer> {
         match event {
             Event::Records { records } => {
                 let left = self.left(&printer);
@@ -450,9 +441,7 @@ impl Consume {
             Event::Corrupt { .. } if self.left(&printer) == 0 => {}
             Event::Corrupt { part, at } => {
                 let advice = "try again. If it stays so, see `klamm cluster health` and docs/guide/recover.md";
-                return Err(format!(
-                    "{part}: the record batch at offset {at} is invalid or lost; {advice}"
-                ));
+                bail!("{part}: the record batch at offset {at} is invalid or lost; {advice}");
             }
             Event::NoPosition { .. }
             | Event::Assigned { .. }
@@ -471,7 +460,7 @@ impl Consume {
         admin: &mut Admin,
         client: &Client<Consumer>,
         end: &mut End,
-    ) -> Result<bool, String> {
+    ) -> Result<bool> {
         let machine = client.machine();
         let first_behind = |end: &dyn Fn(&TopicPartition) -> Option<Offset>| {
             machine
@@ -506,7 +495,7 @@ impl Consume {
         {
             return Ok(false);
         }
-        Err(format!(
+        Err(anyhow!(
             "{part}: an open transaction holds back the records from offset {}, so the output is \
              incomplete; end it (see `klamm transaction --help`), or add --read-committed to stop \
              there",

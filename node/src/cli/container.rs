@@ -1,9 +1,10 @@
 //! `klamm container`: the entry point of a container, configured like the `apache/kafka` image.
 
-use super::Failure;
+use super::failure::Problems;
 use super::format::Format;
 use super::logging::Logging;
 use super::serve::Serve;
+use anyhow::Result;
 use clap::Args;
 use klamm_net::config::given::Given;
 use klamm_net::config::{self, environment};
@@ -41,7 +42,7 @@ pub(super) struct Container {
 }
 
 impl Container {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut given = Given::default();
         // A file that cannot be reached must not count as absent: the node would start without its
         // security settings.
@@ -50,13 +51,12 @@ impl Container {
             .symlink_metadata()
             .is_err_and(|error| error.kind() == ErrorKind::NotFound)
         {
-            given.file(&self.properties).map_err(|why| vec![why])?;
+            given.file(&self.properties)?;
         }
         environment::read_kafka_image(&mut given, &self.secrets)
-            .and_then(|()| environment::read(&mut given))
-            .map_err(|why| vec![why])?;
+            .and_then(|()| environment::read(&mut given))?;
         self.add_defaults(&mut given);
-        let loaded = config::read(given)?;
+        let loaded = config::read(given).map_err(Problems)?;
         let cluster = std::env::var("CLUSTER_ID").ok().filter(|id| !id.is_empty());
         let is_formatted =
             loaded.config.log_dirs.iter().any(|dir| dir.join("meta.properties").exists());

@@ -6,11 +6,12 @@ mod secure;
 
 pub(super) use chaos::Trigger;
 
-use super::Failure;
 use super::descriptors;
+use super::failure::Problems;
 use super::logging::Logging;
 use super::serve::{disks, named};
 use super::signals::StopSignals;
+use anyhow::{Context as _, Result, anyhow, bail};
 use chaos::Chaos;
 use clap::Args;
 use klamm_config::remote;
@@ -93,22 +94,22 @@ pub(super) struct Dev {
 }
 
 impl Dev {
-    pub(super) fn run(&self) -> Result<(), Failure> {
-        self.require_own_dir().map_err(|why| vec![why])?;
+    pub(super) fn run(&self) -> Result<()> {
+        self.require_own_dir()?;
         if self.dir.join("n1").exists() && Files::exist_in(&self.dir) != self.secure {
             let (with, remedy) = if self.secure { ("without", "remove") } else { ("with", "add") };
-            return Err(vec![format!(
+            bail!(
                 "{} was created {with} --secure; {remedy} that option, or use another --dir",
                 self.dir.display()
-            )]);
+            );
         }
-        self.check_layout().map_err(|why| vec![why])?;
+        self.check_layout()?;
         if self.tiered {
             let bucket = self.dir.join(BUCKET_FOLDER);
             std::fs::create_dir_all(&bucket)
-                .map_err(|error| vec![format!("cannot create {}: {error}", bucket.display())])?;
+                .with_context(|| format!("cannot create {}", bucket.display()))?;
         }
-        let files = self.secure.then(|| Files::open(&self.dir)).transpose().map_err(|e| vec![e])?;
+        let files = self.secure.then(|| Files::open(&self.dir)).transpose()?;
         let loaded = (1..=self.brokers)
             .map(|node| self.config(node, files.as_ref()))
             .collect::<Result<Vec<_>, _>>()?;
@@ -116,21 +117,18 @@ impl Dev {
         self.logging.start_with_default(if self.faults.chaos { "error" } else { "info" })?;
         loaded.iter().take(1).flat_map(|first| &first.warnings).for_each(|line| warn!("{line}"));
         let configs: Vec<Config> = loaded.into_iter().map(|loaded| loaded.config).collect();
-        configs
-            .iter()
-            .try_for_each(|config| preflight::check(&config.log_dirs).map(drop))
-            .map_err(|e| vec![e])?;
+        configs.iter().try_for_each(|config| preflight::check(&config.log_dirs).map(drop))?;
         descriptors::raise();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
-            .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&configs, files.as_ref())).map_err(|e| vec![e])
+            .context("cannot start threads")?;
+        runtime.block_on(self.serve(&configs, files.as_ref()))
     }
 
     /// The directory must have a formatted node, or nothing but what an interrupted first start has
     /// left.
-    fn require_own_dir(&self) -> Result<(), String> {
+    fn require_own_dir(&self) -> Result<()> {
         let names = |dir: &Path| -> Vec<String> {
             std::fs::read_dir(dir)
                 .into_iter()
@@ -154,7 +152,7 @@ impl Dev {
             is_node(name) || is_empty_bucket || Files::is_own_folder(&self.dir, name)
         };
         match entries.iter().filter(|name| !is_volume_entry(name) && !is_left_over(name)).min() {
-            Some(name) => Err(format!(
+            Some(name) => Err(anyhow!(
                 "{} is not empty (it contains {name:?}), and holds no cluster; use another --dir",
                 self.dir.display()
             )),
@@ -163,7 +161,7 @@ impl Dev {
     }
 
     /// Refuses other options than the directory was created with, before anything is changed.
-    fn check_layout(&self) -> Result<(), String> {
+    fn check_layout(&self) -> Result<()> {
         let dir = self.dir.display();
         let formatted = (1..)
             .take_while(|node| {
@@ -171,10 +169,10 @@ impl Dev {
             })
             .last();
         if let Some(count) = formatted.filter(|count| *count != self.brokers) {
-            return Err(format!(
+            bail!(
                 "{dir} was created for a different number of nodes; use `--brokers {count}`, or \
                  another --dir"
-            ));
+            );
         }
         let port = std::fs::read_to_string(self.dir.join(PORT_FILE))
             .ok()
@@ -182,10 +180,10 @@ impl Dev {
         if let Some(port) =
             port.filter(|port| formatted.is_some() && self.controllers() > 1 && *port != self.port)
         {
-            return Err(format!(
+            bail!(
                 "the controllers in {dir} know each other by their ports; use `--port {port}`, or \
                  another --dir"
-            ));
+            );
         }
         let is_set = |key: &str| {
             self.options
@@ -193,14 +191,10 @@ impl Dev {
                 .any(|option| option.split_once('=').is_some_and(|(name, _)| name.trim() == key))
         };
         if !self.tiered && !is_set(remote::URL) && self.dir.join(BUCKET_FOLDER).exists() {
-            return Err(format!(
-                "{dir} was used with --tiered; add that option, or use another --dir"
-            ));
+            bail!("{dir} was used with --tiered; add that option, or use another --dir");
         }
         if self.brokers > 1 && is_set("advertised.listeners") {
-            return Err("`-o advertised.listeners` would give all brokers the same address; use \
-                        --host"
-                .to_owned());
+            bail!("`-o advertised.listeners` would give all brokers the same address; use --host");
         }
         for key in ["listeners", "node.id", "log.dirs", "process.roles"]
             .into_iter()
@@ -227,7 +221,7 @@ impl Dev {
     }
 
     /// The properties that `-o` can override.
-    fn defaults(&self, files: Option<&Files>) -> Result<Given, Failure> {
+    fn defaults(&self, files: Option<&Files>) -> Result<Given> {
         let replicas = self.brokers.min(3).to_string();
         let min_isr = if self.brokers < 3 { "1" } else { "2" }.to_owned();
         let mut given = Given::default();
@@ -248,7 +242,7 @@ impl Dev {
         if self.tiered {
             let bucket = config::absolute(&self.dir.join(BUCKET_FOLDER));
             let url = Url::from_file_path(&bucket)
-                .map_err(|()| vec![format!("{bucket} is not an absolute path")])?;
+                .map_err(|()| anyhow!("{bucket} is not an absolute path"))?;
             given.fallback(remote::URL, url.into());
             given.fallback("remote.log.upload.interval.ms", "5000".to_owned());
             given.fallback("remote.log.manager.task.interval.ms", "1000".to_owned());
@@ -259,7 +253,7 @@ impl Dev {
         Ok(given)
     }
 
-    fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded, Failure> {
+    fn config(&self, node: i32, files: Option<&Files>) -> Result<Loaded> {
         let is_controller = node <= self.controllers();
         let mut listeners = format!(
             "{}://{}",
@@ -275,7 +269,7 @@ impl Dev {
         }
         let mut given = self.defaults(files)?;
         for option in &self.options {
-            given.option(option).map_err(|e| vec![e])?;
+            given.option(option)?;
         }
         for (key, value) in [
             (
@@ -303,10 +297,10 @@ impl Dev {
         if let Some(own) = given.get("http.listen").and_then(|first| later_port(first, node - 1)) {
             given.option(&format!("http.listen={own}")).expect("it has an equals sign");
         }
-        config::read(given)
+        Ok(config::read(given).map_err(Problems)?)
     }
 
-    async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<(), String> {
+    async fn serve(&self, configs: &[Config], files: Option<&Files>) -> Result<()> {
         let mut signals = StopSignals::listen()?;
         let mut chaos = if self.faults.chaos {
             Some(
@@ -323,7 +317,7 @@ impl Dev {
         };
         let cluster = self.identity(configs, files).await?;
         let mut nodes = Nodes::start(configs, &cluster).await?;
-        let late = format!(
+        let late = anyhow!(
             "the nodes do not serve after {} s; was the directory created with another --port?",
             SERVING_MAX.as_secs()
         );
@@ -332,7 +326,7 @@ impl Dev {
             serving = tokio::time::timeout(SERVING_MAX, nodes.await_serving()) => Some(serving.unwrap_or(Err(late))),
             _ = signals.next() => None,
         };
-        if serving != Some(Ok(())) {
+        if !matches!(serving, Some(Ok(()))) {
             let stopped = nodes.stop().await;
             return serving.unwrap_or(stopped);
         }
@@ -372,13 +366,13 @@ impl Dev {
         let asked = tokio::select! {
             biased;
             stopped = nodes.stop() => stopped,
-            _ = signals.next() => Err("stopped immediately by a second signal; the next start runs log recovery".to_owned()),
+            _ = signals.next() => Err(anyhow!("stopped immediately by a second signal; the next start runs log recovery")),
         };
         ended.map_or(asked, Err)
     }
 
     /// The cluster that the folders belong to; formats them at the first start.
-    async fn identity(&self, configs: &[Config], files: Option<&Files>) -> Result<String, String> {
+    async fn identity(&self, configs: &[Config], files: Option<&Files>) -> Result<String> {
         let mut known = Vec::new();
         for config in configs {
             match identity::read(&named(&disks(config)?), DirId(0)).await? {
@@ -394,13 +388,13 @@ impl Dev {
             {
                 Ok(cluster.clone())
             }
-            Some(_) => Err(format!(
+            Some(_) => Err(anyhow!(
                 "the nodes in {dir} do not all belong to one cluster; use another --dir"
             )),
         }
     }
 
-    async fn format(&self, configs: &[Config], files: Option<&Files>) -> Result<String, String> {
+    async fn format(&self, configs: &[Config], files: Option<&Files>) -> Result<String> {
         let cluster = identity::new_uuid().to_string();
         let voter = |node| Voter {
             node: BrokerId(node),

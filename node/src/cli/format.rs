@@ -1,7 +1,8 @@
 //! `klamm format`: writes the cluster, node and directory ids to the log directories before the
 //! first start.
 
-use super::Failure;
+use super::failure::Problems;
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, FromArgMatches as _};
 use klamm_metadata::controller::security::bootstrap_checkpoint;
@@ -69,7 +70,7 @@ pub(super) struct Format {
 }
 
 impl Format {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let Loaded { config, warnings } =
             load(Some(&self.file), &self.options, self.strict, |_| {})?;
         warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
@@ -93,36 +94,30 @@ impl Format {
         Self { cluster_id: format.cluster_id.or(cluster_id), ..format }
     }
 
-    pub(super) fn apply(&self, config: &Config) -> Result<(), Failure> {
-        preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
-        let mut voters_option =
-            self.voters_option().map_err(|e| vec![format!("--initial-controllers: {e}")])?;
+    pub(super) fn apply(&self, config: &Config) -> Result<()> {
+        preflight::check(&config.log_dirs)?;
+        let mut voters_option = self.voters_option().context("--initial-controllers")?;
         let bootstrap = self.bootstrap(config)?;
-        let disks = super::serve::named(&super::serve::disks(config).map_err(|e| vec![e])?);
+        let disks = super::serve::named(&super::serve::disks(config)?);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
-            .map_err(|e| vec![format!("cannot start a thread: {e}")])?;
-        let known = runtime
-            .block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)]))
-            .map_err(|e| vec![e])?;
-        let before = if self.ignore_formatted {
-            runtime.block_on(identity::owner(&disks)).map_err(|e| vec![e])?
-        } else {
-            None
-        };
+            .context("cannot start a thread")?;
+        let known =
+            runtime.block_on(identity::directory_id(&disks[usize::from(config.metadata_dir.0)]))?;
+        let before =
+            if self.ignore_formatted { runtime.block_on(identity::owner(&disks))? } else { None };
         if before.is_some() && !initial_voters::is_alone(config) {
             // A node that has lost a disk: its cluster is there. Were the lost one to get its old
             // id back, it could vote twice.
             if known.is_none()
                 && matches!(voters_option, InitialVoters::Listed(_) | InitialVoters::Standalone)
             {
-                return Err(vec![
+                bail!(
                     "another log directory of this node is already formatted, so the voters are \
                      already known. Remove --initial-controllers or --standalone; the new \
                      directory gets a new directory id, with which the node can be added as a \
                      voter again"
-                        .to_owned(),
-                ]);
+                );
             }
             let has_fixed_voters = config
                 .given
@@ -137,10 +132,9 @@ impl Format {
         }
         let cluster = self.cluster_id(before.as_ref())?;
         let plan =
-            initial_voters::plan(config, cluster, voters_option, known, Clock::new().now().wall)
-                .map_err(|e| vec![e])?;
+            initial_voters::plan(config, cluster, voters_option, known, Clock::new().now().wall)?;
         let plan = Plan { ignore_formatted: self.ignore_formatted, bootstrap, ..plan };
-        let done = runtime.block_on(identity::format(&plan, &disks)).map_err(|e| vec![e])?;
+        let done = runtime.block_on(identity::format(&plan, &disks))?;
         self.print_result(&plan, &done);
         if self.cluster_id.is_none()
             && before.is_none()
@@ -158,13 +152,13 @@ impl Format {
     }
 
     /// The checkpoint with the users of `--add-scram`, if there are any.
-    fn bootstrap(&self, config: &Config) -> Result<Option<Bytes>, Failure> {
+    fn bootstrap(&self, config: &Config) -> Result<Option<Bytes>> {
         let users = self
             .add_scram
             .iter()
             .map(|text| super::scram::parse(text))
             .collect::<Result<Vec<_>, _>>();
-        let users = users.map_err(|why| vec![format!("--add-scram: {why}")])?;
+        let users = users.map_err(|why| anyhow!("--add-scram: {why}"))?;
         if !users.is_empty() && !config.roles.controller {
             eprintln!(
                 "klamm: warning: --add-scram has no effect on a node that is not a controller"
@@ -174,14 +168,14 @@ impl Format {
     }
 
     /// The id of `--cluster-id`, or else that of the formatted directories, or else a new one.
-    fn cluster_id(&self, formatted: Option<&Identity>) -> Result<String, Failure> {
+    fn cluster_id(&self, formatted: Option<&Identity>) -> Result<String> {
         let given = self.cluster_id.as_ref().or(formatted.map(|owner| &owner.cluster));
         let cluster = given.cloned().unwrap_or_else(|| identity::new_uuid().to_string());
         if cluster.is_empty() || cluster.contains(char::is_whitespace) {
-            return Err(vec![format!(
+            bail!(
                 "`--cluster-id {cluster}`: expected an id without whitespace, such as {}",
                 identity::new_uuid()
-            )]);
+            );
         }
         Ok(cluster)
     }
@@ -201,7 +195,7 @@ impl Format {
         }
     }
 
-    fn voters_option(&self) -> Result<InitialVoters, String> {
+    fn voters_option(&self) -> Result<InitialVoters> {
         Ok(match &self.initial_controllers {
             Some(list) => InitialVoters::Listed(identity::voters(list)?),
             None if self.standalone => InitialVoters::Standalone,
@@ -217,15 +211,16 @@ pub(super) fn load(
     options: &[String],
     is_strict: bool,
     fallbacks: impl FnOnce(&mut Given),
-) -> Result<Loaded, Failure> {
+) -> Result<Loaded> {
     let mut given = Given::default();
     if let Some(file) = file {
-        given.file(file).map_err(|e| vec![e])?;
+        given.file(file)?;
     }
-    environment::read(&mut given).map_err(|e| vec![e])?;
+    environment::read(&mut given)?;
     for option in options {
-        given.option(option).map_err(|e| vec![e])?;
+        given.option(option)?;
     }
     fallbacks(&mut given);
-    if is_strict { config::read_strictly(given) } else { config::read(given) }
+    let loaded = if is_strict { config::read_strictly(given) } else { config::read(given) };
+    Ok(loaded.map_err(Problems)?)
 }

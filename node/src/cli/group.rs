@@ -7,10 +7,11 @@ mod lag;
 mod reset;
 mod share;
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, address, briefly, run};
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
+use crate::cli::failure::fail_if_any;
+use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -88,7 +89,7 @@ enum Action {
 }
 
 impl Group {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -107,7 +108,7 @@ impl Group {
     }
 }
 
-async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), String> {
+async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<()> {
     let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for at in admin.metadata(Some(&[])).await?.brokers.iter().map(address) {
         match groups_at(admin, &at).await {
@@ -121,7 +122,7 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), St
                     groups.push((group, progress));
                 }
             }
-            Err(why) => problems.push(format!("cannot list the groups at {at}: {why}")),
+            Err(why) => problems.push(format!("cannot list the groups at {at}: {why:#}")),
         }
     }
     groups.shared_sort_by(|a, b| a.0.group_id.cmp(&b.0.group_id));
@@ -142,11 +143,11 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<(), St
     if problems.is_empty() || !table.is_empty() {
         output.list(&table, "no groups yet; `klamm consume TOPIC --group NAME` creates one");
     }
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+    fail_if_any(&problems)
 }
 
 /// A long list may take its time, once the broker has responded at all.
-async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>, String> {
+async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>> {
     briefly(super::program::Program::at(admin, at)).await?;
     let response = admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
     let Response::ListGroups(response) = response else {
@@ -155,22 +156,22 @@ async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>, 
     accept("refused", response.error_code, None).map(|()| response.groups)
 }
 
-async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Result<(), String> {
+async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Result<()> {
     let mut losses = Vec::new();
     for group in groups {
         let name = printable(group);
         match reset::State::read(admin, group).await {
             Ok(state) if confirm.dry_run && state.members.is_none() => {
-                return Err(format!("there is no group `{name}`"));
+                bail!("there is no group `{name}`")
             }
             Ok(state) if confirm.dry_run && state.members > Some(0) => {
-                return Err(format!("cannot delete `{name}`: it has members"));
+                bail!("cannot delete `{name}`: it has members")
             }
             Ok(state) => losses.push(format!(
                 "{name}: this deletes the group, and its offsets in {} partition(s)",
                 state.offsets.len()
             )),
-            Err(why) => losses.push(format!("{name}: cannot count its offsets: {why}")),
+            Err(why) => losses.push(format!("{name}: cannot count its offsets: {why:#}")),
         }
     }
     if !confirm.approve(&losses)? {
@@ -193,8 +194,8 @@ async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Resul
             accept(&format!("cannot delete `{group}`"), result.error_code, None)
         }) {
             Ok(()) => outln!("deleted {}", printable(group)),
-            Err(why) => refused.push(why),
+            Err(why) => refused.push(format!("{why:#}")),
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    fail_if_any(&refused)
 }

@@ -4,6 +4,7 @@ use super::serve::LogDir;
 use crate::monitoring::http;
 use crate::monitoring::http::Protection;
 use crate::monitoring::status::Status;
+use anyhow::{Result, anyhow};
 use klamm_metadata::security::AUTHORIZER;
 use klamm_net::config::Config;
 use klamm_protocol::address::Address;
@@ -28,10 +29,10 @@ impl Pages {
         config: &Config,
         disks: &[LogDir],
         has_acls: bool,
-    ) -> Result<Option<Self>, String> {
+    ) -> Result<Option<Self>> {
         let Some(at) = &config.http else { return Ok(None) };
         let cannot = |e| {
-            format!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key")
+            anyhow!("cannot listen on `http.listen={at}`: {e}; use another port, or remove the key")
         };
         let protection = Protection::of_node(config)?;
         let listener = TcpListener::bind(at).await.map_err(cannot)?;

@@ -1,9 +1,10 @@
 //! `klamm lag`: a Burrow-compatible consumer lag monitor.
 
-use super::Failure;
+use super::failure::Problems;
 use super::logging::Logging;
 use crate::monitoring::http;
 use crate::monitoring::lag::{Alerter, ConfigFile, Monitor};
+use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use klamm_sys::clock::Clock;
 use std::path::{Path, PathBuf};
@@ -55,11 +56,11 @@ enum Action {
 }
 
 impl Lag {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let Action::Serve { config: file, logging } = self.action;
-        let cannot = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
-        let config = ConfigFile::read(&file)
-            .map_err(|why| cannot(&why).lines().map(str::to_owned).collect::<Vec<_>>())?;
+        let config = ConfigFile::read(&file).map_err(|why| {
+            Problems(format!("{}: {why:#}", file.display()).lines().map(str::to_owned).collect())
+        })?;
         logging.start()?;
         for warning in config.warnings() {
             warn!("{}: {warning}", file.display());
@@ -74,14 +75,14 @@ impl Lag {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()
-            .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(serve(config)).map_err(|e| vec![e])
+            .context("cannot start threads")?;
+        runtime.block_on(serve(config))
     }
 }
 
 /// Serves until a signal.
-async fn serve(file: ConfigFile) -> Result<(), String> {
-    let signals = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
+async fn serve(file: ConfigFile) -> Result<()> {
+    let signals = |kind| signal(kind).context("cannot listen for signals");
     let (mut term, mut int) =
         (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
     let config = file.config();
@@ -101,12 +102,8 @@ async fn serve(file: ConfigFile) -> Result<(), String> {
     for (address, protection) in listen {
         let listener = TcpListener::bind(&address)
             .await
-            .map_err(|e| format!("cannot listen on {address}: {e}"))?;
-        addresses.push(format!(
-            "{}://{}",
-            protection.scheme(),
-            listener.local_addr().map_err(|e| e.to_string())?
-        ));
+            .with_context(|| format!("cannot listen on {address}"))?;
+        addresses.push(format!("{}://{}", protection.scheme(), listener.local_addr()?));
         tokio::spawn(http::serve_protected(listener, monitor.clone(), protection));
     }
     for watcher in watchers {

@@ -2,7 +2,7 @@
 //! silently.
 
 use super::ask::address;
-use klamm_net::client::admin::Admin;
+use klamm_net::client::admin::{Admin, NoResponse};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::wire::api::metadata::MetadataResponse;
@@ -10,9 +10,6 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(2500);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Parts of the errors with which a broker refuses a login or a certificate that it had accepted
-/// before.
-const REFUSALS: [&str; 2] = ["SASL login failed", "alert "];
 
 /// Warns once about each problem, until the command ends.
 pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
@@ -25,7 +22,10 @@ pub(super) fn spawn(like: &Admin, topics: Vec<String>, partition: Option<i32>) {
             tokio::time::sleep(INTERVAL).await;
             let problems = match admin.metadata(Some(&topics)).await {
                 Ok(metadata) => problems(&mut admin, &metadata, partition).await,
-                Err(why) if REFUSALS.iter().any(|refusal| why.contains(refusal)) => vec![why],
+                // A broker rejects a login or a certificate that it had accepted before.
+                Err(why) if why.downcast_ref().is_some_and(NoResponse::has_rejection) => {
+                    vec![format!("{why:#}")]
+                }
                 // The client may still reach the leaders.
                 Err(_) => continue,
             };

@@ -2,6 +2,7 @@
 //! whether they are cordoned.
 
 use super::ask::{accept, address};
+use anyhow::Result;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::BrokerId;
@@ -30,7 +31,7 @@ impl LogDirs {
         admin: &mut Admin,
         metadata: &MetadataResponse,
         broker: &MetadataResponseBroker,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let topic = |topic: &MetadataResponseTopic| DescribableLogDirTopic {
             topic: topic.name.clone().unwrap_or_default(),
             partitions: topic

@@ -1,5 +1,6 @@
 //! Sets up logging to standard error, as text or JSON.
 
+use anyhow::{Result, anyhow};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
@@ -40,15 +41,15 @@ fn filter(text: &str) -> Result<String, &'static str> {
 
 impl Logging {
     /// Starts logging.
-    pub(super) fn start(&self) -> Result<(), super::Failure> {
+    pub(super) fn start(&self) -> Result<()> {
         self.start_with_default("info")
     }
 
     /// Starts logging, at level `default` unless the option or `RUST_LOG` sets one.
-    pub(super) fn start_with_default(&self, default: &str) -> Result<(), super::Failure> {
+    pub(super) fn start_with_default(&self, default: &str) -> Result<()> {
         let filter = match &self.log_level {
             Some(level) => EnvFilter::try_new(level).map_err(|e| {
-                vec![format!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")]
+                anyhow!("`--log-level {level}`: {e}; want error, warn, info, debug or trace")
             })?,
             None => EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default)),
         };

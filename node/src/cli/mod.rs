@@ -16,6 +16,7 @@ mod consume;
 mod container;
 mod descriptors;
 mod dev;
+mod failure;
 mod format;
 mod group;
 mod http;
@@ -42,6 +43,7 @@ mod transaction;
 mod undated;
 mod user;
 
+use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -110,9 +112,6 @@ enum Command {
     },
 }
 
-/// An error that the operator can do something about: one or more lines.
-type Failure = Vec<String>;
-
 pub fn main() -> ExitCode {
     klamm_sys::fs::private::restrict_umask();
     let done = match Cli::parse_from(command_first(std::env::args_os().collect())).command {
@@ -148,12 +147,12 @@ pub fn main() -> ExitCode {
         }
         Command::Man { dir } => std::fs::create_dir_all(&dir)
             .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
-            .map_err(|error| vec![format!("cannot write to {}: {error}", dir.display())]),
+            .with_context(|| format!("cannot write to {}", dir.display())),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(lines) => {
-            lines.iter().for_each(|line| eprintln!("klamm: {line}"));
+        Err(error) => {
+            failure::messages(error).iter().for_each(|line| eprintln!("klamm: {line}"));
             ExitCode::FAILURE
         }
     }

@@ -3,6 +3,7 @@
 use super::ask::{accept, briefly, leader};
 use super::position::{Base, Position};
 use super::time;
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
@@ -28,7 +29,7 @@ async fn offsets_at(
     admin: &mut Admin,
     parts: &[TopicPartition],
     time: Timestamp,
-) -> Result<Offsets, String> {
+) -> Result<Offsets> {
     list(admin, parts, time, false).await
 }
 
@@ -38,7 +39,7 @@ pub(super) async fn ends(
     admin: &mut Admin,
     parts: &[TopicPartition],
     read_committed: bool,
-) -> Result<Offsets, String> {
+) -> Result<Offsets> {
     list(admin, parts, Timestamp(-1), read_committed).await
 }
 
@@ -47,21 +48,18 @@ async fn list(
     parts: &[TopicPartition],
     time: Timestamp,
     read_committed: bool,
-) -> Result<Offsets, String> {
+) -> Result<Offsets> {
     let (leaders, mut problems) = by_leader(admin, parts).await?;
     let mut found = Offsets::new();
     for (at, parts) in &leaders {
         problems.extend(ask_leader(admin, at, parts, (time, read_committed), &mut found).await?);
     }
-    problems.into_iter().next().map_or(Ok(found), Err)
+    problems.into_iter().next().map_or(Ok(found), |first| Err(anyhow!(first)))
 }
 
 /// Like [`bounds`], but warns about the partitions whose leaders do not respond at once, and leaves
 /// them out.
-pub(super) async fn known_bounds(
-    admin: &mut Admin,
-    parts: &[TopicPartition],
-) -> Result<Bounds, String> {
+pub(super) async fn known_bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds> {
     let (leaders, mut problems) = by_leader(admin, parts).await?;
     let (mut starts, mut ends) = (Offsets::new(), Offsets::new());
     for (at, parts) in &leaders {
@@ -70,7 +68,10 @@ pub(super) async fn known_bounds(
             ask_leader(admin, at, parts, (Timestamp(-1), false), &mut ends).await
         };
         problems.extend(briefly(both).await.unwrap_or_else(|why| {
-            vec![format!("cannot list the offsets of {} partition(s) at {at}: {why}", parts.len())]
+            vec![format!(
+                "cannot list the offsets of {} partition(s) at {at}: {why:#}",
+                parts.len()
+            )]
         }));
     }
     problems.iter().for_each(|problem| eprintln!("klamm: warning: {problem}"));
@@ -81,7 +82,7 @@ pub(super) async fn known_bounds(
 pub(super) async fn by_leader(
     admin: &mut Admin,
     parts: &[TopicPartition],
-) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>), String> {
+) -> Result<(SortedMap<Address, Vec<TopicPartition>>, Vec<String>)> {
     let mut names = parts.iter().map(|part| part.topic.to_string()).collect::<Vec<_>>();
     names.dedup();
     let (metadata, mut leaders, mut problems) =
@@ -89,7 +90,7 @@ pub(super) async fn by_leader(
     for part in parts {
         match leader(&metadata, part) {
             Ok(at) => leaders.entry(at).or_default().push(part.clone()),
-            Err(why) => problems.push(why),
+            Err(why) => problems.push(format!("{why:#}")),
         }
     }
     Ok((leaders, problems))
@@ -102,7 +103,7 @@ async fn ask_leader(
     parts: &[TopicPartition],
     (timestamp, read_committed): (Timestamp, bool),
     found: &mut Offsets,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for batch in parts.chunks(BATCH) {
         let topics = batch.chunk_by(|a, b| a.topic == b.topic).map(|parts| ListOffsetsTopic {
@@ -134,7 +135,7 @@ async fn ask_leader(
             let part = TopicPartition::new(topic, result.partition_index.0);
             match accept(&part.to_string(), result.error_code, None) {
                 Ok(()) => drop(found.insert(part, result.offset)),
-                Err(why) => problems.push(why),
+                Err(why) => problems.push(format!("{why:#}")),
             }
         }
     }
@@ -145,7 +146,7 @@ async fn ask_leader(
 pub(super) async fn partitions_of_all(
     admin: &mut Admin,
     places: &[String],
-) -> Result<BTreeSet<TopicPartition>, String> {
+) -> Result<BTreeSet<TopicPartition>> {
     let mut parts = BTreeSet::new();
     for place in places {
         parts.extend(partitions(admin, place).await?);
@@ -154,17 +155,14 @@ pub(super) async fn partitions_of_all(
 }
 
 /// The partitions that `TOPIC` or `TOPIC:PARTITION` names.
-pub(super) async fn partitions(
-    admin: &mut Admin,
-    place: &str,
-) -> Result<Vec<TopicPartition>, String> {
+pub(super) async fn partitions(admin: &mut Admin, place: &str) -> Result<Vec<TopicPartition>> {
     let (name, only) = match place.rsplit_once(':') {
         Some((name, number)) => (
             name,
             Some(
                 number
                     .parse::<i32>()
-                    .map_err(|_| format!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?,
+                    .map_err(|_| anyhow!("`{place}`: expected TOPIC or TOPIC:PARTITION"))?,
             ),
         ),
         None => (place, None),
@@ -178,16 +176,16 @@ pub(super) async fn partitions(
     }
     parts.retain(|part| only.is_none_or(|only| part.partition.0 == only));
     if let Some(only) = only.filter(|_| parts.is_empty()) {
-        return Err(format!(
+        bail!(
             "`{name}` has no partition {only}; run `klamm topic describe {name}` to see its \
              partitions"
-        ));
+        );
     }
     parts.shared_sort();
     Ok(parts)
 }
 
-pub(super) async fn bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds, String> {
+pub(super) async fn bounds(admin: &mut Admin, parts: &[TopicPartition]) -> Result<Bounds> {
     Ok((
         offsets_at(admin, parts, Timestamp(-2)).await?,
         offsets_at(admin, parts, Timestamp(-1)).await?,
@@ -200,13 +198,11 @@ pub(super) fn distance(from: &Offsets, to: &Offsets) -> i64 {
 }
 
 /// Reads a number of milliseconds as a time, unless a log has that offset.
-pub(super) fn settle(position: Position, ends: &Offsets) -> Result<Position, String> {
+pub(super) fn settle(position: Position, ends: &Offsets) -> Result<Position> {
     let Position::Millis(time) = position else { return Ok(position) };
     let number = time.0;
     if ends.values().any(|end| end.0 >= number) {
-        return Err(format!(
-            "{number} could be an offset or a Unix time; write `offset:{number}` or `@{number}`"
-        ));
+        bail!("{number} could be an offset or a Unix time; write `offset:{number}` or `@{number}`");
     }
     eprintln!(
         "klamm: warning: no partition has offset {number}; reading it as a time in milliseconds, \
@@ -222,7 +218,7 @@ pub(super) async fn resolve(
     bounds: &Bounds,
     current: Option<&Offsets>,
     position: Position,
-) -> Result<Offsets, String> {
+) -> Result<Offsets> {
     let (starts, ends) = bounds;
     let (base, shift) = match position {
         Position::Offset(offset) => {
@@ -237,14 +233,14 @@ pub(super) async fn resolve(
         Position::Relative(Base::Earliest, shift) => (starts, shift),
         Position::Relative(Base::Latest, shift) => (ends, shift),
         Position::Relative(Base::Current, shift) => {
-            (current.ok_or("`current` needs a group; write `earliest` or `latest`")?, shift)
+            (current.context("`current` needs a group; write `earliest` or `latest`")?, shift)
         }
         Position::Forward(count) => (current.unwrap_or(starts), count),
         Position::Backward(count) => (ends, -count),
     };
     let shifted = |part: &TopicPartition| match base.get(part) {
         Some(offset) => Ok((part.clone(), Offset(offset.0.saturating_add(shift)))),
-        None => Err(format!(
+        None => Err(anyhow!(
             "the group has no offset in {part} to count from; write `earliest+N` or `latest-N`"
         )),
     };

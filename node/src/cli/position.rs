@@ -2,6 +2,7 @@
 //! error shows how to write each.
 
 use super::time::{self, PLAUSIBLE_MIN};
+use anyhow::{Result, anyhow, bail};
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::temporal::Pieces;
 use jiff::{Span, SpanRelativeTo, tz};
@@ -50,11 +51,11 @@ pub(super) enum Base {
 }
 
 /// The parser for options.
-pub(super) fn parse(text: &str) -> Result<Position, String> {
+pub(super) fn parse(text: &str) -> Result<Position> {
     parse_at(text.trim(), time::now())
 }
 
-fn parse_at(text: &str, now: Timestamp) -> Result<Position, String> {
+fn parse_at(text: &str, now: Timestamp) -> Result<Position> {
     if let Some(position) = relative(text) {
         return Ok(position);
     }
@@ -71,10 +72,7 @@ fn parse_at(text: &str, now: Timestamp) -> Result<Position, String> {
         }
     };
     if time > now {
-        return Err(format!(
-            "{} is in the future; for the end of the log, write `latest`",
-            time::format(time)
-        ));
+        bail!("{} is in the future; for the end of the log, write `latest`", time::format(time));
     }
     // Negative times have special meanings in requests.
     Ok(Position::Time(time.max(Timestamp(0))))
@@ -99,12 +97,12 @@ fn relative(text: &str) -> Option<Position> {
     Some(Position::Relative(base, if shift.is_empty() { 0 } else { shift.parse().ok()? }))
 }
 
-fn bare_number(text: &str, number: i64, now: Timestamp) -> Result<Position, String> {
+fn bare_number(text: &str, number: i64, now: Timestamp) -> Result<Position> {
     if (PLAUSIBLE_MIN.0..=now.0).contains(&number) {
         return Ok(Position::Millis(Timestamp(number)));
     }
     let ambiguous = |kind: &str, spelling: String| {
-        Err(format!("it could be an offset or {kind}; write `offset:{number}` or `{spelling}`"))
+        Err(anyhow!("it could be an offset or {kind}; write `offset:{number}` or `{spelling}`"))
     };
     if let Some(date) = compact_date(text) {
         return ambiguous("a date", date.to_string());
@@ -133,40 +131,38 @@ fn compact_date(text: &str) -> Option<Date> {
     dates.find(|date| is_time && (1970..2100).contains(&date.year()))
 }
 
-fn unix_time(text: &str) -> Result<Timestamp, String> {
+fn unix_time(text: &str) -> Result<Timestamp> {
     match digits(text) {
         Some(seconds @ (0 | 1_000_000_000..10_000_000_000)) => Ok(Timestamp(seconds * 1000)),
         Some(millis @ 1_000_000_000_000..10_000_000_000_000) => Ok(Timestamp(millis)),
-        _ => Err("expected a Unix time after `@`, with 10 digits for seconds or 13 for \
-                  milliseconds"
-            .to_owned()),
+        _ => Err(anyhow!(
+            "expected a Unix time after `@`, with 10 digits for seconds or 13 for milliseconds"
+        )),
     }
 }
 
-fn time_ago(span: Span, now: Timestamp) -> Result<Timestamp, String> {
+fn time_ago(span: Span, now: Timestamp) -> Result<Timestamp> {
     let duration = span
         .to_duration(SpanRelativeTo::days_are_24_hours())
-        .map_err(|_| "months and years vary in length; write days, as in -30d")?;
+        .map_err(|_| anyhow!("months and years vary in length; write days, as in -30d"))?;
     if duration.is_positive() {
-        return Err(
-            "that is in the future; a time ago starts with a minus sign, as in -1h30m".to_owned()
-        );
+        bail!("that is in the future; a time ago starts with a minus sign, as in -1h30m");
     }
     Ok(Timestamp(now.0.saturating_add(i64::try_from(duration.as_millis()).unwrap_or(i64::MIN))))
 }
 
-fn calendar_time(text: &str) -> Result<Timestamp, String> {
-    let pieces = Pieces::parse(text).map_err(|_| EXPECTED)?;
+fn calendar_time(text: &str) -> Result<Timestamp> {
+    let pieces = Pieces::parse(text).map_err(|_| anyhow!(EXPECTED))?;
     let is_date = pieces.time().is_none() && pieces.time_zone_annotation().is_none();
     let local = DateTime::from_parts(pieces.date(), pieces.time().unwrap_or_default());
     // There is no time zone database to resolve `[Europe/Berlin]` with.
     let Some(offset) = pieces.to_numeric_offset().or(is_date.then_some(tz::Offset::UTC)) else {
-        return Err(format!(
+        bail!(
             "it could be in UTC or in local time; write `{local}Z`, or add the zone's offset, as \
              in `{local}+01:00`"
-        ));
+        );
     };
-    Ok(Timestamp(offset.to_timestamp(local).map_err(|_| EXPECTED)?.as_millisecond()))
+    Ok(Timestamp(offset.to_timestamp(local).map_err(|_| anyhow!(EXPECTED))?.as_millisecond()))
 }
 
 #[cfg(test)]
@@ -202,7 +198,7 @@ mod tests {
             ("2026-11-23T08:00:00+0100", time(1_795_417_200_000)),
             ("1969-12-31T23:59:59Z", time(0)),
         ] {
-            assert_eq!(parse_at(text, NOW), Ok(position), "{text}");
+            assert_eq!(parse_at(text, NOW).expect(text), position, "{text}");
         }
     }
 
@@ -240,7 +236,7 @@ mod tests {
             for text in texts {
                 let parsed = parse_at(text, NOW);
                 assert!(
-                    parsed.as_ref().is_err_and(|why| why.contains(cause)),
+                    parsed.as_ref().is_err_and(|why| format!("{why:#}").contains(cause)),
                     "{text}: {parsed:?}"
                 );
             }

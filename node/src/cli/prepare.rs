@@ -1,9 +1,10 @@
 //! `klamm prepare-for-kafka`: does what a clean shutdown would have done, on the directories of a
 //! node that is not running.
 
-use super::Failure;
+use super::failure::Problems;
 use super::format::load;
 use super::serve::{named, world};
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use klamm_net::config::Config;
 use klamm_net::config::bucket::ENABLE;
@@ -34,9 +35,9 @@ pub(super) struct Prepare {
 }
 
 impl Prepare {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let config = load(Some(&self.file), &self.options, false, |_| {})?.config;
-        let inspection = preflight::check(&config.log_dirs).map_err(|why| vec![why])?;
+        let inspection = preflight::check(&config.log_dirs)?;
         if inspection.is_kafkas() {
             println!("Apache Kafka has used these directories last; nothing was changed");
             return Ok(());
@@ -49,64 +50,58 @@ impl Prepare {
             .map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}"))
             .collect();
         if !tiered.is_empty() {
-            return Err(tiered);
+            bail!(Problems(tiered));
         }
         if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Err(vec![format!(
+            bail!(
                 "with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; \
                  remove that key"
-            )]);
+            );
         }
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime
-            .map_err(|e| vec![format!("cannot start a thread: {e}")])?
-            .block_on(recover(&config))
-            .map_err(|why| vec![why])?;
+        runtime.context("cannot start a thread")?.block_on(recover(&config))?;
         println!("node {} is ready for Apache Kafka", config.node);
         Ok(())
     }
 }
 
-async fn recover(config: &Config) -> Result<(), String> {
+async fn recover(config: &Config) -> Result<()> {
     config.log_dirs.iter().try_for_each(|dir| check_moves(dir))?;
     let disks: Vec<_> = config.log_dirs.iter().map(|dir| (dir.clone(), Disk::as_is(dir))).collect();
     let Found::Formatted(Identity { cluster, .. }) =
         identity::read(&named(&disks), config.metadata_dir).await?
     else {
-        return Err(format!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display()));
+        bail!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display());
     };
     let security = Security::load(config)?;
     let mut node =
         Node::start(config, security, remote::open(config)?, world(cluster, &disks, 1)).await?;
     node.stop();
     if let Stopped::Failed(why) = node.stopped().await {
-        return Err(why);
+        bail!(why);
     }
     if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).is_file()) {
-        return Err(format!(
-            "{} could not be recovered; check its disk, and run `klamm repair`",
-            dir.display()
-        ));
+        bail!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display());
     }
     for dir in &config.log_dirs {
         takeover::let_kafka_in(&AnyFs::new(Disk::as_is(dir)))
             .await
-            .map_err(|error| format!("cannot prepare {}: {error}", dir.display()))?;
+            .with_context(|| format!("cannot prepare {}", dir.display()))?;
     }
     Ok(())
 }
 
-fn check_moves(dir: &Path) -> Result<(), String> {
-    let entries = std::fs::read_dir(dir)
-        .map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+fn check_moves(dir: &Path) -> Result<()> {
+    let entries =
+        std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     match entries
         .flatten()
         .map(|entry| entry.path())
         .find(|path| path.to_string_lossy().ends_with("-future"))
     {
-        Some(path) => Err(format!(
+        Some(path) => Err(anyhow!(
             "{} belongs to an unfinished move between log directories; run klamm until it is gone",
             path.display()
         )),

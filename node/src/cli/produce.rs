@@ -4,9 +4,9 @@ mod destination;
 mod lines;
 mod transaction;
 
-use super::Failure;
 use super::ask::{Bootstrap, REACH_TIMEOUT, accept, run};
 use super::record_json::{self, Input};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use destination::Destination;
@@ -125,15 +125,15 @@ enum Timestamps {
 }
 
 /// Fails if a timestamp is a recent time only in another unit.
-fn check_unit(Timestamp(number): Timestamp) -> Result<(), String> {
+fn check_unit(Timestamp(number): Timestamp) -> Result<()> {
     let unit = match number {
         100_000_000..10_000_000_000 => "seconds",
         100_000_000_000_000.. => "microseconds or nanoseconds",
         _ => return Ok(()),
     };
-    Err(format!(
-        "the timestamp {number} seems to be in {unit}, but must be in milliseconds; convert it, \
-         or add `--timestamps keep`"
+    Err(anyhow!(
+        "the timestamp {number} seems to be in {unit}, but must be in milliseconds; convert it, or \
+         add `--timestamps keep`"
     ))
 }
 
@@ -301,7 +301,7 @@ pub(super) fn describe_rejection(why: Why) -> String {
         Why::TooLarge => "the record exceeds the maximum request size; raise it with \
                           `--max-request-size`"
             .to_owned(),
-        Why::Refused(code) => super::ask::refusal("refused", code, None),
+        Why::Refused(code) => super::ask::refusal("refused", code, None).to_string(),
         Why::Closed => {
             "the producer was closed before the record was sent; send it again".to_owned()
         }
@@ -309,18 +309,17 @@ pub(super) fn describe_rejection(why: Why) -> String {
 }
 
 impl Produce {
-    pub(super) fn run(mut self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<()> {
         if self.format == Format::Json && self.key_separator.is_some() {
-            return Err(vec!["`--key-separator` cannot be used with `--format json`".to_owned()]);
+            bail!("`--key-separator` cannot be used with `--format json`");
         }
         if self.partitioner == Some(PartitionerArg::Input)
             && (self.format != Format::Json || self.partition.is_some())
         {
-            return Err(vec![
+            bail!(
                 "`--partitioner input` requires `--format json`, and cannot be used with \
                  `--partition`"
-                    .to_owned(),
-            ]);
+            );
         }
         let admin = self.bootstrap.admin()?;
         let mut common = Common::new(admin.bootstrap().to_vec());
@@ -331,7 +330,7 @@ impl Produce {
             .get("max.request.size")
             .map(|size| size.parse::<u32>());
         let of_file = of_file.transpose().map_err(|_| {
-            vec!["`max.request.size` in the client's file: expected a number of bytes".to_owned()]
+            anyhow!("`max.request.size` in the client's file: expected a number of bytes")
         })?;
         let defaults = Config::new(common);
         self.max_request_size = self.max_request_size.or(of_file);
@@ -350,7 +349,7 @@ impl Produce {
         };
         let Some(id) = &self.transactional_id else { return run(self.produce(admin, config)) };
         if !config.idempotent {
-            return Err(vec!["`--transactional-id` requires `--acks all`".to_owned()]);
+            bail!("`--transactional-id` requires `--acks all`");
         }
         let mut config = transactional::Config::new(config, id);
         config.transaction_timeout = Duration::from_millis(self.transaction_timeout);
@@ -363,7 +362,7 @@ impl Produce {
         admin: &mut Admin,
         client: &mut Client<S>,
         tally: &mut Tally,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         super::leader_watch::spawn(admin, vec![self.topic.clone()], self.partition);
         let mut input = read_stdin();
         let topic: Arc<str> = self.topic.as_str().into();
@@ -410,7 +409,7 @@ impl Produce {
 
     /// Fails if the topic or the partition does not exist. The producer would wait for it until its
     /// delivery timeout.
-    async fn check_existence(&self, admin: &mut Admin) -> Result<(), String> {
+    async fn check_existence(&self, admin: &mut Admin) -> Result<()> {
         let name = &self.topic;
         // The producer retries if a broker is unreachable.
         for topic in admin
@@ -427,16 +426,16 @@ impl Produce {
             if let Some(number) =
                 self.partition.filter(|number| topic.error_code.is_none() && is_missing(number))
             {
-                return Err(format!(
+                bail!(
                     "`{name}` has no partition {number}; run `klamm topic describe {name}` to see \
                      its partitions"
-                ));
+                );
             }
         }
         Ok(())
     }
 
-    async fn produce(self, mut admin: Admin, config: Config) -> Result<(), String> {
+    async fn produce(self, mut admin: Admin, config: Config) -> Result<()> {
         super::ask::check_connection(&mut admin).await?;
         let mut client = Client::with_connector(
             Producer::new(config, seed()),
@@ -446,29 +445,30 @@ impl Produce {
         );
         let mut tally = Tally::default();
         let fed = self.feed(&mut admin, &mut client, &mut tally).await;
-        if tally.settled() == 0 {
-            fed.clone()?;
+        if tally.settled() == 0 && fed.is_err() {
+            return fed;
         }
         client.tell(Command::Flush { token: Token(u64::MAX) });
         while tally.settled() < tally.sent {
             let event = client.event().await;
             tally.take(event);
         }
-        fed.map_err(|why| format!("{why}; {} record(s) before it were written", tally.written))?;
+        fed.map_err(|why| anyhow!("{why:#}; {} record(s) before it were written", tally.written))?;
         match tally.first_failure {
             None => {
                 eprintln!("wrote {} record(s) to {}", tally.written, self.topic);
                 Ok(())
             }
-            Some(why) => Err(format!(
+            Some(why) => Err(anyhow!(
                 "{} of {} record(s) were not acknowledged; first error: {why}",
-                tally.failed, tally.sent
+                tally.failed,
+                tally.sent
             )),
         }
     }
 
     /// The complete lines with their numbers, up to an invalid one.
-    fn parse(&self, lines: &mut Lines, has_ended: bool) -> (Vec<(u64, Input)>, Result<(), String>) {
+    fn parse(&self, lines: &mut Lines, has_ended: bool) -> (Vec<(u64, Input)>, Result<()>) {
         let mut inputs = Vec::new();
         while let Some((number, line)) = lines.next(has_ended) {
             if self.format == Format::Json && line.trim_ascii().is_empty() {
@@ -476,13 +476,13 @@ impl Produce {
             }
             match self.input(line) {
                 Ok(input) => inputs.push((number, input)),
-                Err(why) => return (inputs, Err(format!("line {number}: {why}"))),
+                Err(why) => return (inputs, Err(anyhow!("line {number}: {why:#}"))),
             }
         }
         (inputs, Ok(()))
     }
 
-    fn input(&self, line: Bytes) -> Result<Input, String> {
+    fn input(&self, line: Bytes) -> Result<Input> {
         let split = self
             .key_separator
             .as_ref()
@@ -507,7 +507,7 @@ impl Produce {
             Timestamps::Now => input.timestamp = None,
         }
         if self.partitioner == Some(PartitionerArg::Input) && input.partition.is_none() {
-            return Err("`partition` is missing, but `--partitioner input` needs it".to_owned());
+            bail!("`partition` is missing, but `--partitioner input` needs it");
         }
         Ok(input)
     }
@@ -518,7 +518,7 @@ impl Produce {
         admin: &mut Admin,
         destination: &mut Option<Destination>,
         inputs: &mut [(u64, Input)],
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         for (number, input) in inputs
             .iter_mut()
             .filter(|(_, input)| input.partition.is_some() || input.timestamp.is_some())
@@ -527,7 +527,7 @@ impl Produce {
                 Some(destination) => destination,
                 None => destination.insert(Destination::describe(admin, &self.topic).await?),
             };
-            destination.check(self, input).map_err(|why| format!("line {number}: {why}"))?;
+            destination.check(self, input).with_context(|| format!("line {number}"))?;
         }
         Ok(())
     }
@@ -560,7 +560,7 @@ fn find(line: &[u8], between: &[u8]) -> Option<usize> {
 }
 
 /// Reads on a thread of its own, since a terminal or pipe may block for ever.
-fn read_stdin() -> mpsc::Receiver<Result<Bytes, String>> {
+fn read_stdin() -> mpsc::Receiver<Result<Bytes>> {
     let (chunks, input) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
         let mut stdin = std::io::stdin().lock();
@@ -569,7 +569,7 @@ fn read_stdin() -> mpsc::Receiver<Result<Bytes, String>> {
             let chunk = match stdin.read(&mut buffer) {
                 Ok(0) => return,
                 Ok(n) => Ok(Bytes::copy_from_slice(&buffer[..n])),
-                Err(e) => Err(format!("cannot read standard input: {e}")),
+                Err(e) => Err(anyhow!("cannot read standard input: {e}")),
             };
             if chunks.blocking_send(chunk).is_err() {
                 return;

@@ -1,5 +1,6 @@
 //! Finds out whether a node runs klamm or Apache Kafka, from its `ApiVersions` response.
 
+use anyhow::Result;
 use klamm_metadata::controller::bootstrap::METADATA_VERSION;
 use klamm_metadata::controller::features::METADATA_FEATURE;
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -22,7 +23,7 @@ pub(super) enum Program {
 }
 
 impl Program {
-    pub(super) async fn at(admin: &mut Admin, address: &Address) -> Result<Self, String> {
+    pub(super) async fn at(admin: &mut Admin, address: &Address) -> Result<Self> {
         let response = admin.send_to(address, request(), i16::MAX).await?;
         if let Response::ApiVersions(versions) = response {
             Ok(Self::of(&versions))

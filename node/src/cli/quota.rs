@@ -1,8 +1,8 @@
 //! `klamm quota`: manage client quotas.
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, name, run};
 use super::output::{Output, Table, outln, printable};
+use anyhow::{Context as _, Result, bail};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use klamm_metadata::security::quota::{
@@ -111,23 +111,23 @@ impl Entity {
     }
 }
 
-fn quota(text: &str) -> Result<(String, f64), String> {
+fn quota(text: &str) -> Result<(String, f64)> {
     let (key, value) = text
         .split_once('=')
         .filter(|(key, _)| KEYS.contains(key))
-        .ok_or(format!("the keys are {}", KEYS.join(", ")))?;
+        .with_context(|| format!("the keys are {}", KEYS.join(", ")))?;
     Ok((
         key.to_owned(),
         value
             .parse()
             .ok()
             .filter(|value: &f64| value.is_finite())
-            .ok_or("expected a number, without a unit")?,
+            .context("expected a number, without a unit")?,
     ))
 }
 
 impl Quota {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -157,7 +157,7 @@ fn describe_entity(parts: &[EntityData]) -> String {
     parts.iter().rev().map(part).collect::<Vec<_>>().join(" ")
 }
 
-async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> Result<(), String> {
+async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> Result<()> {
     let (who, entries) = (describe_entity(&entity), vec![EntryData { entity, ops: ops.clone() }]);
     let response =
         ask_any(admin, AlterClientQuotasRequest { entries, validate_only: false }).await?;
@@ -180,7 +180,7 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
 }
 
 /// All quotas, with the parts of each entity sorted by type.
-async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::EntryData>, String> {
+async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::EntryData>> {
     let response = ask_any(admin, DescribeClientQuotasRequest::default()).await?;
     let Response::DescribeClientQuotas(response) = response else {
         return Err(unexpected_response(&response));
@@ -193,7 +193,7 @@ async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::Entry
     Ok(entries)
 }
 
-async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> Result<(), String> {
+async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> Result<()> {
     let set = describe(admin)
         .await?
         .into_iter()
@@ -203,15 +203,15 @@ async fn delete(admin: &mut Admin, entity: Vec<EntityData>, keys: &[String]) -> 
     let ops: Vec<_> =
         deleted.map(|quota| OpData { key: quota.key, value: quota.value, remove: true }).collect();
     if ops.is_empty() {
-        return Err(format!(
+        bail!(
             "{} has no such quota; run `klamm quota list` to see the quotas",
             describe_entity(&entity)
-        ));
+        );
     }
     alter(admin, entity, ops).await
 }
 
-async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
+async fn list(admin: &mut Admin, output: Output) -> Result<()> {
     let mut quotas = Vec::new();
     for entry in describe(admin).await? {
         quotas.extend(

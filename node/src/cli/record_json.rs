@@ -3,6 +3,7 @@
 //! Bytes are a string, or null if absent. Those that are not UTF-8 also have a field `NAME_base64`,
 //! which is exact.
 
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -50,16 +51,16 @@ fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
 
 /// Also reads the output of `kcat -J`. An unknown field is an error, because its data would be
 /// lost.
-pub(super) fn read(line: &[u8]) -> Result<Input, String> {
+pub(super) fn read(line: &[u8]) -> Result<Input> {
     let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    let mut object: Map<String, Value> =
-        serde_json::from_slice(line).map_err(|_| "expected one JSON object on the line")?;
+    let mut object: Map<String, Value> = serde_json::from_slice(line)
+        .map_err(|_| anyhow!("expected one JSON object on the line"))?;
     keep_nested_values(line, &mut object);
     let partition = object.remove("partition").filter(|it| !it.is_null());
     let index = |it: Value| {
         it.as_u64()
             .and_then(|number| i32::try_from(number).ok())
-            .ok_or("`partition` must be a number from 0")
+            .context("`partition` must be a number from 0")
     };
     let (partition, is_copy) =
         (partition.map(index).transpose()?.map(PartitionIndex), object.contains_key("offset"));
@@ -75,15 +76,18 @@ pub(super) fn read(line: &[u8]) -> Result<Input, String> {
     let timestamp = object.remove("timestamp").filter(|it| !it.is_null());
     let timestamp = timestamp
         .map(|it| {
-            it.as_i64().filter(|ms| *ms >= -1).ok_or("`timestamp` must be milliseconds since 1970")
+            it.as_i64()
+                .filter(|ms| *ms >= -1)
+                .context("`timestamp` must be milliseconds since 1970")
         })
         .transpose()?;
-    let headers: Option<Vec<Map<String, Value>>> =
-        serde_json::from_value(as_list(object.remove("headers").unwrap_or_default()))
-            .map_err(|_| r#"`headers` must be a list such as [{"key": "a", "value": "b"}]"#)?;
+    let headers: Option<Vec<Map<String, Value>>> = serde_json::from_value(as_list(
+        object.remove("headers").unwrap_or_default(),
+    ))
+    .map_err(|_| anyhow!(r#"`headers` must be a list such as [{{"key": "a", "value": "b"}}]"#))?;
     let header = |object| {
-        let (name, value) = take(object).map_err(|why| format!("in a header, {why}"))?;
-        Ok::<_, String>(Header { name: name.ok_or("a header needs a `key`")?, value })
+        let (name, value) = take(object).map_err(|why| anyhow!("in a header, {why:#}"))?;
+        anyhow::Ok(Header { name: name.context("a header needs a `key`")?, value })
     };
     let headers = headers.into_iter().flatten().map(header).collect::<Result<_, _>>()?;
     let (key, value) = take(object)?;
@@ -131,7 +135,7 @@ fn as_list(headers: Value) -> Value {
 }
 
 /// The key and the value of an object that has nothing else.
-fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>), String> {
+fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>)> {
     let has_value = object.contains_key("value") || object.contains_key("value_base64");
     let mut bytes =
         |name: &str| match (object.remove(&format!("{name}_base64")), object.remove(name)) {
@@ -139,18 +143,18 @@ fn take(mut object: Map<String, Value>) -> Result<(Option<Bytes>, Option<Bytes>)
                 let decoded = exact.as_str().and_then(|text| STANDARD.decode(text).ok());
                 decoded
                     .map(|bytes| Some(Bytes::from(bytes)))
-                    .ok_or(format!("`{name}_base64` is not Base64"))
+                    .with_context(|| format!("`{name}_base64` is not Base64"))
             }
             (None, None | Some(Value::Null)) => Ok(None),
             (None, Some(Value::String(text))) => Ok(Some(text.into())),
-            (None, Some(_)) => Err(format!("`{name}` must be a string or null")),
+            (None, Some(_)) => Err(anyhow!("`{name}` must be a string or null")),
         };
     let pair = (bytes("key")?, bytes("value")?);
     match object.keys().next() {
-        Some(name) => Err(format!(
+        Some(name) => Err(anyhow!(
             "the field {name:?} is unknown (to send each line as it is, omit `-f json`)"
         )),
-        None if !has_value => Err("`value` is missing; use null for a tombstone".to_owned()),
+        None if !has_value => Err(anyhow!("`value` is missing; use null for a tombstone")),
         None => Ok(pair),
     }
 }
@@ -182,8 +186,8 @@ mod tests {
                 is_copy: true,
             };
             assert_eq!(
-                read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()),
-                Ok(expected)
+                read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()).unwrap(),
+                expected
             );
         }
     }
@@ -217,7 +221,10 @@ mod tests {
             (r#"{"value": "v", "headers": ["a"]}"#, "must be a list"),
             ("words", "one JSON object"),
         ] {
-            assert!(read(line.as_bytes()).is_err_and(|why| why.contains(cause)), "{line}");
+            assert!(
+                read(line.as_bytes()).is_err_and(|why| format!("{why:#}").contains(cause)),
+                "{line}"
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
 //! `klamm repair`: finds corrupt logs in the folders of a stopped node and, on request, removes the
 //! corrupt batches.
 
-use super::Failure;
+use super::failure::Problems;
 use super::format::load;
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_net::config::Config;
@@ -65,7 +66,7 @@ struct Node {
 }
 
 impl Repair {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let loaded = load(self.file.as_ref(), &self.options, false, |given| {
             if self.file.is_none() {
                 given.fallback(
@@ -74,26 +75,22 @@ impl Repair {
                 );
             }
         })?;
-        klamm_server::bootstrap::preflight::check(&loaded.config.log_dirs)
-            .map_err(|error| vec![error])?;
+        klamm_server::bootstrap::preflight::check(&loaded.config.log_dirs)?;
         // Kafka does not update the layout files, bounds and compaction checkpoints, so intact
         // batches could count as corrupt.
         if let Some(path) =
             loaded.config.log_dirs.iter().find(|path| path.join(CLEANER_FILE).exists())
         {
             let advice = "start and stop klamm once to take it over, then run this command again";
-            return Err(vec![format!(
-                "{} was last used by Apache Kafka; {advice}",
-                path.display()
-            )]);
+            bail!("{} was last used by Apache Kafka; {advice}", path.display());
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
-            .map_err(|e| vec![format!("cannot start a thread: {e}")])?;
+            .context("cannot start a thread")?;
         runtime.block_on(self.repair(&loaded.config))
     }
 
-    async fn repair(&self, config: &Config) -> Result<(), Failure> {
+    async fn repair(&self, config: &Config) -> Result<()> {
         let mut dirs = Vec::new();
         for path in &config.log_dirs {
             let (logs, dir) = open(path).await?;
@@ -103,7 +100,7 @@ impl Repair {
         if let Some(unknown) =
             self.apply.iter().find(|folder| !dirs.iter().any(|(_, logs, _)| logs.contains(*folder)))
         {
-            return Err(vec![format!("this node has no partition `{}`", unknown.escape_debug())]);
+            bail!("this node has no partition `{}`", unknown.escape_debug());
         }
         let has_peers = !initial_voters::is_alone(config)
             || config
@@ -113,7 +110,7 @@ impl Repair {
         for (path, _, dir) in dirs.iter().filter(|_| !self.apply.is_empty()) {
             dir.forget_broker_epoch()
                 .await
-                .map_err(|error| vec![format!("cannot write to {}: {error}", path.display())])?;
+                .with_context(|| format!("cannot write to {}", path.display()))?;
         }
         let (mut checked, mut problems, node) = (
             0,
@@ -144,26 +141,22 @@ impl Repair {
             }
         }
         println!("checked {checked} log(s)");
-        if problems.is_empty() { Ok(()) } else { Err(problems) }
+        if problems.is_empty() { Ok(()) } else { Err(Problems(problems).into()) }
     }
 
-    async fn open_copies(&self, config: &Config) -> Result<Vec<Directory>, Failure> {
+    async fn open_copies(&self, config: &Config) -> Result<Vec<Directory>> {
         let mut copies = Vec::new();
         for path in &self.from {
             let (cluster, (logs, copy)) = (cluster_of(path).await?, open(path).await?);
             if cluster != cluster_of(&config.log_dirs[0]).await? {
-                return Err(vec![format!("--from: {} belongs to another cluster", path.display())]);
+                bail!("--from: {} belongs to another cluster", path.display());
             }
             if logs.is_empty()
                 || (!self.apply.is_empty()
                     && !self.apply.iter().any(|folder| logs.contains(folder)))
             {
                 let folder = self.apply.first().map_or(METADATA_FOLDER, String::as_str);
-                return Err(vec![format!(
-                    "--from: {} has no folder {}",
-                    path.display(),
-                    folder.escape_debug()
-                )]);
+                bail!("--from: {} has no folder {}", path.display(), folder.escape_debug());
             }
             copies.push(copy);
         }
@@ -237,12 +230,12 @@ impl Repair {
     }
 }
 
-async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory), Failure> {
+async fn open(path: &Path) -> Result<(BTreeSet<String>, Directory)> {
     let failed = |error: io::Error| {
         if error.kind() == io::ErrorKind::WouldBlock {
-            vec![format!("{} is in use; stop the node first", path.display())]
+            anyhow!("{} is in use; stop the node first", path.display())
         } else {
-            vec![format!("cannot open {}: {error}", path.display())]
+            anyhow!("cannot open {}: {error}", path.display())
         }
     };
     let dir = Directory::lock(AnyFs::new(Disk::as_is(path))).await.map_err(failed)?;
@@ -268,13 +261,13 @@ fn is_listening(address: &str) -> bool {
         .any(|address| TcpStream::connect_timeout(&address, Duration::from_secs(2)).is_ok())
 }
 
-async fn cluster_of(path: &Path) -> Result<String, Failure> {
+async fn cluster_of(path: &Path) -> Result<String> {
     let found = properties(&AnyFs::new(Disk::as_is(path)))
         .await
-        .map_err(|error| vec![format!("cannot open {}: {error}", path.display())])?;
+        .with_context(|| format!("cannot open {}", path.display()))?;
     Ok(found
-        .ok_or_else(|| {
-            vec![format!("{} is not a log directory: it has no meta.properties", path.display())]
+        .with_context(|| {
+            format!("{} is not a log directory: it has no meta.properties", path.display())
         })?
         .owner
         .cluster)

@@ -2,8 +2,10 @@
 //! left in the bucket.
 
 use super::ask::{self, Bootstrap, check_connection};
+use super::failure::Problems;
 use super::output::{Output, Table, outln, printable};
-use super::{Failure, configs, format, time};
+use super::{configs, format, time};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use klamm_config::remote::{Owner, URL};
@@ -83,7 +85,7 @@ fn owner(text: &str) -> Result<Owner, &'static str> {
 }
 
 impl Restore {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let ((bucket, url), mut admin) = (self.bucket()?, self.bootstrap.admin()?);
         let options = Options {
             from: self.from,
@@ -94,16 +96,16 @@ impl Restore {
             skips_verification: self.skip_verify,
             timeout: Duration::from_secs(self.timeout.into()),
         };
-        let mut outcome = Ok(());
         ask::run(async {
             check_connection(&mut admin).await?;
-            outcome = self.restore(&*bucket, &mut admin, &options).await;
-            Ok(())
-        })?;
-        outcome.map_err(|error| error.lines.iter().map(|line| printable(line)).collect())
+            let restored = self.restore(&*bucket, &mut admin, &options).await;
+            Ok(restored.map_err(|error| {
+                Problems(lines(error).iter().map(|line| printable(line)).collect())
+            })?)
+        })
     }
 
-    fn bucket(&self) -> Result<(Arc<dyn Bucket>, String), Failure> {
+    fn bucket(&self) -> Result<(Arc<dyn Bucket>, String)> {
         let options: Vec<String> = self
             .options
             .iter()
@@ -111,11 +113,10 @@ impl Restore {
             .chain(self.url.iter().map(|url| format!("{URL}={url}")))
             .collect();
         let config = format::load(self.file.as_ref(), &options, false, |_| {})?.config;
-        let missing = || {
-            vec![format!("no bucket is named; give a properties file that sets `{URL}`, or --url")]
-        };
-        let (url, options) = remote::settings(&config).ok_or_else(missing)?;
-        Ok((remote::connect(&url, &options).map_err(|why| vec![why])?, url))
+        let missing =
+            || format!("no bucket is named; give a properties file that sets `{URL}`, or --url");
+        let (url, options) = remote::settings(&config).with_context(missing)?;
+        Ok((remote::connect(&url, &options)?, url))
     }
 
     async fn restore(
@@ -123,7 +124,7 @@ impl Restore {
         bucket: &dyn Bucket,
         admin: &mut Admin,
         options: &Options,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let mut plan = restore::plan(bucket, admin, &Clock::new(), options).await?;
         plan.warnings
             .iter()
@@ -140,11 +141,12 @@ impl Restore {
             bar.tick();
             plan = restore::run(plan, bucket, admin, options, &|bytes| bar.inc(bytes))
                 .await
-                .map_err(|mut error| {
-                    error.lines.push(
+                .map_err(|error| {
+                    let mut lines = lines(error);
+                    lines.push(
                         "the restore is incomplete; run the command again to resume it".to_owned(),
                     );
-                    error
+                    Error { lines }
                 })?;
         }
         self.print(&plan);
@@ -171,7 +173,7 @@ impl Restore {
                 lines.extend(problems.into_iter().chain([remedy.to_owned()]));
             }
         }
-        if lines.is_empty() { Ok(()) } else { Err(Error { lines }) }
+        Ok(Error::unless_empty(lines)?)
     }
 
     fn print(&self, plan: &Plan) {
@@ -223,4 +225,12 @@ fn rows(topic: &Topic) -> impl Iterator<Item = [Value; 6]> {
             json!(newest),
         ]
     })
+}
+
+/// The problems that have stopped a restore. They may quote the bucket.
+fn lines(error: anyhow::Error) -> Vec<String> {
+    match error.downcast() {
+        Ok(Error { lines }) => lines,
+        Err(error) => vec![format!("{error:#}")],
+    }
 }

@@ -1,11 +1,11 @@
 //! `klamm serve`: runs a node until it receives a shutdown signal.
 
-use super::Failure;
 use super::descriptors;
 use super::format::load;
 use super::http::Pages;
 use super::logging::Logging;
 use super::signals::StopSignals;
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_net::client::Connector;
@@ -84,7 +84,7 @@ pub(super) struct Serve {
 }
 
 impl Serve {
-    pub(super) fn run(&self) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<()> {
         let loaded = load(self.file.as_ref(), &self.options, self.strict, |given| {
             if self.file.is_none() {
                 let data = self.data.clone().unwrap_or_else(|| PathBuf::from("klamm-data"));
@@ -106,11 +106,11 @@ impl Serve {
         }
     }
 
-    pub(super) fn start(&self, loaded: Loaded) -> Result<(), Failure> {
+    pub(super) fn start(&self, loaded: Loaded) -> Result<()> {
         self.logging.start()?;
         loaded.warnings.iter().for_each(|line| warn!("{line}"));
         let config = loaded.config;
-        let inspection = preflight::check(&config.log_dirs).map_err(|e| vec![e])?;
+        let inspection = preflight::check(&config.log_dirs)?;
         descriptors::raise();
         take_guard_away();
         bulk::start();
@@ -120,11 +120,11 @@ impl Serve {
             .max_blocking_threads(BLOCKING_THREADS)
             .enable_all()
             .build()
-            .map_err(|e| vec![format!("cannot start threads: {e}")])?;
-        runtime.block_on(self.serve(&config, inspection)).map_err(|e| vec![e])
+            .context("cannot start threads")?;
+        runtime.block_on(self.serve(&config, inspection))
     }
 
-    async fn serve(&self, config: &Config, inspection: Inspection) -> Result<(), String> {
+    async fn serve(&self, config: &Config, inspection: Inspection) -> Result<()> {
         let mut signals = StopSignals::listen()?;
         let security = Security::load_with_metadata(config, &inspection)?;
         let has_acls = inspection.image().has_acls();
@@ -154,8 +154,8 @@ impl Serve {
             None => tokio::select! {
                 biased;
                 started = &mut starting => started?,
-                () = tokio::time::sleep(START_MAX), if !was_closed => return Err(SCANS_AGAIN.to_owned()),
-                _ = signals.next() => return Err(SCANS_AGAIN.to_owned()),
+                () = tokio::time::sleep(START_MAX), if !was_closed => bail!(SCANS_AGAIN),
+                _ = signals.next() => bail!(SCANS_AGAIN),
             },
         };
         tokio::spawn(guard);
@@ -188,7 +188,7 @@ impl Serve {
         config: &Config,
         connector: &Connector,
         disks: &[LogDir],
-    ) -> Result<Identity, String> {
+    ) -> Result<Identity> {
         let identity = match (identity::read(&named(disks), config.metadata_dir).await?, &self.file)
         {
             (Found::Formatted(identity), _) => identity,
@@ -198,17 +198,18 @@ impl Serve {
                     file,
                     cluster_there_is(initial_voters::servers(config), connector).await,
                 );
-                return Err(format!("{} is not formatted; {remedy}", config.log_dirs[0].display()));
+                bail!("{} is not formatted; {remedy}", config.log_dirs[0].display());
             }
             (Found::Empty, None) => first_start(config, disks).await?,
         };
         if identity.node != config.node {
             let first = config.log_dirs[usize::from(config.metadata_dir.0)].display();
-            return Err(format!(
+            bail!(
                 "{first} belongs to node {}, but `node.id` is {}; correct `node.id`, or use \
                  another directory",
-                identity.node, config.node
-            ));
+                identity.node,
+                config.node
+            );
         }
         Ok(identity)
     }
@@ -283,7 +284,7 @@ async fn run_until_stopped(
     mut node: Node,
     mut signals: StopSignals,
     mut asked: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let stopped = loop {
         let signal = tokio::select! {
             biased;
@@ -291,10 +292,10 @@ async fn run_until_stopped(
             signal = signals.next() => signal,
         };
         if asked {
-            return Err(format!(
+            bail!(
                 "stopped immediately by a second signal ({signal}); the next start runs log \
-                     recovery"
-            ));
+                 recovery"
+            );
         }
         info!("received {signal}; shutting down");
         asked = true;
@@ -302,15 +303,11 @@ async fn run_until_stopped(
     };
     match stopped {
         Stopped::Clean => Ok(()),
-        Stopped::Failed(why) => Err(why),
+        Stopped::Failed(why) => Err(anyhow!(why)),
     }
 }
 
-async fn take_over(
-    config: &Config,
-    disks: &[LogDir],
-    inspection: Inspection,
-) -> Result<(), String> {
+async fn take_over(config: &Config, disks: &[LogDir], inspection: Inspection) -> Result<()> {
     let compacts_by_default =
         config.given.get("log.cleanup.policy").is_some_and(|policy| policy.contains("compact"));
     let dirs = file_systems(disks);
@@ -328,7 +325,7 @@ async fn take_over(
         } else {
             error.to_string()
         };
-        format!("cannot take over {} from Kafka: {why}", disks[usize::from(dir.0)].0.display())
+        anyhow!("cannot take over {} from Kafka: {why}", disks[usize::from(dir.0)].0.display())
     })?;
     info!("took over the log directories from Apache Kafka");
     Ok(())
@@ -396,7 +393,7 @@ fn file_systems(disks: &[LogDir]) -> Vec<AnyFs> {
 }
 
 /// Formats empty folders as a cluster of one node.
-async fn first_start(config: &Config, disks: &[LogDir]) -> Result<Identity, String> {
+async fn first_start(config: &Config, disks: &[LogDir]) -> Result<Identity> {
     let plan = initial_voters::plan(
         config,
         identity::new_uuid().to_string(),
@@ -412,12 +409,12 @@ async fn first_start(config: &Config, disks: &[LogDir]) -> Result<Identity, Stri
 
 /// The folders of `log.dirs`, made if need be. The node can do without all but the one that holds
 /// the metadata log.
-fn disks_to_serve(config: &Config) -> Result<Vec<LogDir>, String> {
+fn disks_to_serve(config: &Config) -> Result<Vec<LogDir>> {
     require_log_dirs(config)?;
     let open = |(at, dir): (usize, &PathBuf)| match Disk::new(dir) {
         Ok(disk) => Ok((dir.clone(), disk)),
         Err(_) if at != usize::from(config.metadata_dir.0) => Ok((dir.clone(), Disk::as_is(dir))),
-        Err(e) => Err(format!(
+        Err(e) => Err(anyhow!(
             "cannot create {}: {e}; it holds the metadata log, so repair it or list a working \
              directory first in `log.dirs`",
             dir.display()
@@ -427,11 +424,11 @@ fn disks_to_serve(config: &Config) -> Result<Vec<LogDir>, String> {
 }
 
 /// The folders of `log.dirs`, made if need be.
-pub(super) fn disks(config: &Config) -> Result<Vec<LogDir>, String> {
+pub(super) fn disks(config: &Config) -> Result<Vec<LogDir>> {
     require_log_dirs(config)?;
     let open = |dir: &PathBuf| {
         Disk::new(dir).map(|disk| (dir.clone(), disk)).map_err(|e| {
-            format!(
+            anyhow!(
                 "cannot create {}: {e}; use another directory in `log.dirs`, or give this user \
                  write permission",
                 dir.display()
@@ -443,16 +440,16 @@ pub(super) fn disks(config: &Config) -> Result<Vec<LogDir>, String> {
 
 /// Kafka's default is in the temporary directory, which the system cleans. It is used only if it is
 /// formatted already.
-fn require_log_dirs(config: &Config) -> Result<(), String> {
+fn require_log_dirs(config: &Config) -> Result<()> {
     if ["log.dirs", "log.dir"].iter().any(|key| config.given.get(key).is_some()) {
         return Ok(());
     }
     let default = config.log_dirs[0].display();
     if !config.log_dirs[0].join(MetaProperties::FILE).exists() {
-        return Err(format!(
+        bail!(
             "`log.dirs` is not set; set it to a lasting directory. The system may delete the \
              default, {default}"
-        ));
+        );
     }
     warn!(
         "`log.dirs` is not set, so the data is in {default}, where the system may delete it; stop \
@@ -497,7 +494,10 @@ mod tests {
             ..klamm_net::config::read(Given::default()).unwrap().config
         };
         for refused in [disks(&config), disks_to_serve(&config)] {
-            assert!(refused.unwrap_err().contains("`log.dirs` is not set") && !default.exists());
+            assert!(
+                format!("{:#}", refused.unwrap_err()).contains("`log.dirs` is not set")
+                    && !default.exists()
+            );
         }
         std::fs::create_dir(&default).unwrap();
         std::fs::write(default.join(MetaProperties::FILE), "").unwrap();

@@ -1,5 +1,6 @@
 //! The signals that ask a node or a command to stop cleanly.
 
+use anyhow::{Context as _, Result};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -19,8 +20,8 @@ pub(super) struct StopSignals {
 }
 
 impl StopSignals {
-    pub(super) fn listen() -> Result<Self, String> {
-        let listen = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
+    pub(super) fn listen() -> Result<Self> {
+        let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,

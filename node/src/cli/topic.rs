@@ -2,7 +2,6 @@
 
 mod trim;
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, briefly, run};
 use super::configs::{self, TOPIC, pair};
 use super::configure::Target;
@@ -10,6 +9,8 @@ use super::confirm::{Confirm, records};
 use super::log_dirs::LogDirs;
 use super::offsets::{self, Offsets};
 use super::output::{Output, Table, ids, outln, printable};
+use crate::cli::failure::fail_if_any;
+use anyhow::{Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use klamm_config::remote::ENABLE;
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -144,7 +145,7 @@ enum Action {
 }
 
 impl Topic {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -176,7 +177,7 @@ async fn create(
     (num_partitions, replication_factor): (i32, i16),
     configs: &[String],
     may_exist: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let configs = configs.iter().map(|text| {
         pair(text).map(|(name, value)| CreatableTopicConfig { name, value: Some(value) })
     });
@@ -215,13 +216,13 @@ async fn create(
             Err(_) if may_exist && topic.error_code == ErrorCode::TOPIC_ALREADY_EXISTS => {
                 outln!("{} exists, and is unchanged", topic.name)
             }
-            Err(why) => refused.push(why),
+            Err(why) => refused.push(format!("{why:#}")),
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    fail_if_any(&refused)
 }
 
-async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), String> {
+async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<()> {
     let mut topics = admin.metadata(None).await?.topics;
     topics.shared_sort_by(|a, b| a.name.cmp(&b.name));
     let rows = topics.iter().filter(|topic| internal || !topic.is_internal).map(|topic| {
@@ -238,12 +239,7 @@ async fn list(admin: &mut Admin, internal: bool, output: Output) -> Result<(), S
     Ok(())
 }
 
-async fn describe(
-    admin: &mut Admin,
-    names: &[String],
-    all: bool,
-    output: Output,
-) -> Result<(), String> {
+async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output) -> Result<()> {
     let metadata = admin.metadata(Some(names)).await?;
     let all_partitions = metadata.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
@@ -342,25 +338,20 @@ fn tiers(name: &str, partitions: &[MetadataResponsePartition], dirs: &LogDirs) -
 }
 
 /// Apache Kafka would carry out the request.
-async fn refuse_internal(admin: &mut Admin, names: &[String], verb: &str) -> Result<(), String> {
+async fn refuse_internal(admin: &mut Admin, names: &[String], verb: &str) -> Result<()> {
     let topics = admin.metadata(Some(names)).await?.topics;
     let Some(name) =
         topics.into_iter().filter(|topic| topic.is_internal).find_map(|topic| topic.name)
     else {
         return Ok(());
     };
-    Err(format!(
+    Err(anyhow!(
         "cannot {verb} `{name}`: it is an internal topic, and groups or transactions would lose \
          their state; --internal allows it"
     ))
 }
 
-async fn grow(
-    admin: &mut Admin,
-    name: String,
-    count: i32,
-    allows_internal: bool,
-) -> Result<(), String> {
+async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool) -> Result<()> {
     if !allows_internal {
         refuse_internal(admin, std::slice::from_ref(&name), "grow").await?;
     }
@@ -386,7 +377,7 @@ async fn grow(
 }
 
 /// What the deletion of a topic destroys. Fails if there is no such topic.
-async fn contents(admin: &mut Admin, name: &str) -> Result<String, String> {
+async fn contents(admin: &mut Admin, name: &str) -> Result<String> {
     let parts = offsets::partitions(admin, name).await?;
     let (starts, ends) = offsets::known_bounds(admin, &parts).await?;
     let count = (starts.len() == parts.len() && ends.len() == parts.len())
@@ -399,7 +390,7 @@ async fn delete(
     names: Vec<String>,
     allows_internal: bool,
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     if !allows_internal {
         refuse_internal(admin, &names, "delete").await?;
     }
@@ -409,7 +400,7 @@ async fn delete(
             Ok(loss) => losses.push(loss),
             Err(why) if confirm.dry_run => return Err(why),
             // This broker may not know a new topic yet.
-            Err(why) => losses.push(format!("{name}: cannot count its records: {why}")),
+            Err(why) => losses.push(format!("{name}: cannot count its records: {why:#}")),
         }
     }
     if !confirm.approve(&losses)? {
@@ -434,10 +425,10 @@ async fn delete(
             result.error_message.as_deref(),
         ) {
             Ok(()) => outln!("deleted {name}"),
-            Err(why) => refused.push(why),
+            Err(why) => refused.push(format!("{why:#}")),
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    fail_if_any(&refused)
 }
 
 async fn configure(
@@ -446,12 +437,12 @@ async fn configure(
     (set, unset): (&[String], &[String]),
     force: bool,
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     if set.is_empty() && unset.is_empty() {
-        return Err(format!(
+        bail!(
             "nothing to change; use `--set KEY=VALUE` or `--unset KEY` (`klamm topic describe \
              {name} --all` lists the keys)"
-        ));
+        );
     }
     let changes = configs::changes(set, unset)?;
     // The broker checks the keys that are set.

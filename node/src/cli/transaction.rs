@@ -2,12 +2,13 @@
 
 mod partition;
 
-use super::Failure;
 use super::ask::{self, Bootstrap, accept, briefly, refusal, run};
 use super::confirm::Confirm;
 use super::output::{Output, Table, columns, outln, printable};
 use super::produce::seed;
 use super::time;
+use crate::cli::failure::fail_if_any;
+use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
 use klamm_client::io::Common;
 use klamm_client::producer;
@@ -96,7 +97,7 @@ enum Action {
 }
 
 impl Transaction {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -124,21 +125,21 @@ impl Transaction {
 async fn find(
     admin: &mut Admin,
     request: ListTransactionsRequest,
-) -> Result<(Vec<(Address, list_transactions::TransactionState)>, Vec<String>), String> {
+) -> Result<(Vec<(Address, list_transactions::TransactionState)>, Vec<String>)> {
     let (mut found, mut problems) = (Vec::new(), Vec::new());
     for at in admin.metadata(Some(&[])).await?.brokers.iter().map(ask::address) {
         match transactions_at(admin, &at, request.clone()).await {
             Ok(response) if !response.unknown_state_filters.is_empty() => {
                 let known =
                     "Empty, Ongoing, PrepareCommit, PrepareAbort, CompleteCommit or CompleteAbort";
-                return Err(format!(
+                bail!(
                     "`--state {}`: expected {known}",
                     printable(&response.unknown_state_filters[0])
-                ));
+                );
             }
             Ok(response) => found
                 .extend(response.transaction_states.into_iter().map(|state| (at.clone(), state))),
-            Err(why) => problems.push(format!("{at}: cannot list transactions: {why}")),
+            Err(why) => problems.push(format!("{at}: cannot list transactions: {why:#}")),
         }
     }
     Ok((found, problems))
@@ -149,7 +150,7 @@ async fn transactions_at(
     admin: &mut Admin,
     at: &Address,
     request: ListTransactionsRequest,
-) -> Result<ListTransactionsResponse, String> {
+) -> Result<ListTransactionsResponse> {
     briefly(super::program::Program::at(admin, at)).await?;
     let response = admin.send_to(at, request.into(), 0).await?;
     let Response::ListTransactions(response) = response else {
@@ -158,7 +159,7 @@ async fn transactions_at(
     accept("refused", response.error_code, None).map(|()| response)
 }
 
-async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<(), String> {
+async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> Result<()> {
     let (mut found, problems) =
         find(admin, ListTransactionsRequest { state_filters, ..Default::default() }).await?;
     found.shared_sort_by(|a, b| a.1.transactional_id.cmp(&b.1.transactional_id));
@@ -174,14 +175,10 @@ async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> 
     if problems.is_empty() || !table.is_empty() {
         output.list(&table, "no transactions found");
     }
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+    fail_if_any(&problems)
 }
 
-async fn state(
-    admin: &mut Admin,
-    coordinator: &Address,
-    id: &str,
-) -> Result<TransactionState, String> {
+async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState> {
     let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
     let response = admin.send_to(coordinator, request.into(), 0).await?;
     let Response::DescribeTransactions(response) = response else {
@@ -192,7 +189,7 @@ async fn state(
         .transaction_states
         .into_iter()
         .next()
-        .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+        .with_context(|| format!("the broker's response does not include `{name}`"))?;
     accept(&format!("`{name}`"), state.error_code, None)?;
     Ok(state)
 }
@@ -207,7 +204,7 @@ fn partitions(state: &TransactionState) -> impl Iterator<Item = TopicPartition> 
     })
 }
 
-async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<(), String> {
+async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<()> {
     let at = admin.transaction_coordinator(id).await?;
     let state = state(admin, &at, id).await?;
     let parts = partitions(&state)
@@ -237,7 +234,7 @@ async fn describe(admin: &mut Admin, id: &str, output: Output) -> Result<(), Str
 }
 
 /// Starts a producer with this id, as `kafka-transactions forceTerminateTransaction` does.
-async fn fence(admin: &mut Admin, id: &str, confirm: Confirm) -> Result<(), String> {
+async fn fence(admin: &mut Admin, id: &str, confirm: Confirm) -> Result<()> {
     // A producer would create an id that does not exist.
     let at = admin.transaction_coordinator(id).await?;
     let before = state(admin, &at, id).await?;

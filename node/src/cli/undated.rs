@@ -3,6 +3,7 @@
 
 use super::ask::{accept, leader};
 use super::time::PLAUSIBLE_MIN;
+use anyhow::{Result, anyhow};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
@@ -24,7 +25,7 @@ pub(super) async fn first(
     admin: &mut Admin,
     part: &TopicPartition,
     offsets: Range<Offset>,
-) -> Result<Option<Record>, String> {
+) -> Result<Option<Record>> {
     if offsets.is_empty() {
         return Ok(None);
     }
@@ -33,7 +34,7 @@ pub(super) async fn first(
     while next < offsets.end {
         for batch in fetch(admin, &at, part, next).await? {
             let corrupt = |_| {
-                format!(
+                anyhow!(
                     "{part}: cannot read the record batch at offset {}",
                     batch.header().base_offset
                 )
@@ -59,7 +60,7 @@ async fn fetch(
     at: &Address,
     part: &TopicPartition,
     from: Offset,
-) -> Result<Vec<Batch>, String> {
+) -> Result<Vec<Batch>> {
     let partition = FetchPartition {
         partition: part.partition,
         fetch_offset: from,
@@ -95,5 +96,5 @@ async fn fetch(
             }
         }
     }
-    Err(format!("{what}: the broker returns no readable records at offset {from}"))
+    Err(anyhow!("{what}: the broker returns no readable records at offset {from}"))
 }

@@ -1,10 +1,10 @@
 //! `klamm user`: manage SCRAM users.
 
-use super::Failure;
 use super::ask::{Bootstrap, accept, ask_any, run};
 use super::confirm::Confirm;
 use super::output::{Output, Table, outln, printable};
 use super::scram::{self, ITERATIONS_DEFAULT};
+use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use klamm_metadata::security::Secret;
@@ -74,7 +74,7 @@ enum Action {
 }
 
 impl User {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<()> {
         let mut admin = self.bootstrap.admin()?;
         run(async move {
             match self.action {
@@ -91,8 +91,8 @@ impl User {
 }
 
 /// One line, without the byte order mark and line ending that an editor adds.
-fn read_password() -> Result<Secret, String> {
-    let failed = |error: io::Error| format!("cannot read the password: {error}");
+fn read_password() -> Result<Secret> {
+    let failed = |error: io::Error| anyhow!("cannot read the password: {error}");
     let mut text = String::new();
     if io::stdin().is_terminal() {
         let terminal = console::Term::stderr();
@@ -101,7 +101,7 @@ fn read_password() -> Result<Secret, String> {
         };
         text = prompt("password: ")?;
         if prompt("again: ")? != text {
-            return Err("the passwords differ".to_owned());
+            bail!("the passwords differ");
         }
     } else {
         io::stdin()
@@ -114,20 +114,15 @@ fn read_password() -> Result<Secret, String> {
         || password.len() > PASSWORD_BYTES_MAX
         || password.contains(['\n', '\r', '\0'])
     {
-        return Err(format!(
+        bail!(
             "expected a password on standard input: one line of UTF-8, with 1 to \
              {PASSWORD_BYTES_MAX} bytes"
-        ));
+        );
     }
     Ok(Secret::new(password))
 }
 
-async fn set(
-    admin: &mut Admin,
-    name: &str,
-    only: Option<Scram>,
-    iterations: i32,
-) -> Result<(), String> {
+async fn set(admin: &mut Admin, name: &str, only: Option<Scram>, iterations: i32) -> Result<()> {
     let password = read_password()?;
     // A request may name a user only once.
     for scram in
@@ -159,15 +154,15 @@ async fn delete(
     name: &str,
     only: Option<Scram>,
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     let mut found = describe(admin, Some(name)).await?;
     found.retain(|(_, scram, _)| only.is_none_or(|only| only == *scram));
     if found.is_empty() {
-        return Err(format!(
+        bail!(
             "user `{}` does not exist, or has no password for this mechanism; run `klamm user \
              list` to see the users",
             printable(name)
-        ));
+        );
     }
     if !confirm.approve(&[format!(
         "{}: this deletes {} password(s)",
@@ -204,7 +199,7 @@ async fn alter(
     admin: &mut Admin,
     name: &str,
     request: AlterUserScramCredentialsRequest,
-) -> Result<(), String> {
+) -> Result<()> {
     let response = ask_any(admin, request).await?;
     let Response::AlterUserScramCredentials(response) = response else {
         return Err(unexpected_response(&response));
@@ -217,10 +212,7 @@ async fn alter(
 }
 
 /// The name, mechanism and iterations of each password.
-async fn describe(
-    admin: &mut Admin,
-    name: Option<&str>,
-) -> Result<Vec<(String, Scram, i32)>, String> {
+async fn describe(admin: &mut Admin, name: Option<&str>) -> Result<Vec<(String, Scram, i32)>> {
     let users = name.map(|name| vec![UserName { name: name.to_owned() }]);
     let response = ask_any(admin, DescribeUserScramCredentialsRequest { users }).await?;
     let Response::DescribeUserScramCredentials(response) = response else {
@@ -240,7 +232,7 @@ async fn describe(
     Ok(found)
 }
 
-async fn list(admin: &mut Admin, output: Output) -> Result<(), String> {
+async fn list(admin: &mut Admin, output: Output) -> Result<()> {
     let rows = describe(admin, None)
         .await?
         .into_iter()

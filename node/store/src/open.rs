@@ -72,6 +72,8 @@ impl fmt::Display for OpenError {
     }
 }
 
+impl std::error::Error for OpenError {}
+
 /// Makes a log directory: writes its `meta.properties`, replacing an old one.
 ///
 /// # Errors

@@ -168,7 +168,7 @@ async fn a_request_is_applied_although_its_response_is_lost(cluster: &Cluster) {
     };
     let request =
         CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
-    let error = admin.send(request.into(), 7).await.unwrap_err();
+    let error = format!("{:#}", admin.send(request.into(), 7).await.unwrap_err());
     assert!(error.contains("closed the connection"), "{error}");
     cluster.wait_for_earlier_faults();
     assert!(cluster.run("topic list").contains("unconfirmed"));

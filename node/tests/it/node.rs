@@ -78,12 +78,12 @@ async fn launch(folder: &Folder, options: &[&str]) -> Node {
 
 /// The same with several log directories; those that are no folders are left as they are.
 pub(crate) async fn start_in(dirs: &[PathBuf], options: &[&str]) -> Result<(Node, String), String> {
-    let node = launch_in(dirs, options).await?;
+    let node = launch_in(dirs, options).await.map_err(|why| format!("{why:#}"))?;
     let address = at(&node, "PLAINTEXT");
     Ok((node, address))
 }
 
-async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> Result<Node, String> {
+async fn launch_in(dirs: &[PathBuf], options: &[&str]) -> anyhow::Result<Node> {
     let config = config(dirs, options);
     let disks = || {
         dirs.iter().map(|dir| Disk::new(dir).unwrap_or_else(|_| Disk::as_is(dir))).map(AnyFs::new)

@@ -271,7 +271,7 @@ fn what_a_start_does_not_replay_is_no_obstacle() {
     let disabled = segment(&[begin_transaction(), UNKNOWN, feature("future.version", 0)]);
     let site =
         formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
-    assert_eq!(preflight::check(&[site.path("data"), site.path("absent")]).map(drop), Ok(()));
+    preflight::check(&[site.path("data"), site.path("absent")]).unwrap();
 }
 
 #[test]
@@ -293,7 +293,9 @@ fn damage_to_klamms_own_files_is_left_to_recovery() {
             for damaged in [&flipped[..], &good[..at]] {
                 std::fs::write(&path, damaged).expect("ours");
                 assert_eq!(
-                    preflight::check(&dirs).map(|found| found.is_kafkas()),
+                    preflight::check(&dirs)
+                        .map(|found| found.is_kafkas())
+                        .map_err(|why| format!("{why:#}")),
                     Ok(false),
                     "{} at {at}",
                     path.display()

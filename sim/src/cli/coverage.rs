@@ -3,6 +3,7 @@
 
 use super::RunArgs;
 use super::sweep::run_to_end;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::io;
 use std::ops::Range;
@@ -21,7 +22,7 @@ pub(super) fn coverage(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) ->
     let (known, covered) = match all_and_covered_probes() {
         Ok(found) => found,
         Err(why) => {
-            eprintln!("{why}");
+            eprintln!("{why:#}");
             return ExitCode::from(2);
         }
     };
@@ -56,7 +57,7 @@ pub(super) fn coverage(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) ->
 }
 
 /// All probes, and those that a test covers.
-fn all_and_covered_probes() -> Result<(MacroCalls, MacroCalls), String> {
+fn all_and_covered_probes() -> Result<(MacroCalls, MacroCalls)> {
     let (known, covered) = (named("probe", PRODUCT)?, named("passes", TESTS)?);
     let unknown = covered.iter().filter(|(name, _)| !known.contains_key(*name));
     let unknown: Vec<String> = unknown
@@ -64,16 +65,16 @@ fn all_and_covered_probes() -> Result<(MacroCalls, MacroCalls), String> {
             format!("{} claims to cover the probe `{name}`, which does not exist", path.display())
         })
         .collect();
-    if unknown.is_empty() { Ok((known, covered)) } else { Err(unknown.join("\n")) }
+    if unknown.is_empty() { Ok((known, covered)) } else { Err(anyhow!(unknown.join("\n"))) }
 }
 
-fn named(of_macro: &str, folders: &[&str]) -> Result<MacroCalls, String> {
+fn named(of_macro: &str, folders: &[&str]) -> Result<MacroCalls> {
     let root =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package is in a workspace");
     let mut names = MacroCalls::new();
     for folder in folders {
         collect(root, Path::new(folder), of_macro, &mut names)
-            .map_err(|error| format!("cannot read the sources in {folder}: {error}"))?;
+            .with_context(|| format!("cannot read the sources in {folder}"))?;
     }
     Ok(names)
 }
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn tests_cover_only_probes_that_exist() {
-        let (_, covered) = all_and_covered_probes().unwrap_or_else(|why| panic!("{why}"));
+        let (_, covered) = all_and_covered_probes().unwrap_or_else(|why| panic!("{why:#}"));
         assert_eq!(
             covered["a produce request names a partition twice"],
             Path::new("core/tests/it/log.rs")

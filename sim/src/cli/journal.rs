@@ -4,6 +4,7 @@ use super::shard::Shard;
 use super::summary::Summary;
 use super::{RunArgs, replay_options, value_name};
 use crate::world::trace::Trace;
+use anyhow::{Context as _, Result, anyhow};
 use serde::{Deserialize, Serialize};
 use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -47,14 +48,10 @@ pub(super) struct Journal {
 impl Journal {
     /// Opens the journal at `path` and returns the earlier results, which are empty if there is no
     /// file yet.
-    pub(super) fn open(
-        path: &Path,
-        args: RunArgs,
-        shard: Shard,
-    ) -> Result<(Self, Summary), String> {
+    pub(super) fn open(path: &Path, args: RunArgs, shard: Shard) -> Result<(Self, Summary)> {
         let program = std::env::current_exe()
             .and_then(std::fs::read)
-            .map_err(|error| format!("cannot read the simulator's executable: {error}"))?;
+            .context("cannot read the simulator's executable")?;
         let mut build = Trace::default();
         build.record(0, 0, "build", &program);
         let build = format!("{:016x}", build.digest());
@@ -67,7 +64,7 @@ impl Journal {
         };
         let journal = Self { path: path.to_owned(), origin, shard };
         let summary = journal.read().map_err(|why| {
-            format!(
+            anyhow!(
                 "cannot resume from {}: {why}; delete it or pass a different file to --resume",
                 path.display()
             )
@@ -96,7 +93,7 @@ impl Journal {
     }
 
     /// Replaces the file atomically, because a sweep may be killed at any moment.
-    pub(super) fn save(&self, summary: &Summary, is_finished: bool) -> Result<(), String> {
+    pub(super) fn save(&self, summary: &Summary, is_finished: bool) -> Result<()> {
         let results = Results {
             of: self.describe(),
             origin: self.origin.clone(),
@@ -108,6 +105,6 @@ impl Journal {
         let next = self.path.with_added_extension("next");
         let written =
             std::fs::write(&next, bytes).and_then(|()| std::fs::rename(&next, &self.path));
-        written.map_err(|error| format!("cannot write {}: {error}", self.path.display()))
+        written.with_context(|| format!("cannot write {}", self.path.display()))
     }
 }

@@ -3,6 +3,7 @@
 use super::failed;
 use super::journal::{Origin, Results};
 use super::summary::Summary;
+use anyhow::{Result, anyhow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -18,7 +19,7 @@ struct Merged {
 pub(super) fn merge(files: &[PathBuf]) -> ExitCode {
     let sweeps = match read(files) {
         Ok(sweeps) => sweeps,
-        Err(why) => return failed(&why),
+        Err(why) => return failed(why),
     };
     let mut is_clean = true;
     for (origin, Merged { mut summary, shards }) in sweeps {
@@ -41,10 +42,10 @@ pub(super) fn merge(files: &[PathBuf]) -> ExitCode {
     ExitCode::from(u8::from(!is_clean))
 }
 
-fn read(files: &[PathBuf]) -> Result<BTreeMap<Origin, Merged>, String> {
+fn read(files: &[PathBuf]) -> Result<BTreeMap<Origin, Merged>> {
     let mut sweeps: BTreeMap<Origin, Merged> = BTreeMap::new();
     for file in files {
-        let refuse = |why: &str| format!("cannot merge {}: {why}", file.display());
+        let refuse = |why: &str| anyhow!("cannot merge {}: {why}", file.display());
         let Results { origin, shard, is_finished, summary, .. } =
             Results::read(file).map_err(|error| refuse(&error.to_string()))?;
         if sweeps.keys().any(|other| other.build != origin.build) {

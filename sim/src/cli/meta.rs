@@ -2,6 +2,7 @@
 
 use super::{Job, Tier, failed};
 use crate::plan::Plan;
+use anyhow::{Context as _, Result, anyhow};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use klamm_checker::history::{History, Mop, Polled, Record};
 use std::ops::Range;
@@ -15,7 +16,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
     let other = match against.map_or_else(std::env::current_exe, Ok) {
         Ok(other) => other,
         Err(error) => {
-            return failed(&format!(
+            return failed(format!(
                 "cannot locate the simulator's executable: {error}; pass its path with --against"
             ));
         }
@@ -24,7 +25,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
     let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr());
     for seed in bar.wrap_iter(seeds) {
         if let Err(what) = same_runs(seed, nodes, &other).and_then(|()| same_logs(seed, nodes)) {
-            bar.suspend(|| println!("seed {seed}: {what}"));
+            bar.suspend(|| println!("seed {seed}: {what:#}"));
             differing += 1;
         }
     }
@@ -35,7 +36,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
 
 /// On each tier another process must produce the same trace, and both tiers must reach the same
 /// verdict.
-fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
+fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<()> {
     let rule_on = |tier: Tier| {
         let mut command = Command::new(other);
         command.args([
@@ -53,42 +54,44 @@ fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<(), String> {
         let theirs = theirs
             .join()
             .expect("waiting does not panic")
-            .map_err(|error| format!("cannot run {}: {error}", other.display()))?;
+            .with_context(|| format!("cannot run {}", other.display()))?;
         let ours = job.line(&result);
         let theirs = String::from_utf8_lossy(&[theirs.stdout, theirs.stderr].concat()).into_owned();
         if theirs.contains(&ours) {
             Ok(result.first_rule())
         } else {
-            Err(format!(
+            Err(anyhow!(
                 "this process printed `{ours}`, but another process printed `{}`",
                 theirs.trim()
             ))
         }
     };
     match (rule_on(Tier::Mesh)?, rule_on(Tier::Madsim)?) {
-        (Some(rule), None) => Err(format!("violation only on the mesh tier: {rule}")),
-        (None, Some(rule)) => Err(format!("violation only on the madsim tier: {rule}")),
+        (Some(rule), None) => Err(anyhow!("violation only on the mesh tier: {rule}")),
+        (None, Some(rule)) => Err(anyhow!("violation only on the madsim tier: {rule}")),
         (None, None) | (Some(_), Some(_)) => Ok(()),
     }
 }
 
 /// Without faults and with one client, both tiers end with the same records at the same offsets.
-fn same_logs(seed: u64, nodes: u32) -> Result<(), String> {
+fn same_logs(seed: u64, nodes: u32) -> Result<()> {
     let logs_on = |tier: Tier| {
         let result =
             Job::of_plan(Plan::plain(seed, nodes).with_one_sender(RECORDS), tier).run_in_thread();
         match result.first_rule() {
             Some(rule) => {
-                Err(format!("violation on the {} tier without faults: {rule}", tier.name()))
+                Err(anyhow!("violation on the {} tier without faults: {rule}", tier.name()))
             }
-            None => result.outcome.map(|outcome| read(&outcome.history)),
+            None => {
+                result.outcome.map(|outcome| read(&outcome.history)).map_err(anyhow::Error::msg)
+            }
         }
     };
     let (mesh, madsim) = (logs_on(Tier::Mesh)?, logs_on(Tier::Madsim)?);
     if mesh == madsim && mesh.values().flatten().count() as u64 == RECORDS {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "both tiers must store the same {RECORDS} records, but mesh has [{}] and madsim has [{}]",
         describe(&mesh),
         describe(&madsim)

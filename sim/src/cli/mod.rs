@@ -26,6 +26,7 @@ use crate::report::outcome::{Outcome, rule_of};
 use crate::run;
 use crate::run::tape::Tape;
 use crate::world::decisions::Decider;
+use anyhow::{Context as _, Result, anyhow};
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_protocol::probe::Mutation;
 use std::io::Write as _;
@@ -209,9 +210,9 @@ impl Tier {
     }
 }
 
-fn seeds(text: &str) -> Result<Range<u64>, String> {
+fn seeds(text: &str) -> Result<Range<u64>> {
     let wrong = || {
-        format!(
+        anyhow!(
             "invalid seed range `{text}`; expected START..END with START < END, such as 0..1000"
         )
     };
@@ -225,20 +226,20 @@ fn nodes() -> clap::builder::RangedI64ValueParser<u32> {
 }
 
 /// A number of seconds or minutes.
-fn amount(text: &str) -> Result<f64, String> {
+fn amount(text: &str) -> Result<f64> {
     text.parse()
         .ok()
         .filter(|amount| (0.0..1e9).contains(amount))
-        .ok_or_else(|| "expected a number that is not negative, such as 1.5".to_owned())
+        .context("expected a number that is not negative, such as 1.5")
 }
 
-fn mutant(text: &str) -> Result<Mutation, String> {
+fn mutant(text: &str) -> Result<Mutation> {
     let names = || Mutation::ALL.iter().map(|mutant| mutant.name()).collect::<Vec<_>>().join(", ");
     Mutation::ALL
         .iter()
         .copied()
         .find(|mutant| mutant.name() == text)
-        .ok_or_else(|| format!("unknown mutant `{text}`; valid names: {}", names()))
+        .with_context(|| format!("unknown mutant `{text}`; valid names: {}", names()))
 }
 
 /// The outcome of one seed, or its panic.
@@ -475,8 +476,8 @@ pub fn main() -> ExitCode {
 }
 
 /// Prints why a command has failed.
-fn failed(why: &str) -> ExitCode {
-    eprintln!("{why}");
+fn failed(why: impl std::fmt::Display) -> ExitCode {
+    eprintln!("{why:#}");
     ExitCode::from(2)
 }
 
@@ -488,15 +489,15 @@ fn run_and_print(job: &Job, output: &OutputArgs) -> ExitCode {
     let recorder = if output.report.is_some() { Recorder::on() } else { Recorder::default() };
     let result = job.run(&recorder);
     if let Err(why) = output.write(job, &result, &recorder) {
-        return failed(&why);
+        return failed(why);
     }
     print_result(job, &result)
 }
 
 impl OutputArgs {
-    fn write(&self, job: &Job, result: &RunResult, recorder: &Recorder) -> Result<(), String> {
+    fn write(&self, job: &Job, result: &RunResult, recorder: &Recorder) -> Result<()> {
         let cannot = |what: &str, path: &Path, error: std::io::Error| {
-            format!("cannot write the {what} to {}: {error}", path.display())
+            anyhow!("cannot write the {what} to {}: {error}", path.display())
         };
         if let Ok(outcome) = &result.outcome {
             if self.notes {

@@ -6,6 +6,7 @@ use super::{Job, RunArgs, Tier, replay_line, value_name};
 use crate::plan::Traffic;
 use crate::plan::profile::Profile;
 use crate::run::damage::Trial;
+use anyhow::{Result, anyhow};
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::probe::Mutation;
 use std::process::ExitCode;
@@ -67,9 +68,10 @@ struct MutantChoice {
 }
 
 impl MutantChoice {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self> {
         let (name, skipped) = text.split_once('@').unwrap_or((text, "0"));
-        let skipped: u32 = skipped.parse().map_err(|_| "expected a number of seeds after `@`")?;
+        let skipped: u32 =
+            skipped.parse().map_err(|_| anyhow!("expected a number of seeds after `@`"))?;
         Ok(Self { mutant: super::mutant(name)?, skipped: skipped.into() })
     }
 }

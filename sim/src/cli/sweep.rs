@@ -4,6 +4,7 @@ use super::journal::Journal;
 use super::shard::Shard;
 use super::summary::Summary;
 use super::{Job, RunArgs, RunResult, amount, failed, replay_options, seeds};
+use anyhow::Result;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -75,7 +76,7 @@ pub(super) fn sweep(sweep: &Sweep) -> ExitCode {
             !summary.print(sweep.args.tier.name(), &replay_options(sweep.args)),
         ))
     };
-    sweep.run().map_or_else(|why| failed(&why), print)
+    sweep.run().map_or_else(failed, print)
 }
 
 /// Runs all of the seeds, also after a violation.
@@ -94,7 +95,7 @@ pub(super) fn run_to_end(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) 
 
 impl Sweep {
     /// Runs the seeds that are not in the journal, and shows the progress.
-    fn run(&self) -> Result<Summary, String> {
+    fn run(&self) -> Result<Summary> {
         let Self { args, jobs, all, shard, minutes, .. } = *self;
         let seeds =
             self.seeds.clone().unwrap_or(if minutes.is_some() { 0..u64::MAX } else { 0..1_000 });

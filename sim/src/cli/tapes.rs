@@ -3,6 +3,7 @@
 use super::{Job, OutputArgs, RunArgs, RunResult, Tier, failed, mutant, run_and_print};
 use crate::run::shrink::{Attempt, shrink_tape};
 use crate::run::tape::Tape;
+use anyhow::{Context as _, Result, anyhow};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +22,7 @@ pub(super) struct ShrinkInput {
 }
 
 impl ShrinkInput {
-    fn tape(self) -> Result<Tape, String> {
+    fn tape(self) -> Result<Tape> {
         match (self.file, self.seed) {
             (Some(file), _) => {
                 if self.args.mutant.is_some() || self.args.nodes > 0 {
@@ -36,18 +37,19 @@ impl ShrinkInput {
     }
 }
 
-fn read(file: &Path) -> Result<Tape, String> {
-    let bytes =
-        std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+fn read(file: &Path) -> Result<Tape> {
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let decode = || {
         let tape = Tape::decode(
-            &text_of(bytes).ok_or("invalid tape: the file is not UTF-8 or UTF-16 text")?,
-        )?;
+            &text_of(bytes).context("invalid tape: the file is not UTF-8 or UTF-16 text")?,
+        )
+        .map_err(anyhow::Error::msg)?;
         warn_of_unknown_entries(&tape);
-        tape.plan.validate().map_err(|why| format!("invalid plan: {why}")).map(|()| tape)
+        tape.plan.validate().map_err(|why| anyhow!("invalid plan: {why}")).map(|()| tape)
     };
-    decode().map_err(|why: String| {
-        format!("{}: {}", file.display(), why.escape_debug().to_string().replace("\\\"", "\""))
+    decode().map_err(|why: anyhow::Error| {
+        let escaped = format!("{why:#}").escape_debug().to_string();
+        anyhow!("{}: {}", file.display(), escaped.replace("\\\"", "\""))
     })
 }
 
@@ -72,13 +74,12 @@ fn text_of(bytes: Vec<u8>) -> Option<String> {
     String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
 }
 
-pub(super) fn write(tape: &Tape, file: &Path) -> Result<(), String> {
-    std::fs::write(file, tape.encode())
-        .map_err(|error| format!("cannot write {}: {error}", file.display()))
+pub(super) fn write(tape: &Tape, file: &Path) -> Result<()> {
+    std::fs::write(file, tape.encode()).with_context(|| format!("cannot write {}", file.display()))
 }
 
 impl Job {
-    fn of_tape(tape: Tape, tier: Tier, file: &Path) -> Result<Self, String> {
+    fn of_tape(tape: Tape, tier: Tier, file: &Path) -> Result<Self> {
         let mutant = tape.mutant.as_deref().map(mutant).transpose()?;
         let replay = format!("cargo sim replay {} --tier {}", file.display(), tier.name());
         Ok(Self { tier, mutant, decider: tape.decider(), replay, tape })
@@ -101,7 +102,7 @@ pub(super) fn replay_and_print(
 ) -> ExitCode {
     let job = match read(file).and_then(|tape| Job::of_tape(tape, tier, file)) {
         Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
-        Err(why) => return failed(&why),
+        Err(why) => return failed(why),
     };
     let late = job.tape.plan.faults.iter().filter(|(at, _)| *at > job.tape.plan.load).count();
     if late > 0 {
@@ -144,7 +145,7 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
     let tier = input.args.tier;
     let job = match input.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
         Ok(job) => job,
-        Err(why) => return failed(&why),
+        Err(why) => return failed(why),
     };
     let Job { tape, mutant, replay, .. } = job;
     let (seed, faults) = (tape.plan.seed, tape.plan.faults.len());
@@ -177,14 +178,14 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
     });
     bar.finish_and_clear();
     if let Err(why) = written {
-        return failed(&why);
+        return failed(why);
     }
     let Some(small) = small else {
         println!("seed {seed} has no violation: nothing to shrink");
         return ExitCode::from(1);
     };
     if let Err(why) = write(&small, out) {
-        return failed(&why);
+        return failed(why);
     }
     println!("violated rule: {}", small.violated_rule.as_deref().unwrap_or_default());
     let result =

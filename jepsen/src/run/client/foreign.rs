@@ -2,6 +2,7 @@
 //! as a line of a history, and answers with its end. So no verdict depends on klamm's client alone.
 
 use super::{Clients, GROUP, PARTITIONS};
+use anyhow::{Context as _, Result};
 use klamm_checker::history::{Action, Completion, Op, Process, Stage, write_json_line};
 use klamm_client::consumer::Protocol;
 use std::env;
@@ -27,7 +28,7 @@ pub(in super::super) struct Foreign {
 
 /// A Python that has librdkafka: the one that `jepsen/system/clients/install` brings, or the
 /// machine's own.
-pub(in super::super) fn python() -> Result<PathBuf, String> {
+pub(in super::super) fn python() -> Result<PathBuf> {
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache =
         cache.or_else(|| env::home_dir().map(|home| home.join(".cache"))).unwrap_or_default();
@@ -40,21 +41,16 @@ pub(in super::super) fn python() -> Result<PathBuf, String> {
     };
     let known = [cache.join("klamm-ci/python/bin/python"), PathBuf::from("python3")];
     let found = known.into_iter().find(|python| knows(python));
-    found.ok_or_else(|| {
-        "cannot find a Python with confluent-kafka: run jepsen/system/clients/install or \
-         `pip install confluent-kafka`"
-            .to_owned()
-    })
+    found.context(
+        "cannot find a Python with confluent-kafka: run jepsen/system/clients/install or `pip \
+         install confluent-kafka`",
+    )
 }
 
 impl Foreign {
-    pub(super) fn start(
-        python: &Path,
-        clients: &Clients,
-        process: Process,
-    ) -> Result<Self, String> {
-        Self::spawn(python, clients, process).map_err(|e| {
-            format!("cannot start the librdkafka client with {}: {e}", python.display())
+    pub(super) fn start(python: &Path, clients: &Clients, process: Process) -> Result<Self> {
+        Self::spawn(python, clients, process).with_context(|| {
+            format!("cannot start the librdkafka client with {}", python.display())
         })
     }
 

@@ -5,6 +5,7 @@
 mod foreign;
 mod own;
 
+use anyhow::Result;
 use clap::ValueEnum;
 use foreign::Foreign;
 use klamm_checker::history::{Action, Completion, Key, Process};
@@ -68,7 +69,7 @@ pub(super) enum Client {
 
 impl Clients {
     /// A fresh client for this process.
-    pub(super) fn client(&self, process: Process) -> Result<Client, String> {
+    pub(super) fn client(&self, process: Process) -> Result<Client> {
         match &self.python {
             Some(python) => Foreign::start(python, self, process).map(Client::Foreign),
             None if self.shares => Ok(Client::Share(Box::new(Share::new(self, process)))),

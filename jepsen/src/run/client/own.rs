@@ -7,6 +7,7 @@ mod writer;
 pub(super) use share::Share;
 
 use super::{Clients, GROUP, key, part, topic};
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use klamm_checker::history::{
     Action, Completion, Holding, Key, Mop, Offset, Polled, Process, Record, Value,
@@ -157,7 +158,7 @@ impl Own {
 
     async fn poll(&mut self) -> Completion {
         if let Ok(Err(why)) = tokio::time::timeout(POLL_MAX, self.wait_for_records()).await {
-            return Completion::fail(why);
+            return Completion::fail(format!("{why:#}"));
         }
         let seen = polled(std::mem::take(&mut self.records));
         let polled =
@@ -189,7 +190,7 @@ impl Own {
 
     /// Hears what happened until there are records, and nothing beyond: what comes behind them
     /// belongs to the next poll.
-    async fn wait_for_records(&mut self) -> Result<(), String> {
+    async fn wait_for_records(&mut self) -> Result<()> {
         while self.records.is_empty()
             && let Some(event) = self.consumer.take_event()
         {
@@ -213,7 +214,7 @@ impl Own {
         Ok(())
     }
 
-    fn on_event(&mut self, event: Event) -> Result<(), String> {
+    fn on_event(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Records { records } => {
                 self.asked = false;
@@ -238,12 +239,10 @@ impl Own {
                     self.committed.extend(offsets);
                 }
             }
-            Event::NoPosition { part } => return Err(format!("no position for {part}")),
-            Event::Corrupt { part, at } => {
-                return Err(format!("corrupt record at offset {at} of {part}"));
-            }
+            Event::NoPosition { part } => bail!("no position for {part}"),
+            Event::Corrupt { part, at } => bail!("corrupt record at offset {at} of {part}"),
             Event::Refused { error } => {
-                return Err(format!("the group coordinator rejected the member: {}", error.name()));
+                bail!("the group coordinator rejected the member: {}", error.name())
             }
             Event::Closed => {}
         }

@@ -6,6 +6,7 @@
 
 use super::freeze::{Freezer, Stall};
 use crate::run::world::run;
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -26,8 +27,8 @@ pub(super) struct Disk {
 
 impl Disk {
     /// A new disk at `folder`.
-    pub(super) fn create(folder: &Path, own: bool) -> Result<Self, String> {
-        let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
+    pub(super) fn create(folder: &Path, own: bool) -> Result<Self> {
+        let failed = |e: std::io::Error| anyhow!("{}: {e}", folder.display());
         fs::create_dir_all(folder).map_err(failed)?;
         let image = own.then(|| folder.with_extension("img"));
         let disk = Self { folder: folder.to_owned(), image };
@@ -40,73 +41,70 @@ impl Disk {
     }
 
     /// Leaves no room, to the last byte.
-    pub(super) fn fill(&self) -> Result<(), String> {
+    pub(super) fn fill(&self) -> Result<()> {
         if !self.is_mounted() {
-            return Err(format!(
+            bail!(
                 "cannot fill the disk: {} is not on a dedicated file system",
                 self.folder.display()
-            ));
+            );
         }
         let mut file =
-            File::create(self.ballast()).map_err(|e| format!("{}: {e}", self.folder.display()))?;
+            File::create(self.ballast()).with_context(|| self.folder.display().to_string())?;
         let chunk = vec![0; 1 << 20];
         // The error is what this is about.
         while file.write(&chunk).is_ok_and(|written| written > 0) {}
         Ok(())
     }
 
-    pub(super) fn stall(&self, stall: Stall) -> Result<Freezer, String> {
+    pub(super) fn stall(&self, stall: Stall) -> Result<Freezer> {
         if self.image.is_none() || !self.is_mounted() {
-            return Err(format!(
+            bail!(
                 "cannot stall the disk: {} is not on a dedicated file system",
                 self.folder.display()
-            ));
+            );
         }
         Freezer::start(&self.folder, stall)
     }
 
     /// Makes room again.
-    pub(super) fn free(&self) -> Result<(), String> {
-        fs::remove_file(self.ballast()).map_err(|e| format!("{}: {e}", self.folder.display()))
+    pub(super) fn free(&self) -> Result<()> {
+        fs::remove_file(self.ballast()).with_context(|| self.folder.display().to_string())
     }
 
     /// From now on nothing reaches the disk.
-    pub(super) fn cut_power(&self) -> Result<(), String> {
+    pub(super) fn cut_power(&self) -> Result<()> {
         // A folder whose disk is not mounted belongs to the machine's own disk, which must keep its
         // power.
         if !self.is_mounted() {
-            return Err(format!(
+            bail!(
                 "cannot simulate a power loss: {} is not on a dedicated file system",
                 self.folder.display()
-            ));
+            );
         }
         run("python3", &["-c", CUT_POWER, &self.folder.to_string_lossy()])
     }
 
     /// Recovers the data that had reached the disk. It must not be in use meanwhile.
-    pub(super) fn restore_power(&self) -> Result<(), String> {
+    pub(super) fn restore_power(&self) -> Result<()> {
         self.unmount()?;
         self.mount()
     }
 
     /// Deletes it with all it holds.
-    pub(super) fn remove(&self) -> Result<(), String> {
+    pub(super) fn remove(&self) -> Result<()> {
         self.unmount()?;
-        let failed = |e: std::io::Error| format!("{}: {e}", self.folder.display());
+        let failed = |e: std::io::Error| anyhow!("{}: {e}", self.folder.display());
         fs::remove_dir_all(&self.folder).map_err(failed)?;
         self.image.iter().try_for_each(fs::remove_file).map_err(failed)
     }
 
-    fn mount(&self) -> Result<(), String> {
+    fn mount(&self) -> Result<()> {
         let Some(image) = &self.image else { return Ok(()) };
         let mounted =
             run("mount", &["-o", "loop", &image.to_string_lossy(), &self.folder.to_string_lossy()]);
-        mounted.map_err(|why| {
-            format!(
-                "cannot create a dedicated file system for a node (requires root and loop \
-                 devices): {why}"
-            )
-        })
+        mounted.context(
+            "cannot create a dedicated file system for a node (requires root and loop devices)",
+        )
     }
 
     fn is_mounted(&self) -> bool {
@@ -114,7 +112,7 @@ impl Disk {
         device(&self.folder).is_some_and(|disk| Some(disk) != self.folder.parent().and_then(device))
     }
 
-    fn unmount(&self) -> Result<(), String> {
+    fn unmount(&self) -> Result<()> {
         if self.image.is_none() { Ok(()) } else { run("umount", &[&self.folder.to_string_lossy()]) }
     }
 

@@ -3,6 +3,7 @@
 //! A process that writes to a frozen file system cannot be killed. So a helper process freezes it,
 //! and thaws it when its standard input closes, which also happens if the run is killed.
 
+use anyhow::{Context as _, Result, anyhow};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -28,7 +29,7 @@ pub(in crate::run) enum Stall {
 pub(super) struct Freezer(Child);
 
 impl Freezer {
-    pub(super) fn start(mount_point: &Path, stall: Stall) -> Result<Self, String> {
+    pub(super) fn start(mount_point: &Path, stall: Stall) -> Result<Self> {
         let seconds = match stall {
             Stall::Hang => "600",
             Stall::Slow => "0.5",
@@ -39,16 +40,16 @@ impl Freezer {
             .current_dir(mount_point)
             .stdin(Stdio::piped())
             .process_group(0);
-        command.spawn().map(Self).map_err(|e| format!("cannot start `bash`: {e}"))
+        command.spawn().map(Self).context("cannot start `bash`")
     }
 
     /// Thaws the file system.
-    pub(super) fn stop(&mut self) -> Result<(), String> {
+    pub(super) fn stop(&mut self) -> Result<()> {
         // This closes its standard input first.
         match self.0.wait() {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("`fsfreeze` failed ({status})")),
-            Err(e) => Err(format!("cannot wait for `fsfreeze`: {e}")),
+            Ok(status) => Err(anyhow!("`fsfreeze` failed ({status})")),
+            Err(e) => Err(anyhow!("cannot wait for `fsfreeze`: {e}")),
         }
     }
 }

@@ -5,6 +5,7 @@
 use crate::run::client::PARTITIONS;
 use crate::run::tiered;
 use crate::run::world::World;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_protocol::id::Uuid;
 use klamm_protocol::rng::Rng;
 use rand::RngExt as _;
@@ -65,33 +66,32 @@ impl Shape {
     }
 
     /// Writes a node's file, and gives its folders their identity.
-    pub(super) fn format(&self, node: u32, id: &str, voters: &[&str]) -> Result<(), String> {
+    pub(super) fn format(&self, node: u32, id: &str, voters: &[&str]) -> Result<()> {
         let (folder, file) = (self.folder_of(node), self.file(node));
-        fs::write(&file, self.properties_of(node))
-            .map_err(|e| format!("{}: {e}", folder.display()))?;
+        fs::write(&file, self.properties_of(node)).with_context(|| folder.display().to_string())?;
         self.set_clock(node, 0.0)?;
         let output = Command::new(&self.program)
             .args(["format", "--cluster-id", id])
             .args(voters)
             .arg(file)
             .output();
-        let output = output.map_err(|e| format!("{}: {e}", self.program.display()))?;
+        let output = output.with_context(|| self.program.display().to_string())?;
         if output.status.success() {
             return Ok(());
         }
         let (stdout, error) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        Err(format!("cannot format node {node}: {stdout}{error}"))
+        Err(anyhow!("cannot format node {node}: {stdout}{error}"))
     }
 
     /// Where libfaketime looks how far a node's clock is off.
-    pub(super) fn set_clock(&self, node: u32, seconds: f64) -> Result<(), String> {
+    pub(super) fn set_clock(&self, node: u32, seconds: f64) -> Result<()> {
         let file = self.clock(node);
-        fs::write(&file, format!("{seconds:+.3}")).map_err(|e| format!("{}: {e}", file.display()))
+        fs::write(&file, format!("{seconds:+.3}")).with_context(|| file.display().to_string())
     }
 
     /// Runs in the node's own network, because it binds the node's ports.
-    pub(super) fn prepare_for_kafka(&self, node: u32) -> Result<(), String> {
+    pub(super) fn prepare_for_kafka(&self, node: u32) -> Result<()> {
         let output = self
             .world
             .command(node)
@@ -99,9 +99,9 @@ impl Shape {
             .arg("prepare-for-kafka")
             .arg(self.file(node))
             .output();
-        let output = output.map_err(|e| format!("{}: {e}", self.program.display()))?;
+        let output = output.with_context(|| self.program.display().to_string())?;
         let failed = || {
-            format!(
+            anyhow!(
                 "cannot prepare node {node} for Kafka: {}",
                 String::from_utf8_lossy(&output.stderr)
             )

@@ -2,6 +2,7 @@
 
 use super::choose::Known;
 use crate::run::cluster::Cluster;
+use anyhow::{Context as _, Result};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::wire::api::describe_quorum::{
@@ -42,13 +43,13 @@ async fn controller(admin: &mut Admin) -> Option<u32> {
 }
 
 /// The metadata quorum, with its voters and observers.
-pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
+pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult> {
     let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
     let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
     let answer = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics }), 2).await?;
     let Response::DescribeQuorum(answer) = answer else { return Err(unexpected_response(&answer)) };
     let part = answer.topics.into_iter().flat_map(|topic| topic.partitions).next();
-    part.ok_or_else(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
+    part.with_context(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
 }
 
 /// Waits until every node knows of every other as a broker: before, topics cannot have all their

@@ -2,6 +2,7 @@
 //! operator would do it. Touches no process.
 
 use super::look::quorum;
+use anyhow::{Result, anyhow};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
@@ -24,11 +25,7 @@ type Plan = BTreeMap<(String, PartitionIndex), Vec<BrokerId>>;
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Waits until a node that runs follows the quorum, and makes it a voter.
-pub(super) async fn join(
-    admin: &mut Admin,
-    node: BrokerId,
-    controller: Address,
-) -> Result<(), String> {
+pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address) -> Result<()> {
     let directory = loop {
         let quorum = quorum(admin).await?;
         let observer = quorum.observers.iter().find(|observer| observer.replica_id == node);
@@ -58,11 +55,7 @@ pub(super) async fn join(
 
 /// Moves all partitions of a node to the others, and takes its vote. When that is done, the node
 /// may end for good.
-pub(super) async fn leave(
-    admin: &mut Admin,
-    node: BrokerId,
-    others: &[BrokerId],
-) -> Result<(), String> {
+pub(super) async fn leave(admin: &mut Admin, node: BrokerId, others: &[BrokerId]) -> Result<()> {
     let mut plan = Plan::new();
     while hand_over(admin, node, others, &mut plan).await? {
         tokio::time::sleep(LOOK).await;
@@ -71,7 +64,7 @@ pub(super) async fn leave(
 }
 
 /// Whether the cluster counts on the node for some partition, though it may have ended.
-pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool, String> {
+pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool> {
     let metadata = admin.metadata(None).await?;
     Ok(metadata
         .topics
@@ -81,7 +74,7 @@ pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool,
 }
 
 /// Strikes a node that has ended from the list of brokers.
-pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
+pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<()> {
     let answer = admin
         .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0)
         .await?;
@@ -98,7 +91,7 @@ async fn hand_over(
     node: BrokerId,
     others: &[BrokerId],
     plan: &mut Plan,
-) -> Result<bool, String> {
+) -> Result<bool> {
     let metadata = admin.metadata(None).await?;
     let elsewhere = |part: &MetadataResponsePartition| {
         let stays = part.replica_nodes.iter().copied().filter(|replica| *replica != node);
@@ -133,7 +126,7 @@ async fn hand_over(
     Ok(true)
 }
 
-async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
+async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<()> {
     let quorum = quorum(admin).await?;
     let votes: Vec<Uuid> = quorum
         .current_voters
@@ -153,10 +146,10 @@ async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<(), String> {
     Ok(())
 }
 
-fn done(what: &str, error: ErrorCode) -> Result<(), String> {
+fn done(what: &str, error: ErrorCode) -> Result<()> {
     if error == ErrorCode::NONE {
         Ok(())
     } else {
-        Err(format!("the controller rejected {what}: {}", error.name()))
+        Err(anyhow!("the controller rejected {what}: {}", error.name()))
     }
 }

@@ -9,6 +9,7 @@ mod moves;
 use super::cluster::{Cluster, START_MAX, Stall};
 use super::operations::Operations;
 use super::world::Ways;
+use anyhow::Result;
 use choose::Fault;
 use clap::ValueEnum;
 use klamm_net::client::admin::Admin;
@@ -165,7 +166,7 @@ impl Faults {
     pub(super) async fn run(
         mut self,
         mut stop: watch::Receiver<bool>,
-    ) -> Result<(Cluster, BTreeMap<String, usize>), String> {
+    ) -> Result<(Cluster, BTreeMap<String, usize>)> {
         let mixed = self.asked.contains(&Nemesis::Mixed);
         // Without topics there is nothing to disturb.
         self.sleep(REST_MS, &mut stop).await;
@@ -192,7 +193,7 @@ impl Faults {
         all.iter().try_for_each(|node| self.cluster.start(*node))?;
         if let Err(why) = self.cluster.listening(&all, START_MAX).await {
             // The history is still worth checking.
-            self.cluster.record_failure(why);
+            self.cluster.record_failure(format!("{why:#}"));
         }
         Ok((self.cluster, self.brought))
     }
@@ -224,7 +225,7 @@ impl Faults {
         drop(tokio::time::timeout(time, stop.wait_for(|stop| *stop)).await);
     }
 
-    async fn begin(&mut self, fault: &Fault) -> Result<(), String> {
+    async fn begin(&mut self, fault: &Fault) -> Result<()> {
         let (name, world) = (fault.kind.name(), self.cluster.world());
         self.operations.nemesis(&format!("start-{name}"), &fault.to_string());
         *self.brought.entry(name).or_default() += 1;
@@ -272,7 +273,7 @@ impl Faults {
         Ok(())
     }
 
-    async fn end(&mut self, fault: &Fault) -> Result<(), String> {
+    async fn end(&mut self, fault: &Fault) -> Result<()> {
         let world = self.cluster.world();
         match fault.kind {
             Nemesis::Kill => fault.nodes.iter().try_for_each(|node| self.cluster.start(*node))?,
@@ -301,7 +302,7 @@ impl Faults {
         Ok(())
     }
 
-    fn cut_all(&self) -> Result<(), String> {
+    fn cut_all(&self) -> Result<()> {
         self.cluster.world().cut(&self.cut.values().flatten().copied().collect())
     }
 
@@ -315,14 +316,14 @@ impl Faults {
                 .await;
         let description = match moved {
             Ok(Ok(count)) => format!("{count} partitions"),
-            Ok(Err(why)) => why,
+            Ok(Err(why)) => format!("{why:#}"),
             Err(_) => "no response".to_owned(),
         };
         self.operations.nemesis("move", &description);
     }
 
     /// Takes in a node more; if it is here already, it leaves when this fault ends.
-    async fn join(&mut self) -> Result<(), String> {
+    async fn join(&mut self) -> Result<()> {
         let guest = self.cluster.guest();
         self.leaves = self.cluster.ids().contains(&guest);
         if self.leaves {
@@ -334,7 +335,7 @@ impl Faults {
         let joined = tokio::time::timeout(MEMBER_MAX, async {
             // Retries until the active faults let a controller respond.
             while let Err(why) = members::join(&mut admin, node, controller.clone()).await {
-                self.operations.nemesis("join", &why);
+                self.operations.nemesis("join", &format!("{why:#}"));
                 tokio::time::sleep(REFUSED).await;
             }
             Ok(())
@@ -346,7 +347,7 @@ impl Faults {
     }
 
     /// Who could not hand everything over stays until the next time.
-    async fn leave(&mut self) -> Result<(), String> {
+    async fn leave(&mut self) -> Result<()> {
         if !std::mem::take(&mut self.leaves) {
             return Ok(());
         }
@@ -376,17 +377,17 @@ impl Faults {
         Ok(())
     }
 
-    fn note<E>(&self, what: &str, came: Result<Result<(), String>, E>) {
+    fn note<E>(&self, what: &str, came: Result<Result<()>, E>) {
         let description = match came {
             Ok(Ok(())) => "done".to_owned(),
-            Ok(Err(why)) => why,
+            Ok(Err(why)) => format!("{why:#}"),
             Err(_) => "timed out".to_owned(),
         };
         self.operations.nemesis(what, &description);
     }
 
     /// One after the other, each only when the one before it listens again.
-    async fn restart(&mut self, fault: &Fault) -> Result<(), String> {
+    async fn restart(&mut self, fault: &Fault) -> Result<()> {
         for node in &fault.nodes {
             self.cluster.stop(*node).await;
             self.cluster.exchange(*node)?;

@@ -3,6 +3,7 @@
 
 use super::broker;
 use super::choose::some;
+use anyhow::Result;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::Rng;
@@ -24,7 +25,7 @@ pub(super) async fn move_some(
     ids: &[u32],
     back: bool,
     rng: &mut Rng,
-) -> Result<usize, String> {
+) -> Result<usize> {
     let metadata = admin.metadata(None).await?;
     let topics: Vec<&MetadataResponseTopic> =
         metadata.topics.iter().filter(|topic| !topic.is_internal).collect();

@@ -5,9 +5,10 @@
 //! each response, and retries only retriable errors.
 
 use crate::buffer_pool::Pool;
-use crate::connector::{Connector, Session, Transport};
+use crate::connector::{self, Connector, Session, Transport};
 use crate::framing::Frames;
 use crate::in_flight;
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -57,6 +58,36 @@ struct Line {
     patience: Duration,
 }
 
+/// The error of [`Admin::send`], with the failure of each bootstrap broker.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(|why| format!("{why:#}")).collect::<Vec<_>>().join("; "))]
+pub struct NoResponse(Vec<anyhow::Error>);
+
+impl NoResponse {
+    /// Whether a broker has not accepted the TCP connection.
+    pub fn has_unreachable_broker(&self) -> bool {
+        self.0.iter().any(anyhow::Error::is::<Unreachable>)
+    }
+
+    /// Whether a broker has rejected the login or the certificate.
+    pub fn has_rejection(&self) -> bool {
+        self.0.iter().filter_map(|why| why.downcast_ref()).any(connector::is_rejection)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; is a broker running there?")]
+struct Unreachable(io::Error);
+
+/// A broker has refused to name a coordinator.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot find the coordinator of {subject}: {} ({})", .code.message(), .code.name())]
+pub struct NoCoordinator {
+    subject: String,
+    /// An error that is not retriable.
+    pub code: ErrorCode,
+}
+
 impl Admin {
     /// Asks whichever of `bootstrap` answers.
     #[must_use]
@@ -104,7 +135,7 @@ impl Admin {
     ///
     /// # Errors
     /// One line: no broker is reachable, or the broker does not support the request.
-    pub async fn send(&mut self, request: Request, most: i16) -> Result<Response, String> {
+    pub async fn send(&mut self, request: Request, most: i16) -> Result<Response> {
         let (connected, others): (Vec<_>, Vec<_>) =
             self.bootstrap.iter().cloned().partition(|address| self.lines.contains_key(address));
         let mut queue: VecDeque<_> = connected
@@ -129,7 +160,7 @@ impl Admin {
                 Err(why) => failed.push(why),
             }
         }
-        Err(failed.join("; "))
+        Err(NoResponse(failed).into())
     }
 
     /// Asks one broker, in version `most` at most.
@@ -141,11 +172,11 @@ impl Admin {
         address: &Address,
         request: Request,
         most: i16,
-    ) -> Result<Response, String> {
+    ) -> Result<Response> {
         let version = self.negotiate(address, request.api(), most).await?;
         let line = self.lines.remove(address).expect("its versions were just negotiated");
         let (line, response) =
-            line.ask(version, request).await.map_err(|why| format!("{address}: {why}"))?;
+            line.ask(version, request).await.with_context(|| address.to_string())?;
         self.lines.insert(address.clone(), line);
         Ok(response)
     }
@@ -154,12 +185,7 @@ impl Admin {
     ///
     /// # Errors
     /// One line: it cannot be reached, or does not answer this.
-    pub async fn negotiate(
-        &mut self,
-        address: &Address,
-        api: ApiKey,
-        most: i16,
-    ) -> Result<i16, String> {
+    pub async fn negotiate(&mut self, address: &Address, api: ApiKey, most: i16) -> Result<i16> {
         let line = self.line(address).await?;
         line.version(api, most).ok_or_else(|| {
             unsupported(address, api.name(), line.versions.contains_key(&ApiKey::Vote.number()))
@@ -167,7 +193,7 @@ impl Admin {
     }
 
     /// The connection to a broker, which is opened if necessary.
-    async fn line(&mut self, address: &Address) -> Result<&Line, String> {
+    async fn line(&mut self, address: &Address) -> Result<&Line> {
         if !self.lines.contains_key(address) {
             let open = || {
                 tokio::time::timeout(
@@ -181,7 +207,7 @@ impl Admin {
             }
             let line = opened
                 .unwrap_or_else(|_| Err(no_answer(self.patience)))
-                .map_err(|why| format!("{address}: {why}"))?;
+                .with_context(|| address.to_string())?;
             self.lines.insert(address.clone(), line);
         }
         Ok(&self.lines[address])
@@ -191,10 +217,7 @@ impl Admin {
     ///
     /// # Errors
     /// One line.
-    pub async fn metadata(
-        &mut self,
-        topics: Option<&[String]>,
-    ) -> Result<MetadataResponse, String> {
+    pub async fn metadata(&mut self, topics: Option<&[String]>) -> Result<MetadataResponse> {
         let named = |name: &String| MetadataRequestTopic {
             name: Some(name.clone()),
             ..MetadataRequestTopic::default()
@@ -217,7 +240,7 @@ impl Admin {
     ///
     /// # Errors
     /// One line: there is none, even after a while.
-    pub async fn coordinator(&mut self, group: &str) -> Result<Address, String> {
+    pub async fn coordinator(&mut self, group: &str) -> Result<Address> {
         self.find_coordinator(0, "group", group).await
     }
 
@@ -225,19 +248,11 @@ impl Admin {
     ///
     /// # Errors
     /// One line: there is none, even after a while.
-    pub async fn transaction_coordinator(
-        &mut self,
-        transactional_id: &str,
-    ) -> Result<Address, String> {
+    pub async fn transaction_coordinator(&mut self, transactional_id: &str) -> Result<Address> {
         self.find_coordinator(1, "transactional id", transactional_id).await
     }
 
-    async fn find_coordinator(
-        &mut self,
-        key_type: i8,
-        kind: &str,
-        key: &str,
-    ) -> Result<Address, String> {
+    async fn find_coordinator(&mut self, key_type: i8, kind: &str, key: &str) -> Result<Address> {
         let name = key.escape_debug();
         for _ in 0..COORDINATOR_TRIES {
             let request = FindCoordinatorRequest {
@@ -258,37 +273,31 @@ impl Admin {
                     });
                 }
                 code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
-                code => {
-                    return Err(format!(
-                        "cannot find the coordinator of {kind} `{name}`: {} ({})",
-                        code.message(),
-                        code.name()
-                    ));
-                }
+                code => bail!(NoCoordinator { subject: format!("{kind} `{name}`"), code }),
             }
         }
-        Err(format!("no coordinator for {kind} `{name}` yet; try again"))
+        Err(anyhow!("no coordinator for {kind} `{name}` yet; try again"))
     }
 }
 
-fn unsupported(address: &Address, api: &str, is_controller: bool) -> String {
+fn unsupported(address: &Address, api: &str, is_controller: bool) -> anyhow::Error {
     if is_controller {
-        return format!(
+        return anyhow!(
             "{address} is a controller listener, which does not serve {api}; use the address of a \
              broker"
         );
     }
-    format!("{address}: the broker does not support {api}; use a newer broker")
+    anyhow!("{address}: the broker does not support {api}; use a newer broker")
 }
 
-fn no_answer(patience: Duration) -> String {
-    format!("no response within {} s; check the broker's log", patience.as_secs())
+fn no_answer(patience: Duration) -> anyhow::Error {
+    anyhow!("no response within {} s; check the broker's log", patience.as_secs())
 }
 
-/// Words for an answer to another question than the one that was asked.
+/// The error for a response of another API than the request's.
 #[must_use]
-pub fn unexpected_response(response: &Response) -> String {
-    format!("received an unexpected {} response", response.api().name())
+pub fn unexpected_response(response: &Response) -> anyhow::Error {
+    anyhow!("received an unexpected {} response", response.api().name())
 }
 
 impl Line {
@@ -297,15 +306,14 @@ impl Line {
         connector: &Connector,
         connect_timeout: Duration,
         patience: Duration,
-    ) -> Result<Self, String> {
-        let resolved = net::resolve(&address.to_string()).await.map_err(|e| e.to_string())?;
+    ) -> Result<Self> {
+        let resolved = net::resolve(&address.to_string()).await?;
         let connected =
             tokio::time::timeout(connect_timeout.min(patience), net::connect_any(&resolved)).await;
         let halves = connected
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(|e| format!("{e}; is a broker running there?"))?;
-        let (reader, writer) =
-            connector.secure(&address.host, halves).await.map_err(|e| e.to_string())?;
+            .map_err(Unreachable)?;
+        let (reader, writer) = connector.secure(&address.host, halves).await?;
         Self {
             reader: Some(reader),
             writer,
@@ -318,7 +326,7 @@ impl Line {
         .await
     }
 
-    async fn introduce(self) -> Result<Self, String> {
+    async fn introduce(self) -> Result<Self> {
         let hello = ApiVersionsRequest {
             client_software_name: "klamm".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
@@ -343,17 +351,15 @@ impl Line {
     }
 
     /// Asks, and gives the line back with the answer: one that failed is not to be used again.
-    async fn ask(mut self, version: i16, request: Request) -> Result<(Self, Response), String> {
+    async fn ask(mut self, version: i16, request: Request) -> Result<(Self, Response)> {
         let patience = self.patience;
         let mut session = std::mem::take(&mut self.session);
         let exchange = async {
             session.renew(&mut self).await?;
             self.exchange(version, request).await
         };
-        let response = tokio::time::timeout(patience, exchange)
-            .await
-            .map_err(|_| no_answer(patience))?
-            .map_err(|e| e.to_string())?;
+        let response =
+            tokio::time::timeout(patience, exchange).await.map_err(|_| no_answer(patience))??;
         Ok((Self { session, ..self }, response))
     }
 
@@ -387,10 +393,11 @@ impl Transport for Line {
         } else {
             ""
         };
-        let closed = |e| {
-            io::Error::other(format!(
+        let closed = |e: io::Error| {
+            let message = format!(
                 "{e} (the broker closed the connection after the request {name} v{version}){hint}"
-            ))
+            );
+            connector::reword(&e, io::ErrorKind::Other, message)
         };
         let frame = self.read().await.map_err(closed)?;
         let (_, response) = decode_response(api, version, frame)

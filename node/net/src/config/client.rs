@@ -3,6 +3,7 @@
 use super::given::Given;
 use super::jvm::SystemProperties;
 use super::{encoding, providers, secrets};
+use anyhow::{Context as _, Result, anyhow};
 use klamm_config::known;
 use std::path::Path;
 
@@ -22,8 +23,8 @@ const LIBRDKAFKA_KEYS: [&str; 9] = [
 /// The ways to read the file, the more likely one first. There are two if it has librdkafka's keys
 /// and a backslash in a name or password: that is an ordinary character for kcat, and an escape in
 /// a properties file.
-pub fn readings(path: &Path) -> Result<Vec<Result<Given, String>>, String> {
-    let text = encoding::read(path).map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+pub fn readings(path: &Path) -> Result<Vec<Result<Given>>> {
+    let text = encoding::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     let lines = || {
         text.split_inclusive(['\r', '\n'])
             .map(|line| (line.split_once('=').map_or("", |(key, _)| key.trim()), line))
@@ -42,10 +43,10 @@ pub fn readings(path: &Path) -> Result<Vec<Result<Given, String>>, String> {
     Ok(texts.into_iter().map(|text| parse(path, text)).collect())
 }
 
-fn parse(path: &Path, text: &str) -> Result<Given, String> {
+fn parse(path: &Path, text: &str) -> Result<Given> {
     let (mut given, mut problems) = (Given::default(), Vec::new());
     given.parse(path, text)?;
     given.set_system(SystemProperties::of_process());
     providers::resolve_keys(&mut given, |_, key| known::is_tls_or_sasl(key), true, &mut problems);
-    problems.first().map_or(Ok(given), |problem| Err(secrets::one_line(problem)))
+    problems.first().map_or(Ok(given), |problem| Err(anyhow!(secrets::one_line(problem))))
 }

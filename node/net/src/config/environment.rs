@@ -4,6 +4,7 @@
 use super::given::{CLIENT_VARIABLES, Given, Origin, key_of_variable};
 use super::jvm::SystemProperties;
 use super::{encoding, jaas, properties, validate};
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_config::known;
 use klamm_protocol::collections::SharedSort as _;
 use std::path::Path;
@@ -23,7 +24,7 @@ const SECRET_FILES: [(&str, &str); 5] = [
 ///
 /// # Errors
 /// One line: a value is not UTF-8.
-pub fn read(given: &mut Given) -> Result<(), String> {
+pub fn read(given: &mut Given) -> Result<()> {
     given.set_system(SystemProperties::of_process());
     for Variable { name, key, value } in variables("KLAMM_")? {
         given.put(key, value.trim().to_owned(), Origin::Environment(name));
@@ -36,7 +37,7 @@ pub fn read(given: &mut Given) -> Result<(), String> {
 ///
 /// # Errors
 /// One line, with the variable and the cause.
-pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<(), String> {
+pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<()> {
     let secret_key = |name: &str| {
         SECRET_FILES.iter().find(|(variable, _)| *variable == name).map(|(_, key)| *key)
     };
@@ -57,13 +58,13 @@ pub fn read_kafka_image(given: &mut Given, secrets: &Path) -> Result<(), String>
                 let text = encoding::read(&secrets.join(value.trim()));
                 as_properties(
                     key,
-                    &text.map_err(|e| {
-                        format!("{name} must name a file in {}: {e}", secrets.display())
+                    &text.with_context(|| {
+                        format!("{name} must name a file in {}", secrets.display())
                     })?,
                 )
             }
         };
-        for (key, value) in entries.map_err(|why| format!("environment {name}: {why}"))? {
+        for (key, value) in entries.map_err(|why| anyhow!("environment {name}: {why}"))? {
             given.put(key, value, Origin::Environment(name.clone()));
         }
     }
@@ -98,7 +99,7 @@ struct Variable {
     value: String,
 }
 
-fn variables(prefix: &str) -> Result<Vec<Variable>, String> {
+fn variables(prefix: &str) -> Result<Vec<Variable>> {
     let mut variables = Vec::new();
     for (name, raw) in std::env::vars_os() {
         let (name, value) =
@@ -106,10 +107,10 @@ fn variables(prefix: &str) -> Result<Vec<Variable>, String> {
         let Some(key) = name.strip_prefix(prefix).map(key_of_variable) else { continue };
         let is_known = validate::is_known(&key);
         if is_known && raw.to_str().is_none() {
-            return Err(format!(
+            bail!(
                 "the value of the environment variable {} is not valid UTF-8",
                 name.escape_debug()
-            ));
+            );
         }
         if is_known || key.starts_with("listener.name.") || !is_for_others(&name, &value) {
             variables.push(Variable { name, key, value });

@@ -4,6 +4,7 @@
 use super::jvm::SystemProperties;
 use super::secrets::{self, HIDDEN};
 use super::{encoding, properties};
+use anyhow::{Result, anyhow, bail};
 use klamm_metadata::security::Secret;
 use klamm_protocol::collections::SharedSort as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,20 +78,20 @@ impl Given {
     ///
     /// # Errors
     /// One line: the file cannot be read, or where its syntax is wrong.
-    pub fn file(&mut self, path: &Path) -> Result<(), String> {
+    pub fn file(&mut self, path: &Path) -> Result<()> {
         let remedy = "without a FILE `klamm serve` starts a node with its data in ./klamm-data";
         self.parse(
             path,
             &encoding::read(path)
-                .map_err(|e| format!("cannot read {}: {e}; {remedy}", path.display()))?,
+                .map_err(|e| anyhow!("cannot read {}: {e}; {remedy}", path.display()))?,
         )
     }
 
     /// Like `file`, with its text.
-    pub(super) fn parse(&mut self, path: &Path, text: &str) -> Result<(), String> {
+    pub(super) fn parse(&mut self, path: &Path, text: &str) -> Result<()> {
         let mut follows_secret = false;
         for entry in properties::parse(text).map_err(|line| {
-            format!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE)
+            anyhow!("{}:{line}: {}", path.display(), properties::MALFORMED_ESCAPE)
         })? {
             if super::validate::is_known(&entry.key) {
                 follows_secret = secrets::is_secret(&entry.key, &entry.value);
@@ -155,7 +156,7 @@ impl Given {
     ///
     /// # Errors
     /// One line, if there is no `=`.
-    pub fn option(&mut self, text: &str) -> Result<(), String> {
+    pub fn option(&mut self, text: &str) -> Result<()> {
         let Some((key, value)) = text.split_once('=') else {
             // Whatever follows the key may be a secret.
             let key = text
@@ -163,7 +164,7 @@ impl Given {
                 .next()
                 .filter(|key| super::validate::is_known(key))
                 .unwrap_or("KEY");
-            return Err(format!("option -o has no `=`; expected `-o {key}=VALUE`"));
+            bail!("option -o has no `=`; expected `-o {key}=VALUE`");
         };
         self.put(key.trim().to_owned(), value.trim().to_owned(), Origin::Option);
         Ok(())

@@ -1,6 +1,7 @@
 //! The Java system properties (`-Dname=value`) in `KAFKA_OPTS` and similar variables. A few of them
 //! are part of Kafka's security settings.
 
+use anyhow::{Context as _, Result, anyhow};
 use klamm_protocol::collections::SortedMap;
 
 pub(super) const LOGIN_CONFIG: &str = "java.security.auth.login.config";
@@ -75,21 +76,21 @@ impl SystemProperties {
     }
 
     /// The path of the JAAS file, if one is named.
-    pub(super) fn jaas_file(&self) -> Option<Result<String, String>> {
+    pub(super) fn jaas_file(&self) -> Option<Result<String>> {
         // A second `=` tells Java to read no other file.
         let name = unquoted(self.get(LOGIN_CONFIG)?.trim_start_matches('='));
         if name.contains("://") && !name.starts_with("file:") {
-            return Some(Err(format!("-D{LOGIN_CONFIG}: expected a path or a file: URL")));
+            return Some(Err(anyhow!("-D{LOGIN_CONFIG}: expected a path or a file: URL")));
         }
         let path = name
             .strip_prefix("file:")
             .map_or_else(|| name.to_owned(), |url| url.replace("%20", " "));
-        Some(self.expand(&path).map_err(|why| format!("-D{LOGIN_CONFIG}: {why}")))
+        Some(self.expand(&path).with_context(|| format!("-D{LOGIN_CONFIG}")))
     }
 
     /// Replaces `${name}` as Java does in a JAAS file. The error quotes nothing, because the text
     /// may be a password.
-    pub(super) fn expand(&self, text: &str) -> Result<String, String> {
+    pub(super) fn expand(&self, text: &str) -> Result<String> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some((before, after)) = rest.split_once("${")
             && let Some((name, after)) =
@@ -103,7 +104,7 @@ impl SystemProperties {
             });
             expanded.extend([
                 before,
-                &value.ok_or(
+                &value.context(
                     "`${...}` names a system property that is not set; add -DNAME=VALUE to \
                      KAFKA_OPTS",
                 )?,
@@ -112,24 +113,24 @@ impl SystemProperties {
         }
         expanded.push_str(rest);
         if expanded.is_empty() && !text.is_empty() {
-            Err("`${...}` names an empty system property".to_owned())
+            Err(anyhow!("`${{...}}` names an empty system property"))
         } else {
             Ok(expanded)
         }
     }
 
-    pub(super) fn check_login_module(&self, module: &str) -> Result<(), String> {
+    pub(super) fn check_login_module(&self, module: &str) -> Result<()> {
         match (self.lists(ALLOWED_MODULES, module), self.lists(DISALLOWED_MODULES, module)) {
-            (Some(false), _) => Err(format!("{module} is not in -D{ALLOWED_MODULES}")),
-            (None, Some(true)) => Err(format!("{module} is in -D{DISALLOWED_MODULES}")),
+            (Some(false), _) => Err(anyhow!("{module} is not in -D{ALLOWED_MODULES}")),
+            (None, Some(true)) => Err(anyhow!("{module} is in -D{DISALLOWED_MODULES}")),
             _ => Ok(()),
         }
     }
 
     #[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only OAuth has URLs"))]
-    pub(crate) fn check_url(&self, url: &str) -> Result<(), String> {
+    pub(crate) fn check_url(&self, url: &str) -> Result<()> {
         if self.lists(ALLOWED_URLS, url) == Some(false) {
-            Err(format!("the URL is not in -D{ALLOWED_URLS}"))
+            Err(anyhow!("the URL is not in -D{ALLOWED_URLS}"))
         } else {
             Ok(())
         }

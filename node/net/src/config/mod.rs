@@ -20,6 +20,7 @@ pub mod secrets;
 mod take;
 pub mod validate;
 
+use anyhow::Result;
 use given::Given;
 pub use klamm_config::broker::Durability;
 use klamm_config::{
@@ -91,12 +92,7 @@ impl Config {
     ///
     /// # Errors
     /// One line, in Kafka's words: it names key and value.
-    pub fn broker(
-        &self,
-        cluster: &str,
-        dirs: &[Uuid],
-        ports: &[u16],
-    ) -> Result<BrokerConfig, String> {
+    pub fn broker(&self, cluster: &str, dirs: &[Uuid], ports: &[u16]) -> Result<BrokerConfig> {
         let mut ports = ports.iter();
         let Listeners { clients, controllers, advertised, advertised_controllers, inter_broker } =
             &self.listeners;
@@ -130,7 +126,8 @@ impl Config {
             has_separate_metadata_dir: self.has_separate_metadata_dir(),
             hidden,
             detected_memory: klamm_sys::memory::detected(),
-            ..BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), fixed)?
+            ..BrokerConfig::new(self.node, cluster, endpoints, dirs.collect(), fixed)
+                .map_err(anyhow::Error::msg)?
         })
     }
 
@@ -340,14 +337,14 @@ fn http(t: &mut ValueParser<'_>) -> Option<String> {
         );
     }
     if let Err(why) = http_logins(t.given) {
-        t.problems.push(why);
+        t.problems.push(format!("{why:#}"));
     }
     Some(address)
 }
 
 /// Each login of the HTTP port, as `name:password`. A config provider that supplies none must not
 /// leave the port open.
-pub fn http_logins(given: &Given) -> Result<Vec<&str>, String> {
+pub fn http_logins(given: &Given) -> Result<Vec<&str>> {
     const USERS: &str = keys::HTTP_BASIC_AUTH_USERS.name;
     let scope = scope::Scope::global(given);
     let logins = scope.list(USERS);

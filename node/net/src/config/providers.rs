@@ -6,6 +6,7 @@
 
 use super::given::Given;
 use super::{encoding, properties, secrets, validate};
+use anyhow::{Context as _, Result, anyhow};
 use klamm_config::known;
 use regex::Regex;
 use std::env::VarError;
@@ -72,7 +73,7 @@ pub(super) fn resolve_keys(
         match resolved {
             Ok(value) if value == written => {}
             Ok(value) => given.provide(&key, value.trim().to_owned()),
-            Err(why) => problems.push(format!("{cited}: {why}")),
+            Err(why) => problems.push(format!("{cited}: {why:#}")),
         }
     }
     warnings
@@ -85,11 +86,7 @@ struct Unresolved {
     may_be_text: bool,
 }
 
-fn substitute(
-    given: &Given,
-    written: &str,
-    unresolved: &mut Vec<Unresolved>,
-) -> Result<String, String> {
+fn substitute(given: &Given, written: &str, unresolved: &mut Vec<Unresolved>) -> Result<String> {
     let (mut value, mut rest) = (String::new(), written);
     while let Some((before, after)) = rest.split_once("${")
         && let Some((variable, after)) = after.split_once('}')
@@ -127,7 +124,7 @@ enum Lookup {
     NoProvider,
 }
 
-fn look_up(given: &Given, variable: &str) -> Result<Lookup, String> {
+fn look_up(given: &Given, variable: &str) -> Result<Lookup> {
     let Some((name, rest)) = variable.split_once(':').filter(|(name, _)| !name.is_empty()) else {
         return Ok(Lookup::NoProvider);
     };
@@ -149,7 +146,7 @@ fn look_up(given: &Given, variable: &str) -> Result<Lookup, String> {
         Some("EnvVarConfigProvider") if path.is_empty() => {
             environment(key, setting("param.allowlist.pattern"))
         }
-        Some("EnvVarConfigProvider") => Err("EnvVarConfigProvider takes no path".to_owned()),
+        Some("EnvVarConfigProvider") => Err(anyhow!("EnvVarConfigProvider takes no path")),
         Some("FileConfigProvider" | "DirectoryConfigProvider")
             if !is_allowed(path, setting("param.allowed.paths")) =>
         {
@@ -159,7 +156,7 @@ fn look_up(given: &Given, variable: &str) -> Result<Lookup, String> {
         }
         Some("FileConfigProvider") => file(path, key),
         Some("DirectoryConfigProvider") => directory(path, key),
-        Some(_) | None => Err(format!(
+        Some(_) | None => Err(anyhow!(
             "cannot load the config provider {class}; klamm has FileConfigProvider, \
              DirectoryConfigProvider and EnvVarConfigProvider of {}",
             PACKAGE.trim_end_matches('.')
@@ -167,10 +164,10 @@ fn look_up(given: &Given, variable: &str) -> Result<Lookup, String> {
     }
 }
 
-fn environment(name: &str, allowlist: Option<&str>) -> Result<Lookup, String> {
+fn environment(name: &str, allowlist: Option<&str>) -> Result<Lookup> {
     if let Some(pattern) = allowlist {
         let allowed = Regex::new(&format!("^(?:{pattern})$"))
-            .map_err(|_| "allowlist.pattern is not a supported regular expression")?;
+            .map_err(|_| anyhow!("allowlist.pattern is not a supported regular expression"))?;
         if !allowed.is_match(name) {
             return Ok(Lookup::Missing(format!(
                 "{name} does not match the provider's allowlist.pattern"
@@ -183,16 +180,15 @@ fn environment(name: &str, allowlist: Option<&str>) -> Result<Lookup, String> {
             Ok(Lookup::Missing(format!("the environment variable {name} is not set")))
         }
         Err(VarError::NotUnicode(_)) => {
-            Err(format!("the environment variable {name} is not valid UTF-8"))
+            Err(anyhow!("the environment variable {name} is not valid UTF-8"))
         }
     }
 }
 
-fn file(path: &str, key: &str) -> Result<Lookup, String> {
-    let text =
-        encoding::read(Path::new(path)).map_err(|error| format!("cannot read {path}: {error}"))?;
+fn file(path: &str, key: &str) -> Result<Lookup> {
+    let text = encoding::read(Path::new(path)).with_context(|| format!("cannot read {path}"))?;
     let entries = properties::parse(&text)
-        .map_err(|line| format!("{path}:{line}: malformed \\uXXXX escape"))?;
+        .map_err(|line| anyhow!("{path}:{line}: malformed \\uXXXX escape"))?;
     let entry = entries.into_iter().rfind(|entry| entry.key == key);
     Ok(entry.map_or_else(
         || Lookup::Missing(format!("{path} has no key {key}")),
@@ -201,7 +197,7 @@ fn file(path: &str, key: &str) -> Result<Lookup, String> {
 }
 
 /// The key is the name of a file directly in the directory.
-fn directory(path: &str, key: &str) -> Result<Lookup, String> {
+fn directory(path: &str, key: &str) -> Result<Lookup> {
     let missing = Lookup::Missing(format!("{path} has no file {key}"));
     if path.is_empty() || key.contains('/') {
         return Ok(missing);
@@ -209,7 +205,7 @@ fn directory(path: &str, key: &str) -> Result<Lookup, String> {
     match encoding::read(&Path::new(path).join(key)) {
         Ok(text) => Ok(Lookup::Found(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(missing),
-        Err(error) => Err(format!("cannot read {key} in {path}: {error}")),
+        Err(error) => Err(anyhow!("cannot read {key} in {path}: {error}")),
     }
 }
 

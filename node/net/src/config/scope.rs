@@ -3,6 +3,7 @@
 
 use super::given::Given;
 use super::jvm::SystemProperties;
+use anyhow::{Result, anyhow};
 use klamm_config::known;
 #[cfg(feature = "http")]
 use klamm_metadata::security::Secret;
@@ -103,7 +104,7 @@ impl<'a> Scope<'a> {
     }
 
     /// A number that is not negative; smaller ones count as 0.
-    pub fn number(&self, key: &str) -> Result<u64, String> {
+    pub fn number(&self, key: &str) -> Result<u64> {
         self.text(key)
             .parse::<i64>()
             .map(|number| number.max(0).unsigned_abs())
@@ -126,12 +127,12 @@ impl<'a> Scope<'a> {
     }
 
     /// A message about a setting, with its name and origin. `why` must not quote a secret.
-    pub fn error(&self, key: &str, why: impl Display) -> String {
-        super::secrets::one_line(&format!("{}: {why}", self.cite(key)))
+    pub fn error(&self, key: &str, why: impl Display) -> anyhow::Error {
+        anyhow!(super::secrets::one_line(&format!("{}: {why:#}", self.cite(key))))
     }
 
     /// Fails if one of the keys names a Java class that is not built into klamm.
-    pub fn refuse_classes(&self, keys: &[&str]) -> Result<(), String> {
+    pub fn refuse_classes(&self, keys: &[&str]) -> Result<()> {
         let is_built_in = |class: &str| {
             class
                 .strip_prefix("org.apache.kafka.common.security.")

@@ -3,6 +3,7 @@
 use crate::config::jaas::{self, Options};
 use crate::config::scope::Scope;
 use crate::oauth::TokenSource;
+use anyhow::Result;
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::{Login, Mechanism, NAME_BYTES_MAX};
 use klamm_metadata::security::scram::Scram;
@@ -62,7 +63,7 @@ impl Credentials {
     }
 
     /// Reads the keys of Kafka's Java client, or librdkafka's where those are absent.
-    pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self> {
         let key = if scope.get("sasl.mechanisms").is_some() {
             "sasl.mechanisms"
         } else {
@@ -72,7 +73,7 @@ impl Credentials {
     }
 
     /// The mechanism with this name, which is the value of `key` or a part of it.
-    pub fn mechanism(scope: &Scope<'_>, key: &str, name: &str) -> Result<Mechanism, String> {
+    pub fn mechanism(scope: &Scope<'_>, key: &str, name: &str) -> Result<Mechanism> {
         Mechanism::named(&name.to_ascii_uppercase()).ok_or_else(|| {
             let is_kerberos = name.is_empty() || name.eq_ignore_ascii_case("GSSAPI");
             let why = if is_kerberos {
@@ -88,7 +89,7 @@ impl Credentials {
     }
 
     /// Reads the credentials for `mechanism` from the properties.
-    pub fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self, String> {
+    pub fn read(scope: &Scope<'_>, mechanism: Mechanism) -> Result<Self> {
         scope.refuse_classes(&[
             "sasl.client.callback.handler.class",
             "sasl.login.callback.handler.class",
@@ -109,7 +110,7 @@ impl Credentials {
                 r#"{} required username="NAME" password="PASSWORD";"#,
                 jaas::module(mechanism)
             );
-            return Err(options.error(&format!(
+            return Err(options.error(format!(
                 "expected a login for {}, as in {example} (for kcat: `sasl.username` and \
                  `sasl.password`)",
                 mechanism.name()
@@ -130,7 +131,7 @@ impl Credentials {
         Some((user, *scram))
     }
 
-    pub(super) async fn login(&self) -> Result<Login, String> {
+    pub(super) async fn login(&self) -> Result<Login> {
         match &self.source {
             Source::Password(login) => Ok(login.clone()),
             Source::Token(source) => Ok(Login {

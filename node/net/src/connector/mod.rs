@@ -12,6 +12,7 @@ use crate::config::protocol::Protocol;
 use crate::config::scope::Scope;
 use crate::config::{self, given::Given};
 use crate::tls::Tls;
+use anyhow::{Context as _, Result, bail};
 use klamm_config::known;
 use klamm_metadata::security::scram::Scram;
 use klamm_sys::net::{Reader, Writer};
@@ -40,6 +41,11 @@ impl Connector {
     /// # Errors
     /// One line, with the setting and the cause.
     pub fn from_file(path: &Path) -> Result<Self, String> {
+        // Applications call this, and print its error with `{}`.
+        Self::read(path).map_err(|why| format!("{why:#}"))
+    }
+
+    fn read(path: &Path) -> Result<Self> {
         let connectors: Vec<_> = config::client::readings(path)?
             .into_iter()
             .map(|given| Self::from_properties(&given?))
@@ -56,17 +62,15 @@ impl Connector {
     ///
     /// # Errors
     /// One line, with the setting and the cause.
-    pub fn from_properties(given: &Given) -> Result<Self, String> {
+    pub fn from_properties(given: &Given) -> Result<Self> {
         let scope = Scope::global(given);
         let protocol = match scope.get(PROTOCOL) {
             Some(name) => Protocol::named(name)
-                .ok_or_else(|| format!("`{PROTOCOL}`: expected {}", Protocol::NAMES))?,
-            None if given.iter().any(|(key, _)| known::is_tls_or_sasl(key)) => {
-                return Err(format!(
-                    "there are TLS or SASL settings, but no `{PROTOCOL}`; set it to {}",
-                    Protocol::NAMES
-                ));
-            }
+                .with_context(|| format!("`{PROTOCOL}`: expected {}", Protocol::NAMES))?,
+            None if given.iter().any(|(key, _)| known::is_tls_or_sasl(key)) => bail!(
+                "there are TLS or SASL settings, but no `{PROTOCOL}`; set it to {}",
+                Protocol::NAMES
+            ),
             None => Protocol::Plaintext,
         };
         let tls = protocol.has_tls().then(|| Tls::of_client_file(&scope)).transpose()?;
@@ -132,7 +136,7 @@ impl Connector {
             } else {
                 ""
             };
-            io::Error::new(error.kind(), format!("TLS handshake failed: {error}{hint}"))
+            reword(&error, error.kind(), format!("TLS handshake failed: {error}{hint}"))
         })
     }
 
@@ -144,5 +148,24 @@ impl Connector {
     /// Whether the connection after a rejected login tries another one.
     pub(crate) fn has_alternative_login(&self) -> bool {
         self.0.credentials.as_ref().is_some_and(|credentials| credentials.has_alternative())
+    }
+}
+
+/// A failed login, or the TLS alert of a server that does not accept a certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Rejection(String);
+
+/// Whether a connection has failed because of its credentials.
+pub(crate) fn is_rejection(error: &io::Error) -> bool {
+    Tls::is_alert(error) || error.get_ref().is_some_and(|cause| cause.is::<Rejection>())
+}
+
+/// Replaces the message of an error. A rejection remains one.
+pub(crate) fn reword(error: &io::Error, kind: io::ErrorKind, message: String) -> io::Error {
+    if is_rejection(error) {
+        io::Error::new(kind, Rejection(message))
+    } else {
+        io::Error::new(kind, message)
     }
 }

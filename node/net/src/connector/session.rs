@@ -2,6 +2,7 @@
 //! session expires (KIP-368).
 
 use super::Credentials;
+use super::Rejection;
 use crate::config::secrets::one_line;
 use bytes::Bytes;
 use klamm_metadata::security::Secret;
@@ -73,7 +74,7 @@ async fn log_in(
     credentials: &Arc<Credentials>,
     transport: &mut impl Transport,
 ) -> io::Result<Option<Duration>> {
-    let login = credentials.login().await.map_err(|why| rejected(&why))?;
+    let login = credentials.login().await.map_err(|why| rejected(&format!("{why:#}")))?;
     let mechanism = login.mechanism.name();
     let Response::SaslHandshake(handshake) =
         send(transport, SaslHandshakeRequest { mechanism: mechanism.to_owned() }).await?
@@ -138,5 +139,6 @@ async fn send(transport: &mut impl Transport, request: impl Into<Request>) -> io
 }
 
 fn rejected(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, format!("SASL login failed: {}", one_line(why)))
+    let message = format!("SASL login failed: {}", one_line(why));
+    io::Error::new(io::ErrorKind::PermissionDenied, Rejection(message))
 }

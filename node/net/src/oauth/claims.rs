@@ -2,6 +2,7 @@
 //! jose4j's validators.
 
 use crate::config::scope::Scope;
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_metadata::security::sasl::Verified;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::time::Timestamp;
@@ -19,7 +20,7 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    pub(super) fn read(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(super) fn read(scope: &Scope<'_>) -> Result<Self> {
         let issuer = scope.get("sasl.oauthbearer.expected.issuer").map(str::to_owned);
         let audiences: Vec<String> = scope
             .list("sasl.oauthbearer.expected.audience")
@@ -42,7 +43,7 @@ impl Expected {
     }
 
     /// An error never quotes the token.
-    pub(super) fn check(&self, claims: &Value, now: Timestamp) -> Result<Verified, String> {
+    pub(super) fn check(&self, claims: &Value, now: Timestamp) -> Result<Verified> {
         let expires = self.check_times(claims, now.0 / 1000)?;
         ["iss", "sub", "jti"]
             .iter()
@@ -50,12 +51,12 @@ impl Expected {
         if let Some(issuer) = &self.issuer
             && required(claims, "iss", Value::as_str)? != issuer
         {
-            return Err("invalid token: InvalidIssuer".to_owned());
+            bail!("invalid token: InvalidIssuer");
         }
         let is_expected = |audience: &&str| self.audiences.iter().any(|it| it == audience);
         if !self.audiences.is_empty() && !required(claims, "aud", strings)?.iter().any(is_expected)
         {
-            return Err("invalid token: InvalidAudience".to_owned());
+            bail!("invalid token: InvalidAudience");
         }
         if let Value::String(_) | Value::Array(_) = claims[&self.scope_claim] {
             let mut seen = SortedSet::from([""]);
@@ -63,17 +64,17 @@ impl Expected {
                 .into_iter()
                 .all(|scope| seen.insert(trim(scope)))
             {
-                return Err("invalid token: a scope is empty or repeated".to_owned());
+                bail!("invalid token: a scope is empty or repeated");
             }
         }
         let subject = claims[&self.subject_claim]
             .as_str()
-            .ok_or_else(|| format!("the token has no claim `{}`", self.subject_claim))?;
+            .with_context(|| format!("the token has no claim `{}`", self.subject_claim))?;
         Ok(Verified { subject: trim(subject).to_owned(), expires })
     }
 
     /// Returns the expiry.
-    fn check_times(&self, claims: &Value, now: i64) -> Result<Timestamp, String> {
+    fn check_times(&self, claims: &Value, now: i64) -> Result<Timestamp> {
         let (expires, issued) =
             (required(claims, "exp", seconds)?, required(claims, "iat", seconds)?);
         let starts = claim(claims, "nbf", seconds)?.unwrap_or(0);
@@ -86,22 +87,22 @@ impl Expected {
         } else {
             return Ok(Timestamp(expires * 1000));
         };
-        Err(format!("invalid token: {fault}"))
+        Err(anyhow!("invalid token: {fault}"))
     }
 }
 
 /// A provider may sign the tokens of other tenants and services with the same keys. As in Kafka
 /// 4.4, accepting those needs an explicit setting.
-fn allow_unverified(scope: &Scope<'_>, subject: &str) -> Result<(), String> {
+fn allow_unverified(scope: &Scope<'_>, subject: &str) -> Result<()> {
     let (expected, allow) = (
         format!("sasl.oauthbearer.expected.{subject}"),
         format!("sasl.oauthbearer.allow.unverified.{subject}"),
     );
     if !scope.text(&allow).eq_ignore_ascii_case("true") {
-        return Err(format!(
+        bail!(
             "OAUTHBEARER needs `{expected}`; set it, or accept tokens of any {subject} with \
              `{allow}=true`"
-        ));
+        );
     }
     warn!("`{}` is true, so tokens of any {subject} are accepted", scope.name(&allow));
     Ok(())
@@ -112,22 +113,18 @@ fn claim<'a, T>(
     claims: &'a Value,
     name: &str,
     read: fn(&'a Value) -> Option<T>,
-) -> Result<Option<T>, String> {
+) -> Result<Option<T>> {
     let value = Some(&claims[name]).filter(|value| !value.is_null());
     value
         .map(|value| {
-            read(value).ok_or_else(|| format!("invalid token: the claim `{name}` is malformed"))
+            read(value).with_context(|| format!("invalid token: the claim `{name}` is malformed"))
         })
         .transpose()
 }
 
-fn required<'a, T>(
-    claims: &'a Value,
-    name: &str,
-    read: fn(&'a Value) -> Option<T>,
-) -> Result<T, String> {
+fn required<'a, T>(claims: &'a Value, name: &str, read: fn(&'a Value) -> Option<T>) -> Result<T> {
     claim(claims, name, read)?
-        .ok_or_else(|| format!("invalid token: the required claim `{name}` is missing"))
+        .with_context(|| format!("invalid token: the required claim `{name}` is missing"))
 }
 
 /// A time that can also be counted in milliseconds.

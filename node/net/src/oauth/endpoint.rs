@@ -6,6 +6,7 @@ use crate::config::jaas::Options;
 use crate::config::scope::Scope;
 use crate::http_client::{self as client, Client, Question};
 use crate::tls::Tls;
+use anyhow::{Context as _, Result, anyhow};
 use hyper::{Method, StatusCode};
 use reqwest::Url;
 use std::collections::BTreeMap;
@@ -40,8 +41,8 @@ impl Endpoint {
         key: &str,
         jaas: Option<&Options>,
         redirects_max: usize,
-    ) -> Result<Self, String> {
-        let text = scope.get(key).ok_or_else(|| {
+    ) -> Result<Self> {
+        let text = scope.get(key).with_context(|| {
             format!("OAUTHBEARER needs `{key}`; unsigned tokens are not supported")
         })?;
         if scope.listener_name().is_some() {
@@ -71,7 +72,7 @@ impl Endpoint {
         }
     }
 
-    pub(super) async fn get(&self) -> Result<String, String> {
+    pub(super) async fn get(&self) -> Result<String> {
         match self {
             Self::File(path) => read(path),
             Self::Http(remote) => remote.send(&Method::GET, &BTreeMap::new(), String::new()).await,
@@ -86,19 +87,19 @@ impl Remote {
         method: &Method,
         headers: &BTreeMap<String, String>,
         body: String,
-    ) -> Result<String, String> {
+    ) -> Result<String> {
         match self
             .client
             .fetch(Question { method, url: &self.url, headers, body }, RESPONSE_TIME_MAX)
             .await?
         {
             (StatusCode::OK, body) => Ok(body),
-            (status, _) => Err(format!("{self:?} responded with {status}")),
+            (status, _) => Err(anyhow!("{self:?} responded with {status}")),
         }
     }
 }
 
 /// The error does not show the path, which may come from a config provider.
-pub(super) fn read(path: &std::path::Path) -> Result<String, String> {
-    encoding::read(path).map_err(|error| format!("cannot read the file: {error}"))
+pub(super) fn read(path: &std::path::Path) -> Result<String> {
+    encoding::read(path).context("cannot read the file")
 }

@@ -4,6 +4,7 @@
 use super::encoding::{base64, object};
 use super::signatures::Algorithm;
 use super::token::Header;
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use openssl::bn::BigNum;
@@ -38,14 +39,14 @@ struct Jwk {
 
 impl KeySet {
     /// Keys for other purposes are skipped, and unusable ones are logged.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         let set = object(text.as_bytes()).map_err(|error| {
-            format!("the key set is not JSON with unique names (line {})", error.line())
+            anyhow!("the key set is not JSON with unique names (line {})", error.line())
         })?;
         let listed = set["keys"]
             .as_array()
             .filter(|keys| keys.iter().all(|key| key.is_object() || key.is_null()))
-            .ok_or("the key set has no `keys`")?;
+            .context("the key set has no `keys`")?;
         let (mut keys, mut unusable) = (Vec::new(), Vec::new());
         for (at, json) in listed.iter().enumerate() {
             match key(json) {

@@ -1,5 +1,6 @@
 //! The signature algorithms of tokens (RFC 7518, section 3, and RFC 8037), verified by OpenSSL.
 
+use anyhow::{Result, anyhow, bail};
 use openssl::bn::BigNum;
 use openssl::ecdsa::EcdsaSig;
 use openssl::error::ErrorStack;
@@ -52,18 +53,13 @@ impl Algorithm {
         key.ec_key().is_ok_and(|key| key.group().curve_name() == Some(curve))
     }
 
-    pub(super) fn verify(
-        self,
-        key: &PKey<Public>,
-        message: &[u8],
-        signature: &[u8],
-    ) -> Result<(), &'static str> {
+    pub(super) fn verify(self, key: &PKey<Public>, message: &[u8], signature: &[u8]) -> Result<()> {
         if self.key_type() == "RSA" && key.bits() < RSA_BITS_MIN {
-            return Err("the provider's RSA key has fewer than 2048 bits");
+            bail!("the provider's RSA key has fewer than 2048 bits");
         }
         let is_valid =
             self.fits_curve(key) && self.is_valid(key, message, signature).unwrap_or(false);
-        if is_valid { Ok(()) } else { Err("invalid token: InvalidSignature") }
+        if is_valid { Ok(()) } else { Err(anyhow!("invalid token: InvalidSignature")) }
     }
 
     fn is_valid(

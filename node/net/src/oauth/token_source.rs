@@ -5,6 +5,7 @@ use super::endpoint::{Endpoint, Remote};
 use super::token::Token;
 use crate::config::jaas::{self, Options};
 use crate::config::scope::Scope;
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
@@ -48,7 +49,7 @@ struct Cached {
 
 impl TokenSource {
     /// Reads the keys of Kafka's Java client, the options of its JAAS entry, or librdkafka's keys.
-    pub(crate) fn new(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(crate) fn new(scope: &Scope<'_>) -> Result<Self> {
         scope.refuse_classes(&["sasl.oauthbearer.jwt.retriever.class"])?;
         let has_login = scope.get("sasl.oauthbearer.client.credentials.client.secret").is_some()
             || scope.text(TOKEN_ENDPOINT).starts_with("file:");
@@ -99,16 +100,16 @@ impl TokenSource {
     }
 
     /// What follows `auth=Bearer` in a login: the token, and the extensions.
-    pub(crate) async fn token(&self) -> Result<Secret, String> {
+    pub(crate) async fn token(&self) -> Result<Secret> {
         let token = self
             .current()
             .await
-            .map_err(|why| format!("cannot get a token from `{TOKEN_ENDPOINT}`: {why}"))?;
+            .with_context(|| format!("cannot get a token from `{TOKEN_ENDPOINT}`"))?;
         Ok(Secret::new([token.expose(), self.extensions.expose()].concat()))
     }
 
     /// A file is read each time, so that another program can renew the token.
-    async fn current(&self) -> Result<Secret, String> {
+    async fn current(&self) -> Result<Secret> {
         let Endpoint::Http(remote) = &self.endpoint else {
             return self.endpoint.get().await.map(|text| Secret::new(text.trim()));
         };
@@ -126,12 +127,12 @@ impl TokenSource {
 
     /// Keeps the last token if the provider is down or slow.
     async fn renew(&self, remote: &Remote, last: &mut Cached) {
-        let late = |_| Err(format!("no response within {} s", RENEWAL_TIME_MAX.as_secs()));
+        let late = |_| Err(anyhow!("no response within {} s", RENEWAL_TIME_MAX.as_secs()));
         match timeout(RENEWAL_TIME_MAX, self.request(remote)).await.unwrap_or_else(late) {
             Ok(new) => *last = new,
             Err(why) => {
                 warn!(
-                    "cannot get a new token from `{TOKEN_ENDPOINT}`: {why}; using the last one \
+                    "cannot get a new token from `{TOKEN_ENDPOINT}`: {why:#}; using the last one \
                      until it expires"
                 );
                 last.renew_at = Instant::now() + RENEWAL_BACKOFF;
@@ -139,7 +140,7 @@ impl TokenSource {
         }
     }
 
-    async fn request(&self, remote: &Remote) -> Result<Cached, String> {
+    async fn request(&self, remote: &Remote) -> Result<Cached> {
         let requested = Instant::now();
         let authorization = format!("Basic {}", STANDARD.encode(self.credentials.expose()));
         let headers = [
@@ -157,13 +158,13 @@ impl TokenSource {
             .send(&Method::POST, &headers, format!("grant_type=client_credentials{scope}"))
             .await?;
         let response: Value =
-            serde_json::from_str(&response).map_err(|_| "the response is not JSON")?;
+            serde_json::from_str(&response).map_err(|_| anyhow!("the response is not JSON"))?;
         let token = ["access_token", "id_token"]
             .iter()
             .filter_map(|name| response[name].as_str())
             .map(str::trim)
             .find(|it| !it.is_empty());
-        let token = token.ok_or("the response has no access_token")?;
+        let token = token.context("the response has no access_token")?;
         let seconds = lifetime_seconds(&response["expires_in"], token)
             .map_or(0.0, |seconds| seconds.clamp(0.0, LIFETIME_SECONDS_MAX));
         let lifetime = Duration::try_from_secs_f64(seconds).unwrap_or_default();
@@ -188,7 +189,7 @@ fn lifetime_seconds(expires_in: &Value, token: &str) -> Option<f64> {
 }
 
 /// The JAAS options `extension_NAME`, and librdkafka's `sasl.oauthbearer.extensions`.
-fn extensions(scope: &Scope<'_>, options: Option<&Options>) -> Result<Secret, String> {
+fn extensions(scope: &Scope<'_>, options: Option<&Options>) -> Result<Secret> {
     let java = options
         .into_iter()
         .flat_map(Options::iter)
@@ -201,7 +202,7 @@ fn extensions(scope: &Scope<'_>, options: Option<&Options>) -> Result<Secret, St
         (name != "auth" && is_bearer_pair(name, value)).then(|| format!("\x01{name}={value}"))
     });
     let text = pairs.collect::<Option<String>>();
-    Ok(Secret::new(text.ok_or(
+    Ok(Secret::new(text.context(
         "a SASL extension needs a name of letters other than `auth`, and a value of printable \
          ASCII",
     )?))
@@ -274,7 +275,10 @@ mod tests {
         source.cached.lock().await.as_mut().unwrap().renew_at = Instant::now();
         assert_eq!(source.token().await.unwrap().expose(), b"first");
         source.cached.lock().await.as_mut().unwrap().expires = Instant::now();
-        assert!(source.token().await.unwrap_err().contains("503"), "an expired token is not used");
+        assert!(
+            format!("{:#}", source.token().await.unwrap_err()).contains("503"),
+            "an expired token is not used"
+        );
         assert_eq!(source.token().await.unwrap().expose(), b"second");
     }
 }

@@ -2,6 +2,7 @@
 //! configuration that asks for it is an error there.
 
 use crate::config::scope::Scope;
+use anyhow::{Result, anyhow};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::Verified;
 use klamm_protocol::time::Timestamp;
@@ -14,13 +15,13 @@ pub struct Validator;
 
 impl Validator {
     /// Always fails.
-    pub fn new(_: &Scope<'_>) -> Result<Self, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub fn new(_: &Scope<'_>) -> Result<Self> {
+        Err(anyhow!(UNAVAILABLE))
     }
 
     /// Always fails.
-    pub async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub async fn verify(self, _: Secret, _: Timestamp) -> Result<Verified> {
+        Err(anyhow!(UNAVAILABLE))
     }
 }
 
@@ -28,11 +29,11 @@ impl Validator {
 pub(crate) enum TokenSource {}
 
 impl TokenSource {
-    pub(crate) fn new(_: &Scope<'_>) -> Result<Self, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub(crate) fn new(_: &Scope<'_>) -> Result<Self> {
+        Err(anyhow!(UNAVAILABLE))
     }
 
-    pub(crate) async fn token(&self) -> Result<Secret, String> {
+    pub(crate) async fn token(&self) -> Result<Secret> {
         match *self {}
     }
 }

@@ -8,6 +8,7 @@ use super::signatures::Algorithm;
 use super::token::Token;
 use crate::config::jaas::Options;
 use crate::config::scope::Scope;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::Verified;
 use klamm_protocol::time::Timestamp;
@@ -40,7 +41,7 @@ struct Shared {
 impl Validator {
     /// A file must be valid now. A URL is fetched in the background, so that a node restarts while
     /// the provider is down.
-    pub fn new(scope: &Scope<'_>) -> Result<Self, String> {
+    pub fn new(scope: &Scope<'_>) -> Result<Self> {
         scope.refuse_classes(&["sasl.oauthbearer.jwt.validator.class"])?;
         let (endpoint, expected) = (
             Endpoint::new(scope, JWKS, Some(&Options::read(scope)?), REDIRECTS_MAX)?,
@@ -68,28 +69,29 @@ impl Validator {
 
     /// Verifies a token on another thread. An error is the reason for the audit log, and never
     /// quotes the token.
-    pub async fn verify(self, token: Secret, now: Timestamp) -> Result<Verified, String> {
+    pub async fn verify(self, token: Secret, now: Timestamp) -> Result<Verified> {
         background::spawn(async move { self.0.verify(token.expose(), now).await })
             .await
-            .map_err(|_| "the verification failed unexpectedly")?
+            .map_err(|_| anyhow!("the verification failed unexpectedly"))?
     }
 }
 
 impl Shared {
-    async fn verify(&self, token: &[u8], now: Timestamp) -> Result<Verified, String> {
-        let Token { header, claims, signed, signature } = Token::parse(token)?;
-        let algorithm = Algorithm::named(&header.alg).ok_or(NO_KEY)?;
+    async fn verify(&self, token: &[u8], now: Timestamp) -> Result<Verified> {
+        let Token { header, claims, signed, signature } =
+            Token::parse(token).map_err(anyhow::Error::msg)?;
+        let algorithm = Algorithm::named(&header.alg).context(NO_KEY)?;
         let mut keys = self.keys();
         if let Endpoint::File(path) = &self.endpoint {
             // As in Kafka, a key that was removed from the file verifies no further token.
             keys = endpoint::read(path)
                 .and_then(|text| self.update(text))
-                .map_err(|why| format!("`{JWKS}`: {why}"))?;
+                .with_context(|| format!("`{JWKS}`"))?;
         } else if keys.select(&header, algorithm).is_none() && self.refresh().await {
             keys = self.keys();
         }
         algorithm.verify(
-            keys.select(&header, algorithm).ok_or(NO_KEY)?,
+            keys.select(&header, algorithm).context(NO_KEY)?,
             signed.as_bytes(),
             &signature,
         )?;
@@ -106,7 +108,7 @@ impl Shared {
     }
 
     /// An empty set replaces the keys too: the provider has withdrawn them.
-    fn update(&self, text: String) -> Result<Arc<KeySet>, String> {
+    fn update(&self, text: String) -> Result<Arc<KeySet>> {
         let mut current = self.keys.lock().expect("the lock is not poisoned");
         if let Some((_, keys)) = current.as_ref().filter(|(known, _)| *known == text) {
             return Ok(Arc::clone(keys));
@@ -127,7 +129,7 @@ impl Shared {
             .replace((Instant::now(), fetched.is_err()))
             .is_some_and(|(_, has_failed)| has_failed);
         if let (Err(why), false) = (&fetched, had_failed) {
-            warn!("cannot get the signing keys of OAuth tokens (`{JWKS}`): {why}; retrying");
+            warn!("cannot get the signing keys of OAuth tokens (`{JWKS}`): {why:#}; retrying");
         }
         fetched.is_ok()
     }

@@ -2,6 +2,7 @@
 //! OpenSSL's bindings have no accessor.
 
 use super::principal::distinguished_name;
+use anyhow::{Result, anyhow};
 use openssl::nid::Nid;
 use openssl::pkey::{HasPublic, Id, PKeyRef};
 use openssl::x509::{X509, X509Ref};
@@ -74,26 +75,28 @@ impl Certificate {
         self.x509.public_key().is_ok_and(|own| own.public_eq(key))
     }
 
-    pub(super) fn check_dates(&self) -> Result<(), String> {
+    pub(super) fn check_dates(&self) -> Result<()> {
         let validity = self.fields().validity().clone();
         if validity.is_valid() {
             return Ok(());
         }
-        Err(format!(
+        Err(anyhow!(
             "the certificate is expired or not yet valid: it is valid only from {} to {}",
-            validity.not_before, validity.not_after
+            validity.not_before,
+            validity.not_after
         ))
     }
 
     /// Refuses a key that is weak, or that Java does not support.
-    pub(super) fn check_key(&self) -> Result<(), String> {
+    pub(super) fn check_key(&self) -> Result<()> {
         let unsupported = || {
-            "the key type is not supported; use RSA, EdDSA, or ECDSA with P-256, P-384 or P-521"
-                .to_owned()
+            anyhow!(
+                "the key type is not supported; use RSA, EdDSA, or ECDSA with P-256, P-384 or P-521"
+            )
         };
         let key = self.x509.public_key().map_err(|_| unsupported())?;
         match key.id() {
-            Id::RSA | Id::RSA_PSS if key.bits() < RSA_BITS_MIN => Err(format!(
+            Id::RSA | Id::RSA_PSS if key.bits() < RSA_BITS_MIN => Err(anyhow!(
                 "an RSA key of {} bits is too weak; use at least {RSA_BITS_MIN} bits",
                 key.bits()
             )),

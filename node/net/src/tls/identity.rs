@@ -1,6 +1,7 @@
 //! A private key and its certificate chain.
 
 use super::certificate::Certificate;
+use anyhow::{Context as _, Result};
 use openssl::pkey::{PKey, Private};
 
 #[derive(Debug)]
@@ -17,14 +18,14 @@ impl Identity {
         key: PKey<Private>,
         mut chain: Vec<Certificate>,
         others: &[Certificate],
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         if chain.is_empty() {
             chain.extend(others.iter().find(|it| it.has_key(&key)).cloned());
         }
         chain
             .first()
             .filter(|own| own.has_key(&key))
-            .ok_or("found no certificate that belongs to the private key")?
+            .context("found no certificate that belongs to the private key")?
             .check_key()?;
         if chain.len() == 1 {
             let mut others: Vec<_> = others.iter().filter(|it| !it.has_key(&key)).collect();

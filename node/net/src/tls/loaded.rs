@@ -6,7 +6,9 @@ use super::identity::Identity;
 use super::settings::{Settings, Verify};
 use super::store::Store;
 use super::trust::Trust;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_metadata::security::Secret;
+use std::fmt::Display;
 use std::sync::Arc;
 
 /// When a certificate expires.
@@ -30,10 +32,7 @@ pub(super) struct Keys {
 
 impl Keys {
     /// Returns `current` itself if nothing has changed.
-    pub(super) fn open(
-        settings: &Settings,
-        current: Option<&Arc<Self>>,
-    ) -> Result<Arc<Self>, String> {
+    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>> {
         let bytes = read(settings.key_store.as_ref())?;
         if let Some(current) =
             current.filter(|current| current.is_from(settings) && current.bytes == bytes)
@@ -61,10 +60,7 @@ pub(super) struct Anchors {
 
 impl Anchors {
     /// Returns `current` itself if nothing has changed.
-    pub(super) fn open(
-        settings: &Settings,
-        current: Option<&Arc<Self>>,
-    ) -> Result<Arc<Self>, String> {
+    pub(super) fn open(settings: &Settings, current: Option<&Arc<Self>>) -> Result<Arc<Self>> {
         let (store, lists) = (settings.trust_store.as_ref(), settings.revocation_lists.as_ref());
         let bytes = [read(store)?, read(lists)?];
         if let Some(current) =
@@ -91,7 +87,7 @@ impl Anchors {
     }
 }
 
-fn read(store: Option<&Store>) -> Result<Vec<Secret>, String> {
+fn read(store: Option<&Store>) -> Result<Vec<Secret>> {
     store.map_or(Ok(Vec::new()), Store::read)
 }
 
@@ -105,21 +101,23 @@ pub(super) struct Loaded {
 
 impl Loaded {
     /// Reads both stores, as at startup.
-    pub(super) fn open(settings: Settings) -> Result<Arc<Self>, String> {
+    pub(super) fn open(settings: Settings) -> Result<Arc<Self>> {
         let (keys, anchors) = (Keys::open(&settings, None)?, Anchors::open(&settings, None)?);
         let loaded = Self::new(&Arc::new(settings), &keys, &anchors)?;
-        loaded.why_empty().filter(|_| loaded.settings.needs_trust()).map_or(Ok(loaded), Err)
+        match loaded.why_empty() {
+            Some(why) if loaded.settings.needs_trust() => Err(anyhow!(why)),
+            _ => Ok(loaded),
+        }
     }
 
     fn new(
         settings: &Arc<Settings>,
         keys: &Arc<Keys>,
         anchors: &Arc<Anchors>,
-    ) -> Result<Arc<Self>, String> {
+    ) -> Result<Arc<Self>> {
         let context = Context::new(settings, keys.identity.as_ref(), Arc::clone(&anchors.trust));
-        let context = context.map_err(|error| {
-            format!("OpenSSL does not accept the key store or the TLS settings: {error}")
-        })?;
+        let context =
+            context.context("OpenSSL does not accept the key store or the TLS settings")?;
         Ok(Arc::new(Self {
             settings: Arc::clone(settings),
             keys: Arc::clone(keys),
@@ -134,7 +132,7 @@ impl Loaded {
         settings: &Arc<Settings>,
         keys: &Arc<Keys>,
         anchors: &Arc<Anchors>,
-    ) -> Result<Arc<Self>, String> {
+    ) -> Result<Arc<Self>> {
         let is_same = Arc::ptr_eq(&self.settings, settings)
             && Arc::ptr_eq(&self.keys, keys)
             && Arc::ptr_eq(&self.anchors, anchors);
@@ -166,8 +164,8 @@ impl Loaded {
     }
 
     /// A message about the key store.
-    pub(super) fn about_keys(&self, why: &str) -> String {
-        format!("{}: {why}", self.keys.store.as_ref().map(Store::name).unwrap_or_default())
+    pub(super) fn about_keys(&self, why: impl Display) -> String {
+        format!("{}: {why:#}", self.keys.store.as_ref().map(Store::name).unwrap_or_default())
     }
 
     /// A message if there is a trust store, and it is empty.

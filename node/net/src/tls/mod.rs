@@ -26,9 +26,10 @@ pub use trust::Trust;
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::distrust::Distrust;
+use anyhow::Result;
 use certificate::Certificate;
 use klamm_sys::background;
-use klamm_sys::net::encrypted::{self, Socket, Stream};
+use klamm_sys::net::encrypted::{self, Failure, Socket, Stream};
 use klamm_sys::net::{Reader, Writer};
 use loaded::Loaded;
 use reload::Reloader;
@@ -52,32 +53,28 @@ pub struct Tls(Arc<Reloader>);
 
 impl Tls {
     /// Reads the stores. An error names the setting and the cause.
-    pub fn new(settings: Settings) -> Result<Self, String> {
+    pub fn new(settings: Settings) -> Result<Self> {
         Ok(Self(Reloader::start(Loaded::open(settings)?)))
     }
 
     /// For a listener, and for this node's connections to that listener on other nodes.
-    pub fn of_listener(
-        scope: &Scope<'_>,
-        protocol: Protocol,
-        usage: Usage,
-    ) -> Result<Self, String> {
+    pub fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self> {
         Self::new(Settings::of_listener(scope, protocol, usage)?)
     }
 
     /// For this node's other connections.
-    pub fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
+    pub fn of_client(scope: &Scope<'_>) -> Result<Self> {
         Self::new(Settings::of_client(scope)?)
     }
 
     /// For a command or an application.
-    pub(crate) fn of_client_file(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(crate) fn of_client_file(scope: &Scope<'_>) -> Result<Self> {
         Self::new(Settings::of_client_file(scope)?)
     }
 
     /// Checks that a node could start with these settings, and that they may replace those in use.
     /// Changes nothing. Blocks.
-    pub fn validate(&self, scope: &Scope<'_>) -> Result<(), String> {
+    pub fn validate(&self, scope: &Scope<'_>) -> Result<()> {
         let current = self.0.current();
         review::check_change(
             &current,
@@ -90,7 +87,7 @@ impl Tls {
     ///
     /// A store that cannot be opened is retried. Until then the previous key is served, and no
     /// certificate is trusted.
-    pub fn apply(&self, scope: &Scope<'_>) -> Result<(), String> {
+    pub fn apply(&self, scope: &Scope<'_>) -> Result<()> {
         self.0.apply(self.0.current().settings().reread(scope))
     }
 
@@ -167,7 +164,12 @@ impl Tls {
 
     /// Whether a handshake failed because the peer sent something other than TLS.
     pub fn is_plaintext_peer(error: &io::Error) -> bool {
-        error.to_string() == encrypted::NOT_TLS
+        Failure::of(error) == Some(Failure::NotTls)
+    }
+
+    /// Whether the peer has ended the connection with an alert.
+    pub(crate) fn is_alert(error: &io::Error) -> bool {
+        matches!(Failure::of(error), Some(Failure::Alert(_)))
     }
 
     /// Secures a connection to `host`.

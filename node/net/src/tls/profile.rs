@@ -3,6 +3,7 @@
 
 use super::certificate::Certificate;
 use super::host;
+use anyhow::{Result, anyhow, bail};
 use openssl::nid::Nid;
 use openssl::pkey::Id;
 use std::net::IpAddr;
@@ -29,29 +30,27 @@ impl Role {
 
 /// OpenSSL would also take `keyCertSign` or a Netscape type alone as the mark of an authority.
 /// Version 1 has no way to mark one.
-pub(super) fn check_anchor(anchor: &Certificate) -> Result<(), String> {
+pub(super) fn check_anchor(anchor: &Certificate) -> Result<()> {
     let fields = anchor.fields();
     if fields.version() == X509Version::V3 && !fields.is_ca() {
-        return Err("the issuer is in the trust store, but is not a certificate authority \
-                    (basicConstraints lacks CA:TRUE)"
-            .to_owned());
+        bail!(
+            "the issuer is in the trust store, but is not a certificate authority \
+             (basicConstraints lacks CA:TRUE)"
+        );
     }
     Ok(())
 }
 
 /// Java takes only the algorithms that TLS has names for. The signature of a certificate that is
 /// itself trusted protects nothing.
-pub(super) fn check_signature_algorithm(
-    certificate: &Certificate,
-    is_trusted: bool,
-) -> Result<(), String> {
+pub(super) fn check_signature_algorithm(certificate: &Certificate, is_trusted: bool) -> Result<()> {
     let algorithm = certificate.x509().signature_algorithm().object();
     match algorithm.nid().signature_algorithms().map(|parts| parts.digest) {
         Some(Nid::SHA256 | Nid::SHA384 | Nid::SHA512) => Ok(()),
         Some(Nid::SHA1) if is_trusted => Ok(()),
         _ if [Id::ED25519, Id::ED448].contains(&Id::from_raw(algorithm.nid().as_raw())) => Ok(()),
         _ if is_pss_with_supported_hash(certificate) => Ok(()),
-        _ => Err(format!(
+        _ => Err(anyhow!(
             "the signature algorithm {algorithm} is not supported; sign with SHA-256, SHA-384 or \
              SHA-512"
         )),
@@ -75,7 +74,7 @@ fn is_pss_with_supported_hash(certificate: &Certificate) -> bool {
 
 /// For the peer's own certificate. OpenSSL's purposes differ: they do not require
 /// `digitalSignature`, and they apply to authorities too.
-pub(super) fn check_usage(own: &Certificate, role: Role) -> Result<(), String> {
+pub(super) fn check_usage(own: &Certificate, role: Role) -> Result<()> {
     for extension in own.fields().extensions() {
         #[expect(
             clippy::wildcard_enum_match_arm,
@@ -97,7 +96,7 @@ pub(super) fn check_usage(own: &Certificate, role: Role) -> Result<(), String> {
             }
             _ => continue,
         };
-        return Err(format!("the certificate is not for a TLS {}: {missing}", role.name()));
+        bail!("the certificate is not for a TLS {}: {missing}", role.name());
     }
     Ok(())
 }
@@ -120,33 +119,31 @@ const PROCESSED: [&str; 9] = [
 const LIMITS: [&str; 4] = ["2.5.29.15", "2.5.29.37", "2.5.29.30", "2.16.840.1.113730.1.1"];
 
 /// For each certificate of a path except the anchor.
-pub(super) fn check_extensions(certificate: &Certificate) -> Result<(), String> {
+pub(super) fn check_extensions(certificate: &Certificate) -> Result<()> {
     let fields = certificate.fields();
     if fields.version() != X509Version::V3 && !fields.extensions().is_empty() {
-        return Err("the certificate has extensions, but is not of version 3".to_owned());
+        bail!("the certificate has extensions, but is not of version 3");
     }
     let has_critical_names =
         matches!(fields.subject_alternative_name(), Ok(Some(names)) if names.critical);
     if has_critical_names && host::Names::of(certificate).is_malformed() {
-        return Err("the critical subjectAltName has an invalid URI".to_owned());
+        bail!("the critical subjectAltName has an invalid URI");
     }
     if !has_critical_names && fields.subject().iter().next().is_none() {
-        return Err(
-            "the certificate has neither a subject nor a critical subjectAltName".to_owned()
-        );
+        bail!("the certificate has neither a subject nor a critical subjectAltName");
     }
     for extension in fields.extensions() {
         let (oid, parsed) = (extension.oid.to_id_string(), extension.parsed_extension());
         if parsed.error().is_some() && (extension.critical || LIMITS.contains(&oid.as_str())) {
-            return Err(format!("the extension {oid:.64} is malformed"));
+            bail!("the extension {oid:.64} is malformed");
         }
         if extension.critical && !PROCESSED.contains(&oid.as_str()) {
-            return Err(format!("the critical extension {oid:.64} is not supported"));
+            bail!("the critical extension {oid:.64} is not supported");
         }
         if let (true, ParsedExtension::CertificatePolicies(policies)) = (extension.critical, parsed)
             && policies.iter().any(|policy| policy.policy_qualifiers.is_some())
         {
-            return Err("a critical certificate policy has qualifiers".to_owned());
+            bail!("a critical certificate policy has qualifiers");
         }
     }
     Ok(())
@@ -154,10 +151,7 @@ pub(super) fn check_extensions(certificate: &Certificate) -> Result<(), String> 
 
 /// Java compares names after Unicode normalization. OpenSSL does not, so another spelling would
 /// evade an exclusion.
-pub(super) fn check_exclusions(
-    certificate: &Certificate,
-    issuers: &[Certificate],
-) -> Result<(), String> {
+pub(super) fn check_exclusions(certificate: &Certificate, issuers: &[Certificate]) -> Result<()> {
     let excludes_subjects = |issuer: &Certificate| {
         let fields = issuer.fields();
         let excluded = fields
@@ -171,9 +165,10 @@ pub(super) fn check_exclusions(
             .any(|subtree| matches!(subtree.base, GeneralName::DirectoryName(_)))
     };
     if issuers.iter().any(excludes_subjects) && !certificate.subject().is_ascii() {
-        return Err("an issuer excludes some subjects, and this one cannot be compared with them \
-                    because it is not ASCII"
-            .to_owned());
+        bail!(
+            "an issuer excludes some subjects, and this one cannot be compared with them because \
+             it is not ASCII"
+        );
     }
     Ok(())
 }
@@ -184,7 +179,7 @@ pub(super) fn check_common_name(
     certificate: &Certificate,
     issuers: &[Certificate],
     role: Role,
-) -> Result<(), String> {
+) -> Result<()> {
     let Some(name) = certificate.common_name() else { return Ok(()) };
     let (ip, alternatives) =
         (name.parse::<IpAddr>().ok().map(host::octets), host::Names::of(certificate));
@@ -213,7 +208,7 @@ pub(super) fn check_common_name(
             contain(&constraints.value.excluded_subtrees),
         );
         if excluded.contains(&true) || !(permitted.is_empty() || permitted.contains(&true)) {
-            return Err("the common name violates the name constraints of an issuer".to_owned());
+            bail!("the common name violates the name constraints of an issuer");
         }
     }
     Ok(())

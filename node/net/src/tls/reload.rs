@@ -6,6 +6,7 @@ use super::loaded::{Anchors, Keys, Loaded};
 use super::review::{self, Trigger};
 use super::settings::Settings;
 use super::store::Store;
+use anyhow::{Result, anyhow};
 use klamm_sys::background;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -53,23 +54,23 @@ impl Reloader {
         state.has_invalid_settings || !state.problems.is_empty()
     }
 
-    pub(super) fn apply(&self, settings: Result<Settings, String>) -> Result<(), String> {
+    pub(super) fn apply(&self, settings: Result<Settings>) -> Result<()> {
         self.state().has_invalid_settings = settings.is_err();
         let current = self.current();
         let listener = current.settings().listener_name();
         self.reload(Some(
             settings
-                .inspect_err(|why| warn!(listener, "keeping the TLS settings in use: {why}"))?,
+                .inspect_err(|why| warn!(listener, "keeping the TLS settings in use: {why:#}"))?,
         ))
     }
 
-    fn reload(&self, settings: Option<Settings>) -> Result<(), String> {
+    fn reload(&self, settings: Option<Settings>) -> Result<()> {
         let _reloading = self.reloading.lock().expect("the lock is not poisoned");
         let (current, mut problems) = (self.current(), Vec::new());
         let trigger = if settings.is_some() { Trigger::DynamicConfig } else { Trigger::File };
         let settings = settings.map_or_else(|| Arc::clone(current.settings()), Arc::new);
         let new = next(&current, &settings, trigger, &mut problems).unwrap_or_else(|why| {
-            problems.push(format!("keeping the key store and the trust store in use: {why}"));
+            problems.push(format!("keeping the key store and the trust store in use: {why:#}"));
             Arc::clone(&current)
         });
         let logged = {
@@ -83,7 +84,7 @@ impl Reloader {
             .iter()
             .filter(|why| !logged.contains(why))
             .for_each(|why| warn!(listener = settings.listener_name(), "{why}"));
-        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+        if problems.is_empty() { Ok(()) } else { Err(anyhow!(problems.join("; "))) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -97,9 +98,10 @@ fn next(
     settings: &Arc<Settings>,
     trigger: Trigger,
     problems: &mut Vec<String>,
-) -> Result<Arc<Loaded>, String> {
-    let kept =
-        |store, why| format!("keeping the {store} in use, because the new one is rejected: {why}");
+) -> Result<Arc<Loaded>> {
+    let kept = |store, why| {
+        format!("keeping the {store} in use, because the new one is rejected: {why:#}")
+    };
     let (same_key_store, same_trust_store) =
         (current.keys().is_from(settings), current.anchors().is_from(settings));
     let keys = Keys::open(settings, Some(current.keys())).unwrap_or_else(|why| {
@@ -111,7 +113,7 @@ fn next(
         problems.push(if same_trust_store {
             kept("trust store", why)
         } else {
-            format!("trusting no certificate for now: {why}")
+            format!("trusting no certificate for now: {why:#}")
         });
         if same_trust_store { Arc::clone(current.anchors()) } else { Anchors::none() }
     });

@@ -7,6 +7,7 @@ use super::identity::Identity;
 use super::loaded::Loaded;
 use super::profile::{self, Role};
 use super::settings::{ALLOW_NAME_CHANGES, ALLOW_SUBJECT_CHANGES, Settings, Verify};
+use anyhow::{Context as _, Result, anyhow, bail};
 
 /// What caused a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +32,11 @@ pub(super) fn warnings(loaded: &Loaded) -> Vec<String> {
     let defects = defects(loaded, settings.is_between_nodes()).into_iter();
     let defects =
         defects.filter(|(check, _)| *check == Check::Dates || settings.listener.is_some());
-    loaded.why_empty().into_iter().chain(defects.map(|(_, why)| loaded.about_keys(&why))).collect()
+    loaded.why_empty().into_iter().chain(defects.map(|(_, why)| loaded.about_keys(why))).collect()
 }
 
 /// Whether `new` may replace `current`.
-pub(super) fn check_change(current: &Loaded, new: &Loaded, trigger: Trigger) -> Result<(), String> {
+pub(super) fn check_change(current: &Loaded, new: &Loaded, trigger: Trigger) -> Result<()> {
     let (Some(old), Some(own), settings) = (current.identity(), new.identity(), new.settings())
     else {
         return Ok(());
@@ -49,24 +50,24 @@ pub(super) fn check_change(current: &Loaded, new: &Loaded, trigger: Trigger) -> 
     if let Some((_, why)) =
         defects(new, checks_issuer).iter().find(|(check, _)| !known.contains(check))
     {
-        return Err(new.about_keys(why));
+        bail!(new.about_keys(why));
     }
     check_names(old.certificate(), own.certificate(), settings)
-        .map_err(|why| new.about_keys(&why))?;
+        .map_err(|why| anyhow!(new.about_keys(why)))?;
     // Nodes change one at a time, so the old and the new stores must accept each other.
     if settings.is_between_nodes() && !known.contains(&Check::Issuer) {
         check_issuer(own, current).and_then(|()| check_issuer(old, new)).map_err(|why| {
-            new.about_keys(&format!(
-                "nodes with the old and the new stores could not connect: {why}; first trust both \
+            anyhow!(new.about_keys(format!(
+                "nodes with the old and the new stores could not connect: {why:#}; first trust both \
                  authorities"
-            ))
+            )))
         })?;
     }
     Ok(())
 }
 
 /// The checks that the certificate fails, each with a message.
-fn defects(loaded: &Loaded, checks_issuer: bool) -> Vec<(Check, String)> {
+fn defects(loaded: &Loaded, checks_issuer: bool) -> Vec<(Check, anyhow::Error)> {
     let (Some(identity), settings) = (loaded.identity(), loaded.settings()) else {
         return Vec::new();
     };
@@ -84,9 +85,7 @@ fn defects(loaded: &Loaded, checks_issuer: bool) -> Vec<(Check, String)> {
         let result = check_issuer(identity, loaded);
         results.push((
             Check::Issuer,
-            result.map_err(|why| {
-                format!("this node's trust store does not accept the certificate: {why}")
-            }),
+            result.context("this node's trust store does not accept the certificate"),
         ));
     }
     let host = settings
@@ -96,29 +95,26 @@ fn defects(loaded: &Loaded, checks_issuer: bool) -> Vec<(Check, String)> {
     if let Some(host) = host.filter(|host| !host::is_named(host, own, false)) {
         results.push((
             Check::Host,
-            Err(format!("the certificate does not name the advertised host {host:?}")),
+            Err(anyhow!("the certificate does not name the advertised host {host:?}")),
         ));
     }
     results.into_iter().filter_map(|(check, result)| Some((check, result.err()?))).collect()
 }
 
 /// The path is the same in both roles.
-fn check_issuer(identity: &Identity, peer: &Loaded) -> Result<(), String> {
+fn check_issuer(identity: &Identity, peer: &Loaded) -> Result<()> {
     let Some(&role) = peer.settings().roles.first() else { return Ok(()) };
-    peer.trust()
-        .verify_path(identity.chain(), role)
-        .map(drop)
-        .map_err(|refusal| refusal.to_string())
+    peer.trust().verify_path(identity.chain(), role).map(drop).map_err(anyhow::Error::from)
 }
 
 /// KIP-978. Unlike Kafka, this counts a change of case: it changes the principal.
-fn check_names(old: &Certificate, new: &Certificate, settings: &Settings) -> Result<(), String> {
+fn check_names(old: &Certificate, new: &Certificate, settings: &Settings) -> Result<()> {
     if !settings.allows_subject_changes && old.subject() != new.subject() {
-        return Err(format!(
+        bail!(
             "the subject changes from {:?} to {:?}; restart, or set `{ALLOW_SUBJECT_CHANGES}`",
             old.subject(),
             new.subject()
-        ));
+        );
     }
     let (old, new) = (old.fields(), new.fields());
     let [old, new] = [&old, &new].map(|it| {
@@ -128,7 +124,7 @@ fn check_names(old: &Certificate, new: &Certificate, settings: &Settings) -> Res
             .map_or(&[][..], |names| &names.value.general_names)
     });
     match old.iter().find(|name| !settings.allows_name_changes && !new.contains(name)) {
-        Some(name) => Err(format!(
+        Some(name) => Err(anyhow!(
             "the alternative name {:?} is missing; restart, or set `{ALLOW_NAME_CHANGES}`",
             name.to_string()
         )),

@@ -5,6 +5,7 @@ use super::profile::Role;
 use super::store::{Source, Store};
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
+use anyhow::{Result, anyhow, bail};
 use klamm_metadata::security::Secret;
 use tracing::warn;
 
@@ -88,7 +89,7 @@ impl Settings {
 
     /// For a node's own connections. Reads the store keys of Kafka, or librdkafka's where those are
     /// absent.
-    pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(super) fn of_client(scope: &Scope<'_>) -> Result<Self> {
         scope.refuse_classes(&["ssl.engine.factory.class", "security.providers"])?;
         for key in ["ssl.keystore.type", "ssl.truststore.type"] {
             if !["JKS", "JCEKS", "PKCS12", "PEM"]
@@ -122,7 +123,7 @@ impl Settings {
     }
 
     /// For commands and applications. Only they can turn off verification.
-    pub(super) fn of_client_file(scope: &Scope<'_>) -> Result<Self, String> {
+    pub(super) fn of_client_file(scope: &Scope<'_>) -> Result<Self> {
         const VERIFICATION: &str = "enable.ssl.certificate.verification";
         let revocation_lists = store(scope, &["ssl.crl.location"]);
         let mut settings = Self {
@@ -141,11 +142,7 @@ impl Settings {
         Ok(settings)
     }
 
-    pub(super) fn of_listener(
-        scope: &Scope<'_>,
-        protocol: Protocol,
-        usage: Usage,
-    ) -> Result<Self, String> {
+    pub(super) fn of_listener(scope: &Scope<'_>, protocol: Protocol, usage: Usage) -> Result<Self> {
         const CLIENT_AUTH: &str = "ssl.client.auth";
         const RULES: &str = "ssl.principal.mapping.rules";
         let settings = Self {
@@ -153,10 +150,10 @@ impl Settings {
             ..Self::of_client(scope)?
         };
         if settings.key_store.is_none() {
-            return Err(format!(
+            bail!(
                 "a TLS listener needs a certificate; set `ssl.keystore.location` or `{}`",
                 scope.name("ssl.keystore.location")
-            ));
+            );
         }
         let client_auth =
             match scope.raw(CLIENT_AUTH).unwrap_or("none").to_ascii_lowercase().as_str() {
@@ -191,7 +188,7 @@ impl Settings {
     }
 
     /// The settings of the same listener or node client from other properties.
-    pub(super) fn reread(&self, scope: &Scope<'_>) -> Result<Self, String> {
+    pub(super) fn reread(&self, scope: &Scope<'_>) -> Result<Self> {
         match &self.listener {
             Some((protocol, usage)) => Self::of_listener(scope, *protocol, usage.clone()),
             None => Self::of_client(scope),
@@ -219,7 +216,7 @@ impl Settings {
 }
 
 /// Also takes librdkafka's spellings.
-fn flag(scope: &Scope<'_>, key: &str) -> Result<Option<bool>, String> {
+fn flag(scope: &Scope<'_>, key: &str) -> Result<Option<bool>> {
     match scope.get(key).map(str::to_ascii_lowercase).as_deref() {
         None => Ok(None),
         Some("true" | "t" | "1") => Ok(Some(true)),
@@ -245,9 +242,9 @@ fn store(scope: &Scope<'_>, keys: &[&str]) -> Option<Store> {
 }
 
 /// Like Kafka, refuses both at once: either choice would ignore a setting.
-fn file_or_text(scope: &Scope<'_>, file: &str, text: &[&str]) -> Result<Option<Store>, String> {
+fn file_or_text(scope: &Scope<'_>, file: &str, text: &[&str]) -> Result<Option<Store>> {
     match (store(scope, &[file]), store(scope, text)) {
-        (Some(file), Some(text)) => Err(format!(
+        (Some(file), Some(text)) => Err(anyhow!(
             "{} cannot be combined with {}; remove one, or make it empty",
             file.name(),
             text.name()
@@ -256,7 +253,7 @@ fn file_or_text(scope: &Scope<'_>, file: &str, text: &[&str]) -> Result<Option<S
     }
 }
 
-fn key_store(scope: &Scope<'_>) -> Result<Option<Store>, String> {
+fn key_store(scope: &Scope<'_>) -> Result<Option<Store>> {
     let kafka = file_or_text(
         scope,
         "ssl.keystore.location",
@@ -274,7 +271,7 @@ fn key_store(scope: &Scope<'_>) -> Result<Option<Store>, String> {
     }))
 }
 
-fn trust_store(scope: &Scope<'_>) -> Result<Option<Store>, String> {
+fn trust_store(scope: &Scope<'_>) -> Result<Option<Store>> {
     let kafka = file_or_text(scope, "ssl.truststore.location", &["ssl.truststore.certificates"])?;
     let store = kafka.or_else(|| store(scope, &["ssl.ca.location", "ssl.ca.pem"]));
     Ok(store.map(|store| {
@@ -284,7 +281,7 @@ fn trust_store(scope: &Scope<'_>) -> Result<Option<Store>, String> {
 
 /// Keeps the suites that are listed, if any are. Others in the list, such as those without forward
 /// secrecy, are never used.
-fn suites(scope: &Scope<'_>) -> Result<Suites, String> {
+fn suites(scope: &Scope<'_>) -> Result<Suites> {
     let (versions, listed) = (scope.list("ssl.enabled.protocols"), scope.list("ssl.cipher.suites"));
     let of_version = |version, suites: &[&'static str]| {
         if versions.contains(&version) { suites.to_vec() } else { Vec::new() }

@@ -94,7 +94,8 @@ fn a_change_that_other_nodes_would_refuse_is_invalid() {
             false,
         ),
     ] {
-        let error = between_nodes.validate(&Scope::global(&given)).err();
+        let error =
+            between_nodes.validate(&Scope::global(&given)).err().map(|why| format!("{why:#}"));
         assert!(
             error
                 .as_ref()
@@ -126,12 +127,16 @@ async fn applied_settings_never_fall_back_to_the_previous_trust_store() {
         &["ssl.truststore.certificates=", "ssl.truststore.location=missing.pem"],
     );
     assert!(
-        server.apply(&Scope::global(&unreadable)).unwrap_err().contains("trusting no certificate")
+        format!("{:#}", server.apply(&Scope::global(&unreadable)).unwrap_err())
+            .contains("trusting no certificate")
     );
     assert_eq!((admitted().await, server.status().1), ([false, false], true));
 
     let bad_key = with(narrowed.clone(), &["ssl.keystore.key=x"]);
-    assert!(server.apply(&Scope::global(&bad_key)).unwrap_err().contains("keeping the key store"));
+    assert!(
+        format!("{:#}", server.apply(&Scope::global(&bad_key)).unwrap_err())
+            .contains("keeping the key store")
+    );
     assert_eq!(admitted().await, [true, false]);
 
     server.apply(&Scope::global(&narrowed)).unwrap();

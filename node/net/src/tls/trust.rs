@@ -6,6 +6,7 @@ use super::profile::{self, Role};
 use super::settings::Verify;
 use super::store::{Source, Store};
 use super::{ffi, host};
+use anyhow::{Result, bail};
 use openssl::error::ErrorStack;
 use openssl::stack::Stack;
 use openssl::x509::store::{X509Store, X509StoreBuilder};
@@ -47,7 +48,7 @@ pub struct Trust {
 impl Trust {
     /// Trusts the certificates in the file `extra_ca` besides the system's; with `accepts_any`,
     /// every certificate.
-    pub fn new(extra_ca: Option<&Path>, accepts_any: bool) -> Result<Self, String> {
+    pub fn new(extra_ca: Option<&Path>, accepts_any: bool) -> Result<Self> {
         let mut trust = Self::of(
             None,
             Vec::new(),
@@ -57,7 +58,7 @@ impl Trust {
             let store = Store::new(vec![("extra-ca".to_owned(), Source::File(path.to_owned()))]);
             trust.listed = store.trusted(&store.read()?)?;
             if trust.listed.is_empty() {
-                return Err(store.why_empty());
+                bail!(store.why_empty());
             }
         }
         Ok(trust)
@@ -82,10 +83,10 @@ impl Trust {
     }
 
     /// Like `verify_server`, for certificates in DER.
-    pub fn verify_chain(&self, host: &str, chain: Vec<Vec<u8>>) -> Result<(), String> {
+    pub fn verify_chain(&self, host: &str, chain: Vec<Vec<u8>>) -> Result<()> {
         let chain =
-            chain.iter().map(|der| Certificate::from_der(der)).collect::<Result<Vec<_>, _>>()?;
-        self.verify_server(host, &chain).map_err(|refusal| refusal.message)
+            chain.iter().map(|der| Certificate::from_der(der)).collect::<Result<Vec<_>, _>>();
+        Ok(self.verify_server(host, &chain.map_err(anyhow::Error::msg)?)?)
     }
 
     /// Verifies as much of a server's certificates as the settings ask for.
@@ -300,7 +301,7 @@ pub(super) struct Refusal {
 
 impl Refusal {
     fn of(certificate: &Certificate, why: impl fmt::Display) -> Self {
-        format!("{why} (certificate {:?})", format!("{:.128}", certificate.subject()))
+        format!("{why:#} (certificate {:?})", format!("{:.128}", certificate.subject()))
             .as_str()
             .into()
     }

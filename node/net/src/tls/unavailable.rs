@@ -4,6 +4,7 @@
 use crate::config::protocol::{Protocol, Usage};
 use crate::config::scope::Scope;
 use crate::distrust::Distrust;
+use anyhow::{Result, anyhow};
 use klamm_sys::net::{Reader, Writer};
 use std::io;
 
@@ -15,26 +16,26 @@ pub enum Tls {}
 
 impl Tls {
     /// Always fails.
-    pub fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub fn of_listener(_: &Scope<'_>, _: Protocol, _: Usage) -> Result<Self> {
+        Err(anyhow!(UNAVAILABLE))
     }
 
     /// Always fails.
-    pub fn of_client(_: &Scope<'_>) -> Result<Self, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub fn of_client(_: &Scope<'_>) -> Result<Self> {
+        Err(anyhow!(UNAVAILABLE))
     }
 
-    pub(crate) fn of_client_file(_: &Scope<'_>) -> Result<Self, String> {
-        Err(UNAVAILABLE.to_owned())
+    pub(crate) fn of_client_file(_: &Scope<'_>) -> Result<Self> {
+        Err(anyhow!(UNAVAILABLE))
     }
 
     /// Unreachable.
-    pub fn validate(&self, _: &Scope<'_>) -> Result<(), String> {
+    pub fn validate(&self, _: &Scope<'_>) -> Result<()> {
         match *self {}
     }
 
     /// Unreachable.
-    pub fn apply(&self, _: &Scope<'_>) -> Result<(), String> {
+    pub fn apply(&self, _: &Scope<'_>) -> Result<()> {
         match *self {}
     }
 
@@ -53,6 +54,10 @@ impl Tls {
 
     /// Always false.
     pub fn is_plaintext_peer(_: &io::Error) -> bool {
+        false
+    }
+
+    pub(crate) fn is_alert(_: &io::Error) -> bool {
         false
     }
 

@@ -3,6 +3,7 @@
 //!
 //! The store implements the file format. Source: Kafka's `MetaPropertiesEnsemble` and `Formatter`.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use klamm_config::quorum;
 use klamm_metadata::controller::security::BOOTSTRAP_FILE;
@@ -30,22 +31,22 @@ pub struct Voter {
 ///
 /// # Errors
 /// One line, which names the part that is wrong.
-pub fn voters(list: &str) -> Result<Vec<Voter>, String> {
+pub fn voters(list: &str) -> Result<Vec<Voter>> {
     let mut voters = Vec::<Voter>::new();
     for part in list.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        let voter = voter(part).ok_or_else(|| {
+        let voter = voter(part).with_context(|| {
             format!(
                 "`{part}` is not ID@HOST:PORT:DIRECTORY-ID, such as `1@localhost:9093:{}`",
                 new_uuid()
             )
         })?;
         if voters.iter().any(|v| v.node == voter.node || v.dir == voter.dir) {
-            return Err(format!("`{part}`: duplicate node id or directory id"));
+            bail!("`{part}`: duplicate node id or directory id");
         }
         voters.push(voter);
     }
     if voters.is_empty() {
-        Err("the list of initial controllers is empty".to_owned())
+        Err(anyhow!("the list of initial controllers is empty"))
     } else {
         Ok(voters)
     }
@@ -98,13 +99,13 @@ pub type NamedDisk = (PathBuf, AnyFs);
 /// # Errors
 /// One line: some are formatted and some are not, they belong to different nodes, or one cannot be
 /// read.
-pub async fn read(disks: &[NamedDisk], metadata_dir: DirId) -> Result<Found, String> {
+pub async fn read(disks: &[NamedDisk], metadata_dir: DirId) -> Result<Found> {
     let mut metas = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         match store::properties(fs).await {
             Ok(meta) => metas.push((path, meta)),
             Err(OpenError::Disk(_)) if index != usize::from(metadata_dir.0) => {}
-            Err(why) => return Err(format!("cannot use {}: {why}", path.display())),
+            Err(why) => bail!("cannot use {}: {why}", path.display()),
         }
     }
     let Some((first_path, first)) =
@@ -116,26 +117,27 @@ pub async fn read(disks: &[NamedDisk], metadata_dir: DirId) -> Result<Found, Str
     for (path, meta) in &metas {
         let path = path.display();
         let Some(meta) = meta else {
-            return Err(format!(
+            bail!(
                 "{path} is not formatted, but other directories in `log.dirs` are; check that its \
                  disk is mounted. For a new disk, run `klamm format --ignore-formatted FILE`, \
                  where FILE is the node's server.properties"
-            ));
+            );
         };
         if meta.owner != first.owner {
             let first_path = first_path.display();
-            return Err(format!(
+            bail!(
                 "{path} belongs to {}, but {first_path} belongs to {}; `log.dirs` must list the \
                  directories of one node only",
-                meta.owner, first.owner
-            ));
+                meta.owner,
+                first.owner
+            );
         }
         if ids.contains(&meta.directory) {
-            return Err(format!(
+            bail!(
                 "{path}: another directory in `log.dirs` has the same directory id {}; one is a \
                  copy of the other, so remove it from the list",
                 meta.directory
-            ));
+            );
         }
         ids.push(meta.directory);
     }
@@ -146,7 +148,7 @@ pub async fn read(disks: &[NamedDisk], metadata_dir: DirId) -> Result<Found, Str
 ///
 /// # Errors
 /// One line: one cannot be read.
-pub async fn owner(disks: &[NamedDisk]) -> Result<Option<Identity>, String> {
+pub async fn owner(disks: &[NamedDisk]) -> Result<Option<Identity>> {
     for (path, fs) in disks {
         if let Some(meta) = meta(path, fs).await? {
             return Ok(Some(meta.owner));
@@ -159,12 +161,12 @@ pub async fn owner(disks: &[NamedDisk]) -> Result<Option<Identity>, String> {
 ///
 /// # Errors
 /// One line: it cannot be read.
-pub async fn directory_id((path, fs): &NamedDisk) -> Result<Option<Uuid>, String> {
+pub async fn directory_id((path, fs): &NamedDisk) -> Result<Option<Uuid>> {
     Ok(meta(path, fs).await?.map(|meta| meta.directory))
 }
 
-async fn meta(path: &Path, fs: &AnyFs) -> Result<Option<MetaProperties>, String> {
-    store::properties(fs).await.map_err(|e| format!("{}: {e}", path.display()))
+async fn meta(path: &Path, fs: &AnyFs) -> Result<Option<MetaProperties>> {
+    store::properties(fs).await.with_context(|| path.display().to_string())
 }
 
 /// What a format should write.
@@ -190,7 +192,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// One line: a directory is formatted already, is not empty, or cannot be written.
-pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uuid)>, String> {
+pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uuid)>> {
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
@@ -209,13 +211,10 @@ pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uu
         locks.push(
             store::lock_dir(fs)
                 .await
-                .map_err(|why| format!("cannot format {}: {why}", path.display()))?,
+                .with_context(|| format!("cannot format {}", path.display()))?,
         );
         if meta(path, fs).await?.is_some() {
-            return Err(format!(
-                "cannot format {}: another process has just formatted it",
-                path.display()
-            ));
+            bail!("cannot format {}: another process has just formatted it", path.display());
         }
     }
     // A format that is broken off may be made again as it was: as long as the metadata have no
@@ -228,7 +227,7 @@ pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uu
         let meta = MetaProperties { owner: plan.owner.clone(), directory: id };
         write_files(fs, checkpoint, bootstrap, &meta)
             .await
-            .map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+            .with_context(|| format!("cannot format {}", path.display()))?;
         done.push((path.clone(), id));
     }
     Ok(done)
@@ -240,31 +239,31 @@ fn require_skippable(
     path: &Path,
     meta: &MetaProperties,
     id: Option<Uuid>,
-) -> Result<(), String> {
+) -> Result<()> {
     if !plan.ignore_formatted {
-        return Err(format!(
-            "{} is already formatted; use `--ignore-formatted` to skip it and format only \
-                     the other directories, or empty it if it should not belong to {}",
+        bail!(
+            "{} is already formatted; use `--ignore-formatted` to skip it and format only the \
+             other directories, or empty it if it should not belong to {}",
             path.display(),
             meta.owner
-        ));
+        );
     }
     if meta.owner != plan.owner {
-        return Err(format!(
-            "{} is formatted for {}, not for {}; use another directory, or empty this one \
-                     if its data is not needed",
+        bail!(
+            "{} is formatted for {}, not for {}; use another directory, or empty this one if its \
+             data is not needed",
             path.display(),
             meta.owner,
             plan.owner
-        ));
+        );
     }
     if id.is_some_and(|id| id != meta.directory) {
-        return Err(format!(
+        bail!(
             "{} is formatted with directory id {}, which differs from the one in \
-                     --initial-controllers",
+             --initial-controllers",
             path.display(),
             meta.directory
-        ));
+        );
     }
     Ok(())
 }
@@ -288,16 +287,16 @@ async fn write_files(
 }
 
 /// Another of the node's directories may be nested in this one.
-async fn require_empty(path: &Path, fs: &AnyFs, disks: &[NamedDisk]) -> Result<(), String> {
+async fn require_empty(path: &Path, fs: &AnyFs, disks: &[NamedDisk]) -> Result<()> {
     let obstacles = store::obstacles_to_format(fs).await;
-    let mut obstacles = obstacles.map_err(|e| format!("cannot format {}: {e}", path.display()))?;
+    let mut obstacles = obstacles.with_context(|| format!("cannot format {}", path.display()))?;
     obstacles.retain(|name| {
         !disks
             .iter()
             .any(|(other, _)| Path::new(&absolute(other)).starts_with(absolute(&path.join(name))))
     });
     let Some(first) = obstacles.first() else { return Ok(()) };
-    Err(format!(
+    Err(anyhow!(
         "cannot format {}: it is not empty (it contains {first:?}), and has no {file}. Use a new \
          or empty directory. If this is a log directory that has lost its {file}, restore that \
          file, or move the contents away and replace the directory as after a lost disk",
@@ -362,9 +361,7 @@ mod tests {
         assert_eq!(Some(made[0].1), plan(3, false).metadata_id);
         assert_ne!(made[0].1, made[1].1);
         assert!(
-            format(&plan(3, false), &disks)
-                .await
-                .expect_err("formatted")
+            format!("{:#}", format(&plan(3, false), &disks).await.expect_err("formatted"))
                 .contains("already formatted")
         );
         assert_eq!(format(&plan(3, true), &disks).await.expect("nothing to do"), []);
@@ -377,9 +374,7 @@ mod tests {
         let first = format(&plan(3, false), &disks).await.expect("empty folders");
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         assert!(
-            read(&disks, DirId(0))
-                .await
-                .expect_err("one is missing")
+            format!("{:#}", read(&disks, DirId(0)).await.expect_err("one is missing"))
                 .contains("--ignore-formatted")
         );
         let again = format(&plan(3, true), &disks).await.expect("one is missing");
@@ -403,9 +398,7 @@ mod tests {
         assert!(!temp.0.join("a/__cluster_metadata-0").exists());
         let other = Plan { metadata_id: Some(new_uuid()), ..plan() };
         assert!(
-            format(&other, &disks)
-                .await
-                .expect_err("another id")
+            format!("{:#}", format(&other, &disks).await.expect_err("another id"))
                 .contains("differs from the one in --initial-controllers")
         );
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
@@ -415,7 +408,10 @@ mod tests {
         );
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
         std::fs::write(path.with_file_name("00000000000000000000.log"), b"").expect("a folder");
-        assert!(format(&plan(), &disks).await.expect_err("an old log").contains("it is not empty"));
+        assert!(
+            format!("{:#}", format(&plan(), &disks).await.expect_err("an old log"))
+                .contains("it is not empty")
+        );
     }
 
     #[tokio::test]
@@ -425,7 +421,10 @@ mod tests {
         std::fs::create_dir(temp.0.join("a/lost+found")).expect("a folder");
         for name in ["report.tmp", ".profile", "durable-bounds.tmp"] {
             std::fs::write(temp.0.join("b").join(name), "").expect("a file");
-            assert!(format(&plan(3, true), &disks).await.expect_err(name).contains(name));
+            assert!(
+                format!("{:#}", format(&plan(3, true), &disks).await.expect_err(name))
+                    .contains(name)
+            );
             std::fs::remove_file(temp.0.join("b").join(name)).expect("it is still there");
             assert_eq!(
                 ["a", "b"]
@@ -463,7 +462,10 @@ mod tests {
         format(&Plan { metadata_id: None, ..plan(4, false) }, &disks[1..])
             .await
             .expect("an empty folder");
-        assert!(read(&disks, DirId(0)).await.expect_err("two nodes").contains("belongs to node 4"));
+        assert!(
+            format!("{:#}", read(&disks, DirId(0)).await.expect_err("two nodes"))
+                .contains("belongs to node 4")
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Pure: `identity` writes the result. Source: Kafka's `StorageTool` and `Formatter` (KIP-853).
 
 use crate::bootstrap::identity::{Plan, Voter, new_uuid};
+use anyhow::{Result, anyhow, bail};
 use klamm_config::{Endpoint, quorum};
 use klamm_net::config::Config;
 use klamm_protocol::address::Address;
@@ -38,7 +39,7 @@ pub fn plan(
     voters_option: InitialVoters,
     known: Option<Uuid>,
     now: Timestamp,
-) -> Result<Plan, String> {
+) -> Result<Plan> {
     let (metadata_id, voters) = match voters(config, voters_option)? {
         InitialVoters::Standalone => {
             let id = known.unwrap_or_else(new_uuid);
@@ -68,47 +69,44 @@ pub fn plan(
 }
 
 /// What holds where nothing was said; `Unspecified` is then a node that has no part in it.
-fn voters(config: &Config, option: InitialVoters) -> Result<InitialVoters, String> {
+fn voters(config: &Config, option: InitialVoters) -> Result<InitialVoters> {
     let fixed =
         config.given.get("controller.quorum.voters").is_some_and(|voters| !voters.is_empty());
     if fixed && option != InitialVoters::Unspecified {
-        return Err("`controller.quorum.voters` already defines the voters; remove either that \
-                    key or the option"
-            .to_owned());
+        bail!(
+            "`controller.quorum.voters` already defines the voters; remove either that key or the \
+             option"
+        );
     }
     if fixed {
         return Ok(InitialVoters::Unspecified);
     }
     let is_controller = config.roles.controller;
     match option {
-        InitialVoters::Standalone if !is_controller => {
-            Err("--standalone requires the `controller` \
-                                                       role, which this node does not have"
-                .to_owned())
-        }
+        InitialVoters::Standalone if !is_controller => Err(anyhow!(
+            "--standalone requires the `controller` role, which this node does not have"
+        )),
         InitialVoters::Listed(listed)
             if is_controller && listed.iter().all(|voter| voter.node != config.node) =>
         {
-            Err(format!(
+            Err(anyhow!(
                 "--initial-controllers does not list this node ({}), which has the role \
                  `controller`; to join the quorum later, use --no-initial-controllers",
                 config.node
             ))
         }
-        InitialVoters::Elsewhere if is_controller && servers(config).is_empty() => {
-            Err("--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that \
-                 this node can find the quorum"
-                .to_owned())
-        }
+        InitialVoters::Elsewhere if is_controller && servers(config).is_empty() => Err(anyhow!(
+            "--no-initial-controllers requires `controller.quorum.bootstrap.servers`, so that this \
+             node can find the quorum"
+        )),
         InitialVoters::Unspecified if is_controller && is_alone(config) => {
             Ok(InitialVoters::Standalone)
         }
-        InitialVoters::Unspecified if is_controller => {
-            Err("this controller is one of several, so the initial voters must be specified: use \
-                 --initial-controllers LIST (the same on all controllers), --standalone (only \
-                 this node), or --no-initial-controllers (join an existing quorum)"
-                .to_owned())
-        }
+        InitialVoters::Unspecified if is_controller => Err(anyhow!(
+            "this controller is one of several, so the initial voters must be specified: use \
+             --initial-controllers LIST (the same on all controllers), --standalone (only this \
+             node), or --no-initial-controllers (join an existing quorum)"
+        )),
         option @ (InitialVoters::Unspecified
         | InitialVoters::Standalone
         | InitialVoters::Listed(_)
@@ -170,7 +168,7 @@ mod tests {
     const LIST: &str =
         "1@127.0.0.1:9093:AAAAAAAAAAAAAAAAAAABAA,2@[::1]:9094:AAAAAAAAAAAAAAAAAAACAA";
 
-    fn plan_of(options: &[&str], voters_option: InitialVoters) -> Result<Plan, String> {
+    fn plan_of(options: &[&str], voters_option: InitialVoters) -> Result<Plan> {
         let mut given = Given::default();
         options.iter().for_each(|option| given.option(option).expect("key=value"));
         let config = config::read(given).expect("a valid configuration").config;
@@ -253,7 +251,8 @@ mod tests {
                 "`controller.quorum.voters` already defines",
             ),
         ] {
-            let got = plan_of(options, voters_option).expect_err("it does not fit");
+            let got =
+                format!("{:#}", plan_of(options, voters_option).expect_err("it does not fit"));
             assert!(got.contains(why), "{got}");
         }
         let fixed = plan_of(

@@ -4,6 +4,7 @@
 use super::Bucket;
 use super::folder::MARKER;
 use super::store::Store;
+use anyhow::Result;
 use bytes::Bytes;
 use klamm_log::remote::{RemoteFault, RemoteOp, RemoteOutcome};
 use std::pin::Pin;
@@ -47,7 +48,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
+    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self> {
         Ok(Self {
             store: Arc::new(Store::new(url, options)?),
             verified: Arc::default(),

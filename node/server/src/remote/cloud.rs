@@ -2,6 +2,7 @@
 //! the `rsm.config.*` options.
 
 use super::errors::Secrets;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_config::remote::URL;
 use klamm_net::config::bucket::OPTION_PREFIX;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key, Checksum};
@@ -22,16 +23,16 @@ pub(super) fn open(
     options: &Options,
     timeout: &str,
     secrets: &Secrets,
-) -> Result<Box<dyn ObjectStore>, String> {
+) -> Result<Box<dyn ObjectStore>> {
     let name = url.host_str().filter(|name| !name.is_empty() && url.port().is_none());
-    let name = name.ok_or_else(|| {
+    let name = name.with_context(|| {
         format!(
             "invalid `{URL}`: expected a bucket name after `://`; set a server with \
              `{OPTION_PREFIX}endpoint`"
         )
     })?;
     let prefix = Path::from_url_path(url.path())
-        .map_err(|_| format!("invalid `{URL}`: its prefix has an empty or invalid part"))?;
+        .map_err(|_| anyhow!("invalid `{URL}`: its prefix has an empty or invalid part"))?;
     // This fails only if there is a provider already.
     #[expect(
         deprecated,
@@ -63,12 +64,12 @@ pub(super) fn open(
             .map(|store| Box::new(store) as _),
     };
     let store = built.map_err(|error| {
-        format!("invalid `{OPTION_PREFIX}*` settings: {}", secrets.describe(&error))
+        anyhow!("invalid `{OPTION_PREFIX}*` settings: {}", secrets.describe(&error))
     })?;
     Ok(Box::new(PrefixStore::new(store, prefix)))
 }
 
-fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
+fn s3(options: &Options) -> Result<AmazonS3Builder> {
     let options = parse::<S3Key>(options)?;
     let has = |key| options.iter().any(|(set, _)| *set == key);
     // A session token belongs to the keys in the environment, and the library prefers those keys to
@@ -100,7 +101,7 @@ fn s3(options: &Options) -> Result<AmazonS3Builder, String> {
     Ok(if is_plain_http(endpoint)? { builder.with_allow_http(true) } else { builder })
 }
 
-fn google(options: &Options) -> Result<GoogleCloudStorageBuilder, String> {
+fn google(options: &Options) -> Result<GoogleCloudStorageBuilder> {
     use GoogleConfigKey::{ApplicationCredentials, BearerToken, ServiceAccount, ServiceAccountKey};
     let variables = std::env::var("SERVICE_ACCOUNT")
         .ok()
@@ -124,7 +125,7 @@ fn google(options: &Options) -> Result<GoogleCloudStorageBuilder, String> {
     })
 }
 
-fn azure(options: &Options) -> Result<MicrosoftAzureBuilder, String> {
+fn azure(options: &Options) -> Result<MicrosoftAzureBuilder> {
     use AzureConfigKey::{
         AccessKey, ClientSecret, FederatedTokenFile, MsiEndpoint, SasKey, Token, UseAzureCli,
     };
@@ -161,16 +162,16 @@ fn combine<Key: FromStr + PartialEq>(
     variables: impl Iterator<Item = (Key, String)>,
     options: &Options,
     credentials: &[Key],
-) -> Result<Vec<(Key, String)>, String> {
+) -> Result<Vec<(Key, String)>> {
     let options = parse::<Key>(options)?;
     let has_own = options.iter().any(|(key, _)| credentials.contains(key));
     let variables = variables.filter(|(key, _)| !(has_own && credentials.contains(key)));
     Ok(variables.chain(options.into_iter().map(|(key, value)| (key, value.to_owned()))).collect())
 }
 
-fn parse<Key: FromStr>(options: &Options) -> Result<Vec<(Key, &str)>, String> {
+fn parse<Key: FromStr>(options: &Options) -> Result<Vec<(Key, &str)>> {
     let unknown = |key: &str| {
-        format!(
+        anyhow!(
             "unknown option `{OPTION_PREFIX}{}` for this kind of store; correct or remove it",
             key.escape_debug()
         )
@@ -184,12 +185,12 @@ fn parse<Key: FromStr>(options: &Options) -> Result<Vec<(Key, &str)>, String> {
 }
 
 /// Also validates the endpoint.
-fn is_plain_http(endpoint: Option<String>) -> Result<bool, String> {
+fn is_plain_http(endpoint: Option<String>) -> Result<bool> {
     let Some(endpoint) = endpoint else { return Ok(false) };
     let url = Url::parse(&endpoint)
         .ok()
         .filter(|url| ["http", "https"].contains(&url.scheme()) && !has_login_or_query(url));
-    let url = url.ok_or(
+    let url = url.context(
         "invalid endpoint of the bucket: expected https://HOST[:PORT] or http://HOST[:PORT], \
          without a login or a query",
     )?;

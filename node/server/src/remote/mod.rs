@@ -13,6 +13,7 @@ pub mod restore;
 #[cfg(feature = "http")]
 mod store;
 
+use anyhow::Result;
 use klamm_log::remote::{RemoteOp, RemoteOutcome};
 use klamm_net::config::{Config, bucket};
 use std::future::Future;
@@ -35,13 +36,13 @@ pub fn settings(config: &Config) -> Option<(String, Vec<(String, String)>)> {
 /// Validates the settings, and sends no request yet. `options` are the `rsm.config.*` properties
 /// without that prefix.
 #[cfg(feature = "http")]
-pub fn connect(url: &str, options: &[(String, String)]) -> Result<Arc<dyn Bucket>, String> {
+pub fn connect(url: &str, options: &[(String, String)]) -> Result<Arc<dyn Bucket>> {
     Ok(Arc::new(client::Client::new(url, options)?))
 }
 
 /// The bucket that `remote.log.storage.url` names, if it is set. It is tested in the background.
 #[cfg(feature = "http")]
-pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>> {
     let Some((url, options)) = settings(config) else { return Ok(None) };
     let client = client::Client::new(&url, &options)?;
     client.probe_in_background(url);
@@ -50,8 +51,8 @@ pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
 
 /// Fails if `remote.log.storage.url` is set: this build has no client for a bucket.
 #[cfg(not(feature = "http"))]
-pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>, String> {
+pub fn open(config: &Config) -> Result<Option<Arc<dyn Bucket>>> {
     bucket::url(&config.given).map_or(Ok(None), |_| {
-        Err("`remote.log.storage.url` needs a build with the feature `http`".to_owned())
+        Err(anyhow::anyhow!("`remote.log.storage.url` needs a build with the feature `http`"))
     })
 }

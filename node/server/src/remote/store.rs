@@ -3,6 +3,7 @@
 use super::cloud;
 use super::errors::{self, Secrets};
 use super::folder::Folder;
+use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -30,8 +31,8 @@ pub(super) struct Store {
 
 impl Store {
     /// No error quotes the URL or the value of an option.
-    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self, String> {
-        let invalid = |why: &str| format!("invalid `{URL}`: {why}");
+    pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self> {
+        let invalid = |why: &str| anyhow!("invalid `{URL}`: {why}");
         let url = Url::parse(url).ok().filter(|url| {
             ["file", "s3", "gs", "az"].contains(&url.scheme()) && !url.cannot_be_a_base()
         });
@@ -55,10 +56,7 @@ impl Store {
             });
         }
         if let Some((key, _)) = options.first() {
-            return Err(format!(
-                "unknown option `{OPTION_PREFIX}{}`: file:// has no options",
-                key.escape_debug()
-            ));
+            bail!("unknown option `{OPTION_PREFIX}{}`: file:// has no options", key.escape_debug());
         }
         let folder = url
             .to_file_path()

@@ -1,6 +1,7 @@
 //! The TLS and SASL settings of one listener.
 
 use crate::security::audit::Refusals;
+use anyhow::Result;
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::{self, Mechanism};
 use klamm_net::config::given::Given;
@@ -44,7 +45,7 @@ pub struct Sasl {
 }
 
 impl Listener {
-    pub(super) fn load(given: &Given, usage: &Usage) -> Result<Self, String> {
+    pub(super) fn load(given: &Given, usage: &Usage) -> Result<Self> {
         let name = &usage.name;
         let (protocol, scope) = (Protocol::of_listener(given, name), Scope::listener(given, name));
         let tls = protocol
@@ -72,7 +73,7 @@ impl Listener {
 }
 
 impl Sasl {
-    fn load(scope: &Scope<'_>) -> Result<Self, String> {
+    fn load(scope: &Scope<'_>) -> Result<Self> {
         if scope.get("delegation.token.secret.key").is_some() {
             return Err(scope.error(
                 "delegation.token.secret.key",
@@ -103,8 +104,9 @@ impl Sasl {
                         format!(r#"{} required user_NAME="PASSWORD";"#, jaas::module(mechanism));
                     let places = "in this key, or in the section KafkaServer of a JAAS file that \
                                   KAFKA_OPTS names";
-                    return Err(options
-                        .error(&format!("list the users of PLAIN {places}, as in {example}")));
+                    return Err(
+                        options.error(format!("list the users of PLAIN {places}, as in {example}"))
+                    );
                 }
                 options
                     .plain_users()

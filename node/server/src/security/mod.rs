@@ -9,6 +9,7 @@ pub(crate) use dynamic::{DynamicSecurity, Gate};
 pub(crate) use listener::Listener;
 
 use crate::bootstrap::initial_voters;
+use anyhow::{Context as _, Result};
 use klamm_core::broker::SaslConfig;
 use klamm_metadata::security::sasl::Mechanism;
 use klamm_net::config::protocol::{Protocol, Usage};
@@ -45,7 +46,7 @@ impl Security {
     ///
     /// # Errors
     /// One line, with the setting and the cause.
-    pub fn load(config: &Config) -> Result<Self, String> {
+    pub fn load(config: &Config) -> Result<Self> {
         let (given, inter_broker) = (&config.given, &config.listeners.inter_broker);
         let load = |endpoint: &listeners::Endpoint| {
             let name = &endpoint.name;
@@ -58,7 +59,7 @@ impl Security {
                 name == inter_broker || config.listeners.controllers.contains(endpoint);
             Listener::load(given, &Usage { name: name.clone(), is_between_nodes, host })
                 .map(Arc::new)
-                .map_err(|why| format!("listener {name}: {why}"))
+                .with_context(|| format!("listener {name}"))
         };
         let listeners = config
             .listeners
@@ -71,7 +72,7 @@ impl Security {
             let own =
                 listeners.iter().find(|listener| listener.name == name).map(|listener| &**listener);
             connector(config, name, own, mechanism_key)
-                .map_err(|why| format!("connections to other nodes through {name}: {why}"))
+                .with_context(|| format!("connections to other nodes through {name}"))
         };
         // A node that is only a controller sends brokers nothing but ApiVersions, which needs no
         // login.
@@ -128,7 +129,7 @@ fn connector(
     name: &str,
     own: Option<&Listener>,
     mechanism_key: Option<&str>,
-) -> Result<Connector, String> {
+) -> Result<Connector> {
     let (protocol, scope) =
         (Protocol::of_listener(&config.given, name), Scope::listener(&config.given, name));
     let tls = match own {

@@ -1,6 +1,7 @@
 //! The options of `klamm acl add` and `klamm acl remove`, and the ACLs that they stand for.
 
 use crate::cli::ask::name;
+use anyhow::{Context as _, Result, anyhow, bail};
 use clap::{ArgGroup, Args};
 use klamm_metadata::security::acl::{
     Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
@@ -63,13 +64,13 @@ fn host(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn operation(text: &str) -> Result<Operation, String> {
+fn operation(text: &str) -> Result<Operation> {
     let names = || Operation::KNOWN.iter().map(|known| known.name()).collect::<Vec<_>>().join(", ");
-    Operation::named(text.trim()).ok_or_else(|| format!("expected one of {}", names()))
+    Operation::named(text.trim()).with_context(|| format!("expected one of {}", names()))
 }
 
 impl Selection {
-    pub(super) fn acls(&self) -> Result<Vec<Acl>, String> {
+    pub(super) fn acls(&self) -> Result<Vec<Acl>> {
         let cluster = self.cluster.then(|| CLUSTER_NAME.to_owned());
         let pattern = if self.prefixed { PatternType::PREFIXED } else { PatternType::LITERAL };
         let resources = [
@@ -91,9 +92,7 @@ impl Selection {
                 && name.contains(WILDCARD)
                 && (self.prefixed || name != WILDCARD)
             {
-                return Err("`*` cannot be part of a topic name; to match a prefix, use \
-                            --prefixed"
-                    .to_owned());
+                bail!("`*` cannot be part of a topic name; to match a prefix, use --prefixed");
             }
             for operation in self.operations(resource)? {
                 acls.extend(principals.iter().map(|&(principal, permission)| Acl {
@@ -110,7 +109,7 @@ impl Selection {
         Ok(acls.into_iter().collect())
     }
 
-    fn operations(&self, resource: ResourceType) -> Result<Vec<Operation>, String> {
+    fn operations(&self, resource: ResourceType) -> Result<Vec<Operation>> {
         let mut operations = self.operation.clone();
         if self.producer
             && [ResourceType::TOPIC, ResourceType::TRANSACTIONAL_ID].contains(&resource)
@@ -121,7 +120,7 @@ impl Selection {
             operations.extend([Operation::READ, Operation::DESCRIBE]);
         }
         if operations.is_empty() {
-            Err(format!(
+            Err(anyhow!(
                 "no operation applies to the {} resource; add --operation",
                 resource.name()
             ))

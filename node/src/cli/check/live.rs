@@ -3,6 +3,7 @@
 use super::Report;
 use crate::cli::ask::address;
 use crate::cli::program::Program;
+use anyhow::{Result, bail};
 use klamm_metadata::security::MISSING_AUTHORIZER;
 use klamm_metadata::security::acl::{Operation, PatternType, Permission, ResourceType};
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -12,7 +13,7 @@ use klamm_protocol::wire::api::describe_acls::DescribeAclsRequest;
 use klamm_protocol::{Request, Response};
 
 impl Report {
-    pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<()> {
         let metadata = admin.metadata(None).await?;
         if let Some((ours, theirs)) = self
             .cluster
@@ -20,9 +21,7 @@ impl Report {
             .zip(metadata.cluster_id.as_ref())
             .filter(|(ours, theirs)| ours != theirs)
         {
-            return Err(format!(
-                "the directories belong to cluster {ours}, but the brokers to cluster {theirs}"
-            ));
+            bail!("the directories belong to cluster {ours}, but the brokers to cluster {theirs}");
         }
         for broker in &metadata.brokers {
             let (id, at) = (broker.node_id, address(broker));
@@ -61,7 +60,7 @@ impl Report {
 }
 
 /// Whether a broker lists ACLs, or its authorizer refuses to.
-async fn may_have_acls(admin: &mut Admin, at: &Address) -> Result<bool, String> {
+async fn may_have_acls(admin: &mut Admin, at: &Address) -> Result<bool> {
     let request = DescribeAclsRequest {
         resource_type_filter: ResourceType::ANY.0,
         resource_name_filter: None,

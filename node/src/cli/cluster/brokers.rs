@@ -52,7 +52,7 @@ pub(super) async fn findings(admin: &mut Admin, metadata: &MetadataResponse) -> 
                 }
             }
             Ok(Err(why)) => {
-                problems.push(format!("broker {} does not respond: {why}", broker.node_id))
+                problems.push(format!("broker {} does not respond: {why:#}", broker.node_id))
             }
             Ok(Ok(_)) | Err(_) => {
                 problems.push(format!("broker {} does not respond", broker.node_id))

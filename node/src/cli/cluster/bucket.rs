@@ -4,6 +4,7 @@ use super::brokers;
 use crate::cli::configs::{self, BROKER};
 use crate::cli::confirm::Confirm;
 use crate::cli::output::outln;
+use anyhow::{Result, bail};
 use clap::Args;
 use klamm_config::remote::{GENERATIONS, TAKE_OVER};
 use klamm_net::client::admin::Admin;
@@ -27,18 +28,18 @@ pub(super) struct TakeOver {
 }
 
 impl TakeOver {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         let metadata = admin.metadata(Some(&[])).await?;
         let mut reports = brokers::findings(admin, &metadata).await.problems;
         reports.retain(|problem| problem.contains(COMMAND));
         if reports.len() < metadata.brokers.len() {
-            return Err(format!(
+            bail!(
                 "only {} of {} broker(s) report that the bucket is not this cluster's, so nothing \
                  was changed. A broker reports that within a minute of its start. If others can \
                  use the bucket, correct the settings of those that `klamm cluster health` names",
                 reports.len(),
                 metadata.brokers.len()
-            ));
+            );
         }
         let loss = "this deletes the records that another copy of the cluster has uploaded to \
                     this bucket, and stops that copy's uploads";

@@ -5,6 +5,7 @@ use crate::cli::ask::{accept, refusal};
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
+use anyhow::{Result, anyhow};
 use clap::Args;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::error::ErrorCode;
@@ -36,7 +37,7 @@ pub(super) struct Elect {
 }
 
 impl Elect {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         let mut parts = offsets::partitions_of_all(admin, &self.places).await?;
         if self.from_bucket {
             return lost::continue_from_bucket(admin, &parts, self.confirm).await;
@@ -101,7 +102,7 @@ impl Elect {
         if refused.is_empty() {
             Ok(())
         } else {
-            Err(Vec::from_iter(refused.into_iter().chain(advice)).join("\n"))
+            Err(anyhow!(Vec::from_iter(refused.into_iter().chain(advice)).join("\n")))
         }
     }
 }
@@ -112,7 +113,7 @@ pub(super) async fn elect(
     admin: &mut Admin,
     parts: BTreeSet<&TopicPartition>,
     is_unclean: bool,
-) -> Result<(usize, Vec<String>), String> {
+) -> Result<(usize, Vec<String>)> {
     let (mut elected, mut refused) = (0, Vec::new());
     for batch in Vec::from_iter(parts).chunks(BATCH) {
         let topics = batch.chunk_by(|a, b| a.topic == b.topic).map(|parts| TopicPartitions {
@@ -137,11 +138,14 @@ pub(super) async fn elect(
             match result.error_code {
                 ErrorCode::NONE => elected += 1,
                 ErrorCode::ELECTION_NOT_NEEDED => {}
-                code => refused.push(refusal(
-                    &format!("{topic}-{}", result.partition_id),
-                    code,
-                    result.error_message.as_deref(),
-                )),
+                code => refused.push(
+                    refusal(
+                        &format!("{topic}-{}", result.partition_id),
+                        code,
+                        result.error_message.as_deref(),
+                    )
+                    .to_string(),
+                ),
             }
         }
     }

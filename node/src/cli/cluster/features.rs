@@ -4,6 +4,7 @@ use crate::cli::ask::{accept, ask_any};
 use crate::cli::configs::pair;
 use crate::cli::output::{Output, Table, outln};
 use crate::cli::program;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
@@ -29,18 +30,18 @@ pub(super) struct Features {
 }
 
 impl Features {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         if self.set.is_empty() {
             return self.list(admin).await;
         }
         let update = |text: &String| {
             let (feature, level) = pair(text)?;
             let max_version_level =
-                level.parse().map_err(|_| format!("`{text}`: expected a number as the level"))?;
+                level.parse().map_err(|_| anyhow!("`{text}`: expected a number as the level"))?;
             let upgrade_type = if self.downgrade { SAFE_DOWNGRADE } else { UPGRADE };
             Ok(FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() })
         };
-        let feature_updates = self.set.iter().map(update).collect::<Result<_, String>>()?;
+        let feature_updates = self.set.iter().map(update).collect::<Result<_>>()?;
         let response = ask_any(
             admin,
             UpdateFeaturesRequest {
@@ -69,7 +70,7 @@ impl Features {
         Ok(())
     }
 
-    async fn list(&self, admin: &mut Admin) -> Result<(), String> {
+    async fn list(&self, admin: &mut Admin) -> Result<()> {
         let response = ask_any(admin, program::request()).await?;
         let Response::ApiVersions(response) = response else {
             return Err(unexpected_response(&response));

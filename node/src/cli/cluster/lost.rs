@@ -12,6 +12,7 @@ use crate::cli::configs;
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
+use anyhow::{Result, bail};
 use klamm_config::remote::ENABLE;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::id::BrokerId;
@@ -34,10 +35,7 @@ fn is_online(
 }
 
 /// Those of `names` that are tiered, and whether their uploads are disabled.
-async fn tiered(
-    admin: &mut Admin,
-    names: BTreeSet<&str>,
-) -> Result<BTreeMap<String, bool>, String> {
+async fn tiered(admin: &mut Admin, names: BTreeSet<&str>) -> Result<BTreeMap<String, bool>> {
     let (names, mut tiered) =
         (Vec::from_iter(names.into_iter().map(str::to_owned)), BTreeMap::new());
     for (name, described) in
@@ -77,14 +75,14 @@ pub(super) async fn continue_from_bucket(
     admin: &mut Admin,
     parts: &BTreeSet<TopicPartition>,
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     let layout = Layout::read(admin, None).await?;
     let tiered = tiered(admin, parts.iter().map(|part| &*part.topic).collect()).await?;
     if let Some(part) = parts.iter().find(|part| !tiered.contains_key(&*part.topic)) {
-        return Err(format!(
+        bail!(
             "`{}` is not tiered, so the bucket has none of its records; nothing was changed",
             part.topic
-        ));
+        );
     }
     let lost = find_lost(&layout, parts)?;
     let (mut targets, mut losses) = (Vec::new(), Vec::new());
@@ -127,7 +125,7 @@ pub(super) async fn continue_from_bucket(
         parts.len() - elected - refused.len()
     );
     if !refused.is_empty() {
-        return Err(format!("{}\nrun this command again to finish", refused.join("\n")));
+        bail!("{}\nrun this command again to finish", refused.join("\n"));
     }
     await_leaders(admin, &Vec::from_iter(lost.into_keys())).await
 }
@@ -137,7 +135,7 @@ pub(super) async fn continue_from_bucket(
 fn find_lost(
     layout: &Layout,
     parts: &BTreeSet<TopicPartition>,
-) -> Result<BTreeMap<TopicPartition, Vec<BrokerId>>, String> {
+) -> Result<BTreeMap<TopicPartition, Vec<BrokerId>>> {
     let mut lost = BTreeMap::new();
     for (topic, partition) in partitions(&layout.metadata).filter(|(_, it)| it.leader_id.0 < 0) {
         let Some(part) = parts.get(&TopicPartition::new(topic, partition.partition_index.0)) else {
@@ -149,11 +147,11 @@ fn find_lost(
         let former: Vec<BrokerId> =
             partition.replica_nodes.iter().copied().filter(is_former).collect();
         if let Some(id) = former.iter().find(|id| is_online(&layout.metadata, partition, **id)) {
-            return Err(format!(
-                "{part} has a replica on broker {id}, which may have more records than the \
-                 bucket; nothing was changed. First elect such replicas with `klamm cluster elect \
+            bail!(
+                "{part} has a replica on broker {id}, which may have more records than the bucket; \
+                 nothing was changed. First elect such replicas with `klamm cluster elect \
                  --unclean {topic}`"
-            ));
+            );
         }
         lost.insert(part.clone(), former);
     }
@@ -165,7 +163,7 @@ fn find_lost(
 fn place(
     layout: &Layout,
     lost: &BTreeMap<TopicPartition, Vec<BrokerId>>,
-) -> Result<Vec<Vec<BrokerId>>, String> {
+) -> Result<Vec<Vec<BrokerId>>> {
     // A live broker is among these if its log directory has failed.
     let failed: BTreeSet<&BrokerId> = lost.values().flatten().collect();
     let usable =
@@ -174,7 +172,7 @@ fn place(
         });
     let racks: Racks = usable.map(|it| (it.node_id, it.rack.clone())).collect();
     if racks.is_empty() && !lost.is_empty() {
-        return Err("no other broker is online and not cordoned; add a broker first".to_owned());
+        bail!("no other broker is online and not cordoned; add a broker first");
     }
     let wanted = |(part, replicas): &(TopicPartition, Vec<BrokerId>)| {
         let count =
@@ -185,7 +183,7 @@ fn place(
 }
 
 /// A new leader serves nothing until it has reached the bucket.
-async fn await_leaders(admin: &mut Admin, parts: &[TopicPartition]) -> Result<(), String> {
+async fn await_leaders(admin: &mut Admin, parts: &[TopicPartition]) -> Result<()> {
     let deadline = tokio::time::Instant::now() + SERVE_TIMEOUT;
     loop {
         match offsets::ends(admin, parts, false).await {
@@ -193,12 +191,10 @@ async fn await_leaders(admin: &mut Admin, parts: &[TopicPartition]) -> Result<()
                 ends.iter().for_each(|(part, end)| outln!("{part}: continues at offset {end}"));
                 return Ok(());
             }
-            Err(why) if tokio::time::Instant::now() >= deadline => {
-                return Err(format!(
-                    "{why}\nthe new leaders start serving when they reach the bucket; check \
-                     `klamm cluster health`"
-                ));
-            }
+            Err(why) if tokio::time::Instant::now() >= deadline => bail!(
+                "{why:#}\nthe new leaders start serving when they reach the bucket; check `klamm \
+                 cluster health`"
+            ),
             Err(_) => tokio::time::sleep(moves::POLL_INTERVAL).await,
         }
     }

@@ -4,6 +4,7 @@ use super::throttle::Throttle;
 use crate::cli::ask::accept;
 use crate::cli::offsets;
 use crate::cli::output::{Output, Table, ids, outln};
+use anyhow::Result;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -45,7 +46,7 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
         let mut moving = super::state::from_controller(ongoing(admin)).await?;
         moving.retain(|part, _| self.places.is_empty() || named.contains(part));
@@ -76,7 +77,7 @@ impl Moves {
 
 pub(super) async fn ongoing(
     admin: &mut Admin,
-) -> Result<SortedMap<TopicPartition, OngoingPartitionReassignment>, String> {
+) -> Result<SortedMap<TopicPartition, OngoingPartitionReassignment>> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
     let response = admin.send(Request::ListPartitionReassignments(request), 0).await?;
     let Response::ListPartitionReassignments(response) = response else {
@@ -97,7 +98,7 @@ pub(super) async fn submit(
     admin: &mut Admin,
     targets: &[Target<'_>],
     may_resize: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let partition = |(part, to): &Target<'_>| ReassignablePartition {
         partition_index: part.partition,
         replicas: to.map(<[_]>::to_vec),
@@ -145,10 +146,7 @@ pub(super) async fn submit(
     Ok(())
 }
 
-pub(super) async fn wait_for(
-    admin: &mut Admin,
-    awaited: &BTreeSet<TopicPartition>,
-) -> Result<(), String> {
+pub(super) async fn wait_for(admin: &mut Admin, awaited: &BTreeSet<TopicPartition>) -> Result<()> {
     // It draws on a terminal only.
     let style =
         ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} partitions {elapsed}")

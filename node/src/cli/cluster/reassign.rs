@@ -11,6 +11,7 @@ use crate::cli::configs::{self, BROKER};
 use crate::cli::confirm::Confirm;
 use crate::cli::log_dirs::LogDirs;
 use crate::cli::output::{Table, ids, outln};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -67,7 +68,7 @@ impl Options {
         topics: &[String],
         replicas: Option<usize>,
         may_lower: bool,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let layout = Layout::read(admin, Some(topics).filter(|topics| !topics.is_empty())).await?;
         let racks = layout.racks(admin, &BTreeSet::new()).await?;
         let internal: Vec<&str> = layout
@@ -118,7 +119,7 @@ impl Options {
         &self,
         admin: &mut Admin,
         brokers: BTreeSet<BrokerId>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let layout = Layout::read(admin, None).await?;
         let holds = |layout: &Layout, broker| {
             layout
@@ -133,9 +134,7 @@ impl Options {
                 || holds(&layout, **id).is_some()
         };
         if let Some(id) = brokers.iter().find(|id| !is_known(id)) {
-            return Err(format!(
-                "broker {id} is not registered; `klamm cluster describe` lists the brokers"
-            ));
+            bail!("broker {id} is not registered; `klamm cluster describe` lists the brokers");
         }
         let racks = layout.racks(admin, &brokers).await?;
         let moves = layout.moves(layout.plan(&racks, |_, current| current)?);
@@ -157,9 +156,7 @@ impl Options {
         let voters = quorum(admin).await?.current_voters;
         for broker in brokers {
             if let Some(part) = holds(&after, broker) {
-                return Err(format!(
-                    "broker {broker} still has a replica of {part}; run this command again"
-                ));
+                bail!("broker {broker} still has a replica of {part}; run this command again");
             }
             if voters.iter().any(|voter| voter.replica_id == broker) {
                 outln!(
@@ -186,7 +183,7 @@ impl Options {
         layout: &Layout,
         usable: &Racks,
         moves: &[Move],
-    ) -> Result<bool, String> {
+    ) -> Result<bool> {
         if self.confirm.dry_run && !moves.is_empty() {
             let rows = moves.iter().map(|it| {
                 [json!(&*it.part.topic), json!(it.part.partition.0), ids(&it.from), ids(&it.to)]
@@ -217,12 +214,7 @@ impl Options {
         self.confirm.approve(&losses)
     }
 
-    async fn execute(
-        &self,
-        admin: &mut Admin,
-        layout: &Layout,
-        moves: &[Move],
-    ) -> Result<(), String> {
+    async fn execute(&self, admin: &mut Admin, layout: &Layout, moves: &[Move]) -> Result<()> {
         let mut copies = layout.moving.clone();
         for planned in moves {
             let [senders, receivers] = copies.entry(planned.part.clone()).or_default();
@@ -251,10 +243,10 @@ impl Options {
         moves::wait_for(admin, &copies.into_keys().collect()).await?;
         match throttle.remove(admin).await {
             Err(why) if self.throttle.is_some() => {
-                return Err(format!("{why}; run this command again to remove its throttle"));
+                bail!("{why:#}; run this command again to remove its throttle")
             }
             Err(why) => {
-                eprintln!("klamm: warning: cannot remove the throttles of earlier runs: {why}")
+                eprintln!("klamm: warning: cannot remove the throttles of earlier runs: {why:#}")
             }
             Ok(_) => {}
         }
@@ -275,7 +267,7 @@ impl Move {
 }
 
 impl Layout {
-    pub(super) async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self, String> {
+    pub(super) async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self> {
         let mut targets = from_controller(moves::ongoing(admin)).await?;
         // The controller answered that, and a broker's metadata is a moment behind it.
         tokio::time::sleep(moves::POLL_INTERVAL).await;
@@ -313,7 +305,7 @@ impl Layout {
             if let Err(why) = dirs.add(admin, &metadata, broker).await {
                 eprintln!(
                     "klamm: warning: planning without the sizes on broker {}, and whether it is \
-                     cordoned: {why}",
+                     cordoned: {why:#}",
                     broker.node_id
                 );
             }
@@ -328,11 +320,7 @@ impl Layout {
 
     /// The brokers that remain. A move cannot complete without all of them, nor without a leader to
     /// copy from.
-    async fn racks(
-        &self,
-        admin: &mut Admin,
-        leaving: &BTreeSet<BrokerId>,
-    ) -> Result<Racks, String> {
+    async fn racks(&self, admin: &mut Admin, leaving: &BTreeSet<BrokerId>) -> Result<Racks> {
         let remain = self.metadata.brokers.iter().filter(|it| {
             !leaving.contains(&it.node_id) && !self.dirs.cordoned.contains(&it.node_id)
         });
@@ -349,10 +337,7 @@ impl Layout {
             } else {
                 "is offline; start it".to_owned()
             };
-            return Err(format!(
-                "broker {id} {problem}, or run `klamm cluster decommission {}`",
-                all.join(" ")
-            ));
+            bail!("broker {id} {problem}, or run `klamm cluster decommission {}`", all.join(" "));
         }
         if let Some((topic, it)) = partitions(&self.metadata).find(|(_, it)| it.leader_id.0 < 0) {
             let advice = lost::advice(admin, &self.metadata, |_| true)
@@ -360,9 +345,7 @@ impl Layout {
                 .map(|advice| format!("\n{advice}"))
                 .unwrap_or_default();
             let (index, replicas) = (it.partition_index, ids(&it.replica_nodes));
-            return Err(format!(
-                "{topic}-{index} has no leader; start one of the brokers {replicas}{advice}"
-            ));
+            bail!("{topic}-{index} has no leader; start one of the brokers {replicas}{advice}");
         }
         Ok(racks)
     }
@@ -372,10 +355,10 @@ impl Layout {
         &self,
         racks: &'a Racks,
         wanted: impl Fn(&str, usize) -> usize,
-    ) -> Result<Plan<'a>, String> {
+    ) -> Result<Plan<'a>> {
         let partitions = self.partitions.iter().map(|(part, replicas)| {
             match wanted(&part.topic, replicas.len()) {
-                wanted if wanted > racks.len() => Err(format!(
+                wanted if wanted > racks.len() => Err(anyhow!(
                     "{part} needs {wanted} brokers, but would have only {}; add a broker first",
                     racks.len()
                 )),
@@ -435,7 +418,7 @@ impl Layout {
 }
 
 /// A reassignment also ends when someone cancels or replaces it.
-async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<(), String> {
+async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<()> {
     let deadline = tokio::time::Instant::now() + METADATA_DELAY;
     let targets: BTreeMap<&TopicPartition, &[BrokerId]> =
         moves.iter().map(|it| (&it.part, &it.to[..])).collect();
@@ -448,12 +431,10 @@ async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<(), String> {
         });
         match missed.count() {
             0 => return Ok(()),
-            missed if tokio::time::Instant::now() >= deadline => {
-                return Err(format!(
-                    "{missed} move(s) were cancelled or replaced; run this command again to \
-                     balance the cluster"
-                ));
-            }
+            missed if tokio::time::Instant::now() >= deadline => bail!(
+                "{missed} move(s) were cancelled or replaced; run this command again to balance \
+                 the cluster"
+            ),
             _ => tokio::time::sleep(moves::POLL_INTERVAL).await,
         }
     }
@@ -483,12 +464,12 @@ async fn cordon(admin: &mut Admin, id: BrokerId, at: &Address) {
                      --broker {id} --unset {CORDON}`"
         ),
         Err(why) => {
-            eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why}")
+            eprintln!("klamm: warning: broker {id} may get replicas of new topics: {why:#}")
         }
     }
 }
 
-async fn unregister(admin: &mut Admin, broker: BrokerId) -> Result<(), String> {
+async fn unregister(admin: &mut Admin, broker: BrokerId) -> Result<()> {
     let response = admin
         .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0)
         .await?;

@@ -4,6 +4,7 @@ use super::brokers::{self, Findings};
 use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::cli::program::Program;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
@@ -30,16 +31,14 @@ pub(super) struct State {
     moving: Option<usize>,
 }
 
-pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult, String> {
+pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult> {
     quorum_and_voters(admin).await.map(|(quorum, _)| quorum)
 }
 
 /// Awaits a read that only the active controller can serve.
-pub(super) async fn from_controller<T>(
-    read: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+pub(super) async fn from_controller<T>(read: impl Future<Output = Result<T>>) -> Result<T> {
     let late = |_| {
-        format!(
+        anyhow!(
             "no active controller responded within {} s; check that a majority of the voters is \
              running",
             QUORUM_TIMEOUT.as_secs()
@@ -51,7 +50,7 @@ pub(super) async fn from_controller<T>(
 /// Also returns the controller listener of each voter.
 async fn quorum_and_voters(
     admin: &mut Admin,
-) -> Result<(PartitionResult, SortedMap<BrokerId, Address>), String> {
+) -> Result<(PartitionResult, SortedMap<BrokerId, Address>)> {
     let topic = TopicData {
         topic_name: "__cluster_metadata".to_owned(),
         partitions: vec![PartitionData { partition_index: PartitionIndex(0) }],
@@ -68,7 +67,7 @@ async fn quorum_and_voters(
         .into_iter()
         .flat_map(|topic| topic.partitions)
         .next()
-        .ok_or("the broker did not describe the quorum")?;
+        .context("the broker did not describe the quorum")?;
     accept("cannot describe the quorum", quorum.error_code, quorum.error_message.as_deref())?;
     let listeners =
         response.nodes.iter().filter_map(|node| Some((node.node_id, node.listeners.first()?)));
@@ -115,9 +114,9 @@ pub(super) fn partitions(
 
 impl State {
     /// Prints what is known even if the quorum cannot be described.
-    pub(super) async fn describe(admin: &mut Admin, output: Output) -> Result<(), String> {
+    pub(super) async fn describe(admin: &mut Admin, output: Output) -> Result<()> {
         let (metadata, described) = (admin.metadata(None).await?, quorum_and_voters(admin).await);
-        let (quorum, mut nodes) = described.clone().unwrap_or_default();
+        let (quorum, mut nodes) = described.as_ref().cloned().unwrap_or_default();
         nodes.extend(metadata.brokers.iter().map(|broker| (broker.node_id, address(broker))));
         let moving = if described.is_ok() {
             briefly(super::moves::ongoing(admin)).await.ok().map(|all| all.len())
@@ -132,7 +131,9 @@ impl State {
     pub(super) async fn check(admin: &mut Admin) -> Findings {
         let metadata = match admin.metadata(None).await {
             Ok(metadata) => metadata,
-            Err(why) => return Findings { problems: vec![why], warnings: Vec::new() },
+            Err(why) => {
+                return Findings { problems: vec![format!("{why:#}")], warnings: Vec::new() };
+            }
         };
         let mut findings = brokers::findings(admin, &metadata).await;
         findings.problems.extend(
@@ -141,12 +142,13 @@ impl State {
                 .and_then(|quorum| {
                     Self { metadata, quorum, programs: SortedMap::new(), moving: None }.check_sync()
                 })
-                .err(),
+                .err()
+                .map(|why| format!("{why:#}")),
         );
         findings
     }
 
-    fn check_sync(&self) -> Result<(), String> {
+    fn check_sync(&self) -> Result<()> {
         let partitions = self.out_of_sync().count();
         let voters = self
             .quorum
@@ -157,7 +159,7 @@ impl State {
         if partitions + voters == 0 {
             return Ok(());
         }
-        Err(format!(
+        Err(anyhow!(
             "{partitions} partition(s) and {voters} voter(s) are not in sync; `klamm cluster \
              describe` lists them"
         ))

@@ -9,6 +9,7 @@
 use super::moves;
 use crate::cli::ask::address;
 use crate::cli::configs::{self, BROKER, Described, TOPIC};
+use anyhow::Result;
 use klamm_config::Source;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
@@ -40,7 +41,7 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// A broker has one rate for all moves. While other partitions are moving, it is never raised.
-    pub(super) async fn set(admin: &mut Admin, copies: &Copies, rate: i64) -> Result<Self, String> {
+    pub(super) async fn set(admin: &mut Admin, copies: &Copies, rate: i64) -> Result<Self> {
         let has_others = moves::ongoing(admin).await?.keys().any(|part| !copies.contains_key(part));
         let mut throttle = Self::default();
         for broker in brokers(admin).await? {
@@ -101,7 +102,7 @@ impl Throttle {
 
     /// Undoes what these commands have set, unless a move still needs it. Returns whether it has
     /// removed their rates.
-    pub(super) async fn remove(self, admin: &mut Admin) -> Result<bool, String> {
+    pub(super) async fn remove(self, admin: &mut Admin) -> Result<bool> {
         for (topic, change) in self.wildcards {
             configs::alter(admin, None, TOPIC, &[topic], &[change]).await?;
         }
@@ -132,7 +133,7 @@ pub(super) async fn has_foreign_rate(admin: &mut Admin) -> bool {
 
 /// Restores the lists of all topics that are not moving. Returns whether one that is moving remains
 /// throttled.
-async fn restore_lists(admin: &mut Admin) -> Result<bool, String> {
+async fn restore_lists(admin: &mut Admin) -> Result<bool> {
     let topics: Vec<String> =
         admin.metadata(None).await?.topics.into_iter().filter_map(|topic| topic.name).collect();
     let described = configs::describe_topics(admin, &topics, &LISTS).await?;
@@ -190,7 +191,7 @@ struct Undo<'a> {
     rate: Option<i64>,
 }
 
-async fn brokers(admin: &mut Admin) -> Result<Vec<Broker>, String> {
+async fn brokers(admin: &mut Admin) -> Result<Vec<Broker>> {
     let mut brokers = Vec::new();
     for broker in admin.metadata(Some(&[])).await?.brokers {
         let (name, at) = (broker.node_id.to_string(), address(&broker));
@@ -260,7 +261,7 @@ impl Broker {
         ]
     }
 
-    async fn alter(&self, admin: &mut Admin, changes: &[AlterableConfig]) -> Result<(), String> {
+    async fn alter(&self, admin: &mut Admin, changes: &[AlterableConfig]) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
         }

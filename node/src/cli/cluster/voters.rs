@@ -4,6 +4,7 @@ use super::state::{is_behind, quorum};
 use crate::cli::ask::{accept, ask_any};
 use crate::cli::format::load;
 use crate::cli::output::outln;
+use anyhow::{Result, anyhow, bail};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
@@ -21,35 +22,26 @@ const TIMEOUT_MS: i32 = 25_000;
 /// How long a node that has just started may take to catch up.
 const CATCH_UP: Duration = Duration::from_secs(15);
 
-pub(super) async fn add(
-    admin: &mut Admin,
-    file: &PathBuf,
-    options: &[String],
-) -> Result<(), String> {
-    let config = load(Some(file), options, false, |_| {}).map_err(|lines| lines.join("; "))?.config;
+pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -> Result<()> {
+    let config = load(Some(file), options, false, |_| {}).map_err(|why| anyhow!("{why:#}"))?.config;
     if !config.roles.controller {
-        return Err(format!(
-            "node {} is no controller; add that role to `process.roles`",
-            config.node
-        ));
+        bail!("node {} is no controller; add that role to `process.roles`", config.node);
     }
     let path = config.log_dirs[usize::from(config.metadata_dir.0)].join(MetaProperties::FILE);
     let text = std::fs::read_to_string(&path)
-        .map_err(|e| format!("cannot read {}: {e}; run this on the new voter", path.display()))?;
+        .map_err(|e| anyhow!("cannot read {}: {e}; run this on the new voter", path.display()))?;
     let MetaProperties { owner, directory, .. } =
-        MetaProperties::decode(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+        MetaProperties::decode(&text).map_err(|why| anyhow!("{}: {why}", path.display()))?;
     let id = owner.node;
     match quorum(admin).await?.current_voters.iter().find(|voter| voter.replica_id == id) {
         Some(voter) if voter.replica_directory_id == directory => {
             outln!("node {id} is already a voter");
             return Ok(());
         }
-        Some(voter) if voter.replica_directory_id != Uuid::ZERO => {
-            return Err(format!(
-                "node {id} is still a voter with its former disk; first run `klamm cluster \
-                 remove-voter {id}`"
-            ));
-        }
+        Some(voter) if voter.replica_directory_id != Uuid::ZERO => bail!(
+            "node {id} is still a voter with its former disk; first run `klamm cluster \
+             remove-voter {id}`"
+        ),
         Some(_) | None => {}
     }
     let request = AddRaftVoterRequest {
@@ -73,10 +65,10 @@ pub(super) async fn add(
             .chain(&quorum.current_voters)
             .all(|it| it.replica_directory_id != directory)
         {
-            return Err(format!(
+            bail!(
                 "cannot add voter {id}: it has not contacted the active controller; start it \
                  first, and see its log"
-            ));
+            );
         }
     }
     accept(
@@ -91,7 +83,7 @@ pub(super) async fn add(
 async fn send_until_caught_up(
     admin: &mut Admin,
     request: AddRaftVoterRequest,
-) -> Result<AddRaftVoterResponse, String> {
+) -> Result<AddRaftVoterResponse> {
     let deadline = Instant::now() + CATCH_UP;
     loop {
         let response = ask_any(admin, request.clone()).await?;
@@ -106,15 +98,13 @@ async fn send_until_caught_up(
     }
 }
 
-pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String> {
+pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<()> {
     let voters = quorum(admin).await?.current_voters;
     let Some(voter) = voters.iter().find(|voter| voter.replica_id == id) else {
-        return Err(format!("node {id} is no voter; `klamm cluster describe` lists them"));
+        bail!("node {id} is no voter; `klamm cluster describe` lists them");
     };
     if voter.replica_directory_id == Uuid::ZERO {
-        return Err("the quorum is static; first run `klamm cluster features --set \
-                    kraft.version=1`"
-            .to_owned());
+        bail!("the quorum is static; first run `klamm cluster features --set kraft.version=1`");
     }
     // A Kafka controller would append the change, and could then lose its quorum for good.
     let (behind, in_sync): (Vec<_>, Vec<_>) =
@@ -122,10 +112,10 @@ pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<(), String
     if let Some(other) =
         behind.first().map(|it| it.replica_id).filter(|_| behind.len() >= in_sync.len())
     {
-        return Err(format!(
+        bail!(
             "cannot remove voter {id}: voter {other} is not in sync, so the rest would have no \
              majority; start it, or remove it first"
-        ));
+        );
     }
     let cluster_id = admin.metadata(Some(&[])).await?.cluster_id;
     let response = ask_any(

@@ -1,6 +1,7 @@
 //! Output formats for `klamm consume`.
 
 use crate::cli::terminal;
+use anyhow::{Result, anyhow, bail};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::record::Record;
 use std::io::{self, BufWriter, IsTerminal as _, Stdout, Write};
@@ -31,7 +32,7 @@ pub(super) enum Part {
 
 impl Shape {
     /// `value`, `json`, or a pattern. A pattern without a line break at its end gets one.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         match text {
             "value" => Ok(Self::Value),
             "json" => Ok(Self::Json),
@@ -40,7 +41,7 @@ impl Shape {
     }
 }
 
-fn parts(pattern: &str) -> Result<Vec<Part>, String> {
+fn parts(pattern: &str) -> Result<Vec<Part>> {
     let (mut parts, mut chars) = (Vec::new(), pattern.chars().peekable());
     while let Some(c) = chars.next() {
         let next = chars.next_if(|next| (c == '%' && !next.is_whitespace()) || c == '\\');
@@ -56,12 +57,9 @@ fn parts(pattern: &str) -> Result<Vec<Part>, String> {
             ('\\', Some('r')) => Part::Text("\r".to_owned()),
             ('\\', Some('t')) => Part::Text("\t".to_owned()),
             ('%', Some('%')) | ('\\', Some('\\')) | (_, None) => Part::Text(c.to_string()),
-            (_, Some(next)) => {
-                return Err(format!(
-                    "`{c}{next}` is not a placeholder; --help lists them, and `{c}{c}` prints \
-                     `{c}`"
-                ));
-            }
+            (_, Some(next)) => bail!(
+                "`{c}{next}` is not a placeholder; --help lists them, and `{c}{c}` prints `{c}`"
+            ),
         };
         match (parts.last_mut(), part) {
             (Some(Part::Text(text)), Part::Text(more)) => text.push_str(&more),
@@ -69,7 +67,7 @@ fn parts(pattern: &str) -> Result<Vec<Part>, String> {
         }
     }
     if parts.iter().all(|part| matches!(part, Part::Text(_))) {
-        return Err("expected value, json, or a pattern with a placeholder such as %v".to_owned());
+        bail!("expected value, json, or a pattern with a placeholder such as %v");
     }
     if !matches!(parts.last(), Some(Part::Text(text)) if text.ends_with('\n')) {
         parts.push(Part::Text("\n".to_owned()));
@@ -100,24 +98,26 @@ impl Printer {
         self.printed
     }
 
-    pub(super) fn print(&mut self, part: &TopicPartition, record: &Record) -> Result<(), String> {
+    pub(super) fn print(&mut self, part: &TopicPartition, record: &Record) -> Result<()> {
         self.printed += 1;
         write(&mut self.out, self.is_terminal, &self.shape, part, record).map_err(failed)
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), String> {
+    pub(super) fn flush(&mut self) -> Result<()> {
         self.out.flush().map_err(failed)
     }
 }
 
 /// The error if the output is piped to a program that has ended.
-pub(super) const PIPE_CLOSED: &str = "standard output is closed";
+#[derive(Debug, thiserror::Error)]
+#[error("standard output is closed")]
+pub(super) struct PipeClosed;
 
-fn failed(error: io::Error) -> String {
+fn failed(error: io::Error) -> anyhow::Error {
     if error.kind() == io::ErrorKind::BrokenPipe {
-        return PIPE_CLOSED.to_owned();
+        return PipeClosed.into();
     }
-    format!("cannot write to standard output: {error}")
+    anyhow!("cannot write to standard output: {error}")
 }
 
 fn write<W: Write>(

@@ -1,12 +1,13 @@
 //! `klamm consume --protocol share`: prints the records of a share group, and accepts each once it
 //! is printed.
 
-use super::print::{PIPE_CLOSED, Printer};
+use super::print::{PipeClosed, Printer};
 use super::{Consume, RECORDS_AT_ONCE, drive_while};
 use crate::cli::ask::{REACH_TIMEOUT, refusal};
 use crate::cli::output::printable;
 use crate::cli::produce::seed;
 use crate::cli::signals::StopSignals;
+use anyhow::{Result, anyhow, bail};
 use klamm_client::io::Common;
 use klamm_client::producer::Token;
 use klamm_client::share::{Acknowledgement, Command, Config, Delivery, Event, ShareConsumer};
@@ -24,7 +25,7 @@ impl Consume {
         mut admin: Admin,
         common: Common,
         printer: Printer,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let group = self.group.clone().unwrap_or_default();
         self.check_share_options(&group)?;
         crate::cli::ask::check_connection(&mut admin).await?;
@@ -43,14 +44,14 @@ impl Consume {
             tokio::select! {
                 biased;
                 event = client.event() => if event == Event::Closed { break } else { warn(&event) },
-                signal = signals.next() => return Err(format!("received {signal} while closing; the last records may be delivered again")),
+                signal = signals.next() => bail!("received {signal} while closing; the last records may be delivered again"),
                 () = tokio::time::sleep(REACH_TIMEOUT), if outcome.is_err() => break,
             }
         }
-        outcome.or_else(|why| if why == PIPE_CLOSED { Ok(()) } else { Err(why) })
+        outcome.or_else(|why| if why.is::<PipeClosed>() { Ok(()) } else { Err(why) })
     }
 
-    fn check_share_options(&self, group: &str) -> Result<(), String> {
+    fn check_share_options(&self, group: &str) -> Result<()> {
         let set = |config| {
             format!(
                 "it is a config of the group; run `klamm group config {} --set {config}`",
@@ -73,7 +74,7 @@ impl Consume {
         } else {
             return Ok(());
         };
-        Err(format!("{option} cannot be used with a share group: {why}"))
+        Err(anyhow!("{option} cannot be used with a share group: {why}"))
     }
 
     async fn read_shared(
@@ -81,7 +82,7 @@ impl Consume {
         client: &mut Client<ShareConsumer>,
         mut printer: Printer,
         signals: &mut StopSignals,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         while let left @ 1.. = self.left(&printer) {
             client.tell(Command::Poll {
                 max_records: usize::try_from(left).unwrap_or(usize::MAX).min(DELIVERIES_AT_ONCE),
@@ -108,7 +109,7 @@ impl Consume {
     }
 }
 
-async fn next_deliveries(client: &mut Client<ShareConsumer>) -> Result<Vec<Delivery>, String> {
+async fn next_deliveries(client: &mut Client<ShareConsumer>) -> Result<Vec<Delivery>> {
     loop {
         match client.event().await {
             Event::Records(deliveries) => return Ok(deliveries),

@@ -2,6 +2,7 @@
 
 use crate::cli::http::Pages;
 use crate::cli::serve::{disks, world};
+use anyhow::{Context as _, Result, anyhow};
 use klamm_core::broker::View;
 use klamm_net::config::Config;
 use klamm_server::security::Security;
@@ -26,7 +27,7 @@ struct Started {
 
 impl<'a> Nodes<'a> {
     /// Starts all nodes. If one fails to start, stops the others.
-    pub(super) async fn start(configs: &'a [Config], cluster: &'a str) -> Result<Self, String> {
+    pub(super) async fn start(configs: &'a [Config], cluster: &'a str) -> Result<Self> {
         let mut nodes = Self { configs, cluster, started: Vec::new() };
         for at in 0..configs.len() {
             match nodes.launch(at).await {
@@ -41,7 +42,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Waits until every node serves clients, and knows that all others do.
-    pub(super) async fn await_serving(&mut self) -> Result<(), String> {
+    pub(super) async fn await_serving(&mut self) -> Result<()> {
         let (viewers, count) = (
             Vec::from_iter(self.started.iter().map(|started| started.node.viewer())),
             self.started.len(),
@@ -66,7 +67,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Waits until a node ends by itself, and returns the reason.
-    pub(super) async fn first_to_end(&mut self) -> String {
+    pub(super) async fn first_to_end(&mut self) -> anyhow::Error {
         let mut waiting: Vec<_> =
             self.started.iter_mut().map(|started| Box::pin(started.node.stopped())).collect();
         poll_fn(|cx| {
@@ -75,7 +76,7 @@ impl<'a> Nodes<'a> {
                     return Poll::Ready(
                         outcome(at, stopped)
                             .err()
-                            .unwrap_or_else(|| format!("node {}: stopped unexpectedly", at + 1)),
+                            .unwrap_or_else(|| anyhow!("node {}: stopped unexpectedly", at + 1)),
                     );
                 }
             }
@@ -85,7 +86,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Shuts one node down, and closes its HTTP port.
-    pub(super) async fn stop_one(&mut self, at: usize) -> Result<(), String> {
+    pub(super) async fn stop_one(&mut self, at: usize) -> Result<()> {
         let Started { node, pages, .. } = &mut self.started[at];
         node.stop();
         outcome(at, node.stopped().await)?;
@@ -96,7 +97,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Starts a node that [`stop_one`](Self::stop_one) has stopped.
-    pub(super) async fn start_again(&mut self, at: usize) -> Result<(), String> {
+    pub(super) async fn start_again(&mut self, at: usize) -> Result<()> {
         self.started[at] = self.launch(at).await?;
         Ok(())
     }
@@ -111,7 +112,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Stops all nodes, and returns the first failure.
-    pub(super) async fn stop(self) -> Result<(), String> {
+    pub(super) async fn stop(self) -> Result<()> {
         self.started.iter().for_each(|started| started.node.stop());
         let mut first = Ok(());
         for (at, Started { mut node, .. }) in self.started.into_iter().enumerate() {
@@ -120,24 +121,24 @@ impl<'a> Nodes<'a> {
         first
     }
 
-    async fn launch(&self, at: usize) -> Result<Started, String> {
+    async fn launch(&self, at: usize) -> Result<Started> {
         let config = &self.configs[at];
         let disks = disks(config)?;
         let pages = Pages::open(config, &disks, false).await?;
         let world = world(self.cluster.to_owned(), &disks, self.configs.len());
         let disks = disks.into_iter().map(|(_, disk)| disk).collect();
-        let of_node = |why: String| format!("node {}: {why}", config.node);
-        let security = Security::load(config).map_err(of_node)?;
-        let bucket = remote::open(config).map_err(of_node)?;
-        let node = Node::start(config, security, bucket, world).await.map_err(of_node)?;
+        let of_node = || format!("node {}", config.node);
+        let security = Security::load(config).with_context(of_node)?;
+        let bucket = remote::open(config).with_context(of_node)?;
+        let node = Node::start(config, security, bucket, world).await.with_context(of_node)?;
         pages.iter().for_each(|pages| pages.show(config, &node));
         Ok(Started { node, pages, disks })
     }
 }
 
-fn outcome(at: usize, stopped: Stopped) -> Result<(), String> {
+fn outcome(at: usize, stopped: Stopped) -> Result<()> {
     match stopped {
         Stopped::Clean => Ok(()),
-        Stopped::Failed(why) => Err(format!("node {}: {why}", at + 1)),
+        Stopped::Failed(why) => Err(anyhow!("node {}: {why}", at + 1)),
     }
 }

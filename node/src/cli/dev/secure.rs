@@ -2,6 +2,7 @@
 //! passwords, and configurations for clients.
 
 use crate::cli::scram::{self, random_bytes};
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use klamm_metadata::security::STANDARD_AUTHORIZER;
@@ -41,9 +42,9 @@ impl Files {
     }
 
     /// Creates the keys and passwords unless they exist.
-    pub(super) fn open(dir: &Path) -> Result<Self, String> {
+    pub(super) fn open(dir: &Path) -> Result<Self> {
         let failed =
-            |error: io::Error| format!("cannot use {}: {error}", dir.join(FOLDER).display());
+            |error: io::Error| anyhow!("cannot use {}: {error}", dir.join(FOLDER).display());
         let folder = std::path::absolute(dir.join(FOLDER)).map_err(failed)?;
         if !folder.exists() {
             // The folder is complete or absent.
@@ -88,7 +89,7 @@ impl Files {
         properties.map(|(key, value)| (key, value.to_owned())).into()
     }
 
-    pub(super) fn users(&self) -> Result<Vec<MetadataRecord>, String> {
+    pub(super) fn users(&self) -> Result<Vec<MetadataRecord>> {
         let admin = |scram: Scram| {
             scram::parse(&format!("{}=[name=admin,password={}]", scram.name(), self.admin_password))
         };
@@ -96,11 +97,11 @@ impl Files {
             .into_iter()
             .map(admin)
             .collect::<Result<_, _>>()
-            .map_err(|_| format!("{} is invalid", self.path("admin.password")))
+            .map_err(|_| anyhow!("{} is invalid", self.path("admin.password")))
     }
 
     /// Writes the configurations of the user `admin` for Java and for kcat.
-    pub(super) fn write_clients(&self, servers: &str) -> Result<(), String> {
+    pub(super) fn write_clients(&self, servers: &str) -> Result<()> {
         let (password, ca) = (&self.admin_password, self.path("ca.pem"));
         let common = format!(
             "bootstrap.servers={servers}\nsecurity.protocol=SASL_SSL\nsasl.\
@@ -124,7 +125,7 @@ impl Files {
         );
         let written = write(&self.folder.join("client.properties"), &java)
             .and_then(|()| write(&self.folder.join("kcat.conf"), &kcat));
-        written.map_err(|error| format!("cannot write to {}: {error}", self.folder.display()))
+        written.with_context(|| format!("cannot write to {}", self.folder.display()))
     }
 }
 

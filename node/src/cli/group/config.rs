@@ -2,6 +2,7 @@
 
 use crate::cli::configs::{self, GROUP};
 use crate::cli::output::{Output, Table, outln, printable};
+use anyhow::Result;
 use clap::Args;
 use klamm_net::client::admin::Admin;
 use serde_json::json;
@@ -28,7 +29,7 @@ pub(super) struct Config {
 }
 
 impl Config {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         let changes = configs::changes(&self.set, &self.unset)?;
         if !changes.is_empty() {
             configs::check_keys(

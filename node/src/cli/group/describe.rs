@@ -6,6 +6,7 @@ use crate::cli::ask::{REACH_TIMEOUT, accept, briefly, refusal};
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::monitoring::lag::owners;
+use anyhow::{Context as _, Result};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedSet;
@@ -22,11 +23,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A group's committed offsets.
-pub(super) async fn committed(
-    admin: &mut Admin,
-    at: &Address,
-    group: &str,
-) -> Result<Offsets, String> {
+pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<Offsets> {
     let request = OffsetFetchRequest {
         group_id: group.to_owned(),
         topics: None,
@@ -60,7 +57,7 @@ struct Described {
 /// The coordinator's answer: the group, or an error code and its message.
 type Outcome = Result<Described, (ErrorCode, Option<String>)>;
 
-async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<Outcome, String> {
+async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<Outcome> {
     admin.negotiate(at, ApiKey::DescribeGroups, 6).await?;
     // An older broker has no such groups, and a newer one says which are none.
     if admin.negotiate(at, ApiKey::ConsumerGroupDescribe, 1).await.is_ok() {
@@ -101,7 +98,7 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
         .groups
         .into_iter()
         .next()
-        .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+        .with_context(|| format!("the broker's response does not include `{name}`"))?;
     if group.error_code == ErrorCode::GROUP_ID_NOT_FOUND
         && let Some(outcome) = ask_for_streams_group(admin, at, name).await?
     {
@@ -125,7 +122,7 @@ async fn ask_for_streams_group(
     admin: &mut Admin,
     at: &Address,
     name: &str,
-) -> Result<Option<Outcome>, String> {
+) -> Result<Option<Outcome>> {
     if admin.negotiate(at, ApiKey::StreamsGroupDescribe, 0).await.is_err() {
         return Ok(None);
     }
@@ -170,7 +167,7 @@ fn is_other_type(code: ErrorCode) -> bool {
 }
 
 /// Retries briefly while the coordinator moves or loads.
-async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offsets), String> {
+async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offsets)> {
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     loop {
         let at = admin.coordinator(name).await?;
@@ -193,7 +190,7 @@ async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offset
 }
 
 /// The number of members. `None` if there is no such group.
-pub(super) async fn members(admin: &mut Admin, name: &str) -> Result<Option<usize>, String> {
+pub(super) async fn members(admin: &mut Admin, name: &str) -> Result<Option<usize>> {
     Ok(match read(admin, name).await?.1 {
         // That is how Kafka 3.9 describes a group that does not exist.
         Ok(group) => (group.state != "Dead").then_some(group.members),
@@ -208,7 +205,7 @@ async fn with_progress(
     admin: &mut Admin,
     name: &str,
     (at, outcome, committed): (&Address, Outcome, Offsets),
-) -> Result<(Described, Progress), String> {
+) -> Result<(Described, Progress)> {
     let is_missing = matches!(outcome, Err((ErrorCode::GROUP_ID_NOT_FOUND, _)));
     if is_missing
         && let Some(ShareGroup { state, members, assignor, owners, starts, lags }) =
@@ -224,17 +221,13 @@ async fn with_progress(
 }
 
 /// The progress of a group whose coordinator is known.
-pub(super) async fn progress(
-    admin: &mut Admin,
-    at: &Address,
-    name: &str,
-) -> Result<Progress, String> {
+pub(super) async fn progress(admin: &mut Admin, at: &Address, name: &str) -> Result<Progress> {
     let outcome = ask_coordinator(admin, at, name).await?;
     let offsets = if outcome.is_ok() { committed(admin, at, name).await? } else { Offsets::new() };
     Ok(with_progress(admin, name, (at, outcome, offsets)).await?.1)
 }
 
-pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<(), String> {
+pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<()> {
     let (at, outcome, committed) = read(admin, name).await?;
     let (group, progress) = with_progress(admin, name, (&at, outcome, committed)).await?;
     let bounds = lag::bounds(admin, std::iter::once(&progress)).await?;

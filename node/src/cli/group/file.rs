@@ -2,18 +2,19 @@
 //! CSV that `kafka-consumer-groups` exports.
 
 use crate::cli::offsets::Offsets;
+use anyhow::{Context as _, Result, bail};
 use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
 use serde_json::Value;
 use std::path::Path;
 
-pub(super) fn read(path: &Path, group: &str) -> Result<Offsets, String> {
+pub(super) fn read(path: &Path, group: &str) -> Result<Offsets> {
     let text = klamm_net::config::encoding::read(path)
-        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    parse(&text, group).map_err(|why| format!("{}: {why}", path.display()))
+        .with_context(|| format!("cannot read {}", path.display()))?;
+    parse(&text, group).with_context(|| path.display().to_string())
 }
 
-fn parse(text: &str, group: &str) -> Result<Offsets, String> {
+fn parse(text: &str, group: &str) -> Result<Offsets> {
     let rows = if text.trim_start().starts_with(['{', '[']) {
         json_rows(text)?
     } else {
@@ -22,13 +23,13 @@ fn parse(text: &str, group: &str) -> Result<Offsets, String> {
     let mut offsets = Offsets::new();
     for (part, offset) in rows {
         if let Some(other) = offsets.insert(part.clone(), offset).filter(|other| *other != offset) {
-            return Err(format!("{part} has two offsets, {other} and {offset}"));
+            bail!("{part} has two offsets, {other} and {offset}");
         }
     }
     Ok(offsets)
 }
 
-fn json_rows(text: &str) -> Result<Vec<(TopicPartition, Offset)>, String> {
+fn json_rows(text: &str) -> Result<Vec<(TopicPartition, Offset)>> {
     let offset = |row: &Value| {
         let part = TopicPartition::new(
             row["topic"].as_str()?,
@@ -36,19 +37,17 @@ fn json_rows(text: &str) -> Result<Vec<(TopicPartition, Offset)>, String> {
         );
         Some((part, Offset(row["committed"].as_i64().filter(|offset| *offset >= 0)?)))
     };
-    let group: Value =
-        serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
+    let group: Value = serde_json::from_str(text).context("invalid JSON")?;
     let rows = group["partitions"]
         .as_array()
         .map(|rows| rows.iter().filter(|row| row.get("committed") != Some(&Value::Null)));
-    rows.and_then(|rows| rows.map(offset).collect()).ok_or_else(|| {
-        "expected `partitions`, each with `topic`, `partition` and `committed`".to_owned()
-    })
+    rows.and_then(|rows| rows.map(offset).collect())
+        .context("expected `partitions`, each with `topic`, `partition` and `committed`")
 }
 
 /// An export of several groups has the group in front, and only the rows of `group` count. No topic
 /// name contains a separator or a quote.
-fn csv_rows(text: &str, group: &str) -> Result<Vec<(TopicPartition, Offset)>, String> {
+fn csv_rows(text: &str, group: &str) -> Result<Vec<(TopicPartition, Offset)>> {
     let (mut rows, mut width) = (Vec::new(), None);
     for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\r', '\n'])) {
         let separator = [';', '\t'].into_iter().find(|it| line.contains(*it)).unwrap_or(',');
@@ -61,7 +60,7 @@ fn csv_rows(text: &str, group: &str) -> Result<Vec<(TopicPartition, Offset)>, St
             continue;
         }
         let row = csv_row(&fields).filter(|_| *width.get_or_insert(fields.len()) == fields.len());
-        let row = row.ok_or_else(|| {
+        let row = row.with_context(|| {
             format!(
                 "line {number}: expected TOPIC,PARTITION,OFFSET with plain numbers, but found \
                  {line:?}"
@@ -72,9 +71,7 @@ fn csv_rows(text: &str, group: &str) -> Result<Vec<(TopicPartition, Offset)>, St
         }
     }
     if rows.is_empty() && width == Some(4) {
-        return Err(format!(
-            "read as GROUP,TOPIC,PARTITION,OFFSET, it has no row for the group {group:?}"
-        ));
+        bail!("read as GROUP,TOPIC,PARTITION,OFFSET, it has no row for the group {group:?}");
     }
     Ok(rows)
 }
@@ -104,7 +101,7 @@ mod tests {
             "g,orders,0,1200\nother,orders,0,5\ng,orders,1,7\n",
             r#"{"partitions":[{"topic":"orders","partition":0,"committed":1200},{"topic":"orders","partition":1,"committed":7}]}"#,
         ] {
-            assert_eq!(parse(text, "g").as_ref(), Ok(&expected), "{text}");
+            assert_eq!(parse(text, "g").expect(text), expected, "{text}");
         }
     }
 
@@ -119,7 +116,10 @@ mod tests {
             ("topic,offset,partition\norders,7,0", "line 1"),
             ("orders,0,1\norders,0,2", "two offsets"),
         ] {
-            assert!(parse(text, "g").is_err_and(|why| why.contains(cause)), "{text}");
+            assert!(
+                parse(text, "g").is_err_and(|why| format!("{why:#}").contains(cause)),
+                "{text}"
+            );
         }
     }
 }

@@ -2,6 +2,7 @@
 //! makes no progress never looks caught up.
 
 use crate::cli::offsets::{self, Bounds, Offsets};
+use anyhow::Result;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
@@ -50,7 +51,7 @@ impl Progress {
 pub(super) async fn bounds<'a>(
     admin: &mut Admin,
     groups: impl Iterator<Item = &'a Progress>,
-) -> Result<Bounds, String> {
+) -> Result<Bounds> {
     let mut parts: BTreeSet<TopicPartition> =
         groups.flat_map(Progress::partitions).cloned().collect();
     let names: BTreeSet<String> = parts.iter().map(|part| part.topic.to_string()).collect();

@@ -4,10 +4,12 @@ use super::describe::{committed, members};
 use super::{file, share};
 use crate::cli::ask::{accept, group_id};
 use crate::cli::confirm::{Confirm, records};
+use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::{self, Bounds, Offsets};
 use crate::cli::output::{Table, outln, printable};
 use crate::cli::position::{self, Position};
 use crate::cli::{time, undated};
+use anyhow::{Result, bail};
 use clap::{ArgGroup, Args};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -64,7 +66,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) async fn read(admin: &mut Admin, name: &str) -> Result<Self, String> {
+    pub(super) async fn read(admin: &mut Admin, name: &str) -> Result<Self> {
         let at = admin.coordinator(name).await?;
         if let Some(group) = share::find(admin, &at, name).await? {
             return Ok(Self {
@@ -84,26 +86,22 @@ impl State {
 }
 
 impl Reset {
-    pub(super) async fn run(&self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(&self, admin: &mut Admin) -> Result<()> {
         let (name, shown) = (&self.group, printable(&self.group));
         let State { at, offsets: old, members, is_share_group } = State::read(admin, name).await?;
         match members {
-            Some(_) if self.share && !is_share_group => {
-                return Err(format!("`{shown}` is not a share group"));
-            }
-            Some(count @ 1..) => {
-                return Err(format!(
-                    "cannot reset `{shown}`: it has {count} member(s); stop the group's consumers \
-                     first"
-                ));
-            }
+            Some(_) if self.share && !is_share_group => bail!("`{shown}` is not a share group"),
+            Some(count @ 1..) => bail!(
+                "cannot reset `{shown}`: it has {count} member(s); stop the group's consumers first"
+            ),
             Some(0) | None => {}
         }
         let (wanted, (starts, _)) = self.wanted(admin, &old).await?;
         if wanted.is_empty() {
-            return Err("no offsets match; check the names with `klamm group list` and `klamm \
-                        group describe`"
-                .to_owned());
+            bail!(
+                "no offsets match; check the names with `klamm group list` and `klamm group \
+                 describe`"
+            );
         }
         if members.is_none() {
             let kind = if self.share {
@@ -149,7 +147,7 @@ impl Reset {
     }
 
     /// The new offsets, and the bounds of their logs.
-    async fn wanted(&self, admin: &mut Admin, old: &Offsets) -> Result<(Offsets, Bounds), String> {
+    async fn wanted(&self, admin: &mut Admin, old: &Offsets) -> Result<(Offsets, Bounds)> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
         let mut copied = match (self.to, &self.to_group, &self.to_file) {
             (Some(to), ..) => {
@@ -177,7 +175,7 @@ async fn at_position(
     bounds: &Bounds,
     old: &Offsets,
     position: Position,
-) -> Result<Offsets, String> {
+) -> Result<Offsets> {
     let (starts, ends) = bounds;
     let position = offsets::settle(position, ends)?;
     let mut wanted = offsets::resolve(admin, bounds, Some(old), position).await?;
@@ -188,11 +186,12 @@ async fn at_position(
             && let Some(record) =
                 undated::first(admin, part, starts[part].max(*old)..*offset).await?
         {
-            return Err(format!(
+            bail!(
                 "{part}: the group has not consumed the record at offset {}, whose timestamp {} \
                  does not tell its age; reset to an offset instead",
-                record.offset, record.timestamp.0
-            ));
+                record.offset,
+                record.timestamp.0
+            );
         }
         if *offset == ends[part] {
             eprintln!(
@@ -209,13 +208,11 @@ pub(super) async fn delete_offsets(
     group: &str,
     places: &[String],
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     let parts = Vec::from_iter(offsets::partitions_of_all(admin, places).await?);
     let State { at, offsets: old, is_share_group, .. } = State::read(admin, group).await?;
     if is_share_group && places.iter().any(|place| place.contains(':')) {
-        return Err(format!(
-            "`{group}` is a share group, whose offsets can be deleted only for whole topics"
-        ));
+        bail!("`{group}` is a share group, whose offsets can be deleted only for whole topics");
     }
     let count = parts.iter().filter(|part| old.contains_key(part)).count();
     if !confirm.approve(&[format!(
@@ -258,19 +255,14 @@ pub(super) async fn delete_offsets(
         ) {
             (Ok(()), Some(offset)) => outln!("{part}: deleted offset {offset}"),
             (Ok(()), None) => outln!("{part}: no offset was committed"),
-            (Err(why), _) => refused.push(why),
+            (Err(why), _) => refused.push(format!("{why:#}")),
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    fail_if_any(&refused)
 }
 
 /// Commits as administrators do: without being a member, which only an empty group allows.
-async fn commit(
-    admin: &mut Admin,
-    at: &Address,
-    group: &str,
-    offsets: &Offsets,
-) -> Result<(), String> {
+async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets) -> Result<()> {
     let mut topics = SortedMap::<String, Vec<(PartitionIndex, Offset)>>::new();
     for (part, offset) in offsets {
         topics.entry(part.topic.to_string()).or_default().push((part.partition, *offset));

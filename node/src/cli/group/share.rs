@@ -2,8 +2,10 @@
 //! ones.
 
 use crate::cli::ask::accept;
+use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{outln, printable};
+use anyhow::Result;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
@@ -38,7 +40,7 @@ pub(super) async fn find(
     admin: &mut Admin,
     at: &Address,
     name: &str,
-) -> Result<Option<ShareGroup>, String> {
+) -> Result<Option<ShareGroup>> {
     if admin.negotiate(at, ApiKey::ShareGroupDescribe, 1).await.is_err() {
         return Ok(None);
     }
@@ -88,7 +90,7 @@ async fn start_offsets(
     admin: &mut Admin,
     at: &Address,
     name: &str,
-) -> Result<(Offsets, BTreeMap<TopicPartition, i64>), String> {
+) -> Result<(Offsets, BTreeMap<TopicPartition, i64>)> {
     let groups =
         vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
     let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 1).await?;
@@ -109,7 +111,7 @@ async fn start_offsets(
             if let Err(why) =
                 accept(&format!("{what} in {part}"), it.error_code, it.error_message.as_deref())
             {
-                eprintln!("klamm: warning: {}", printable(&why));
+                eprintln!("klamm: warning: {}", printable(&format!("{why:#}")));
             } else if it.start_offset.0 >= 0 {
                 lags.extend((it.lag >= 0).then(|| (part.clone(), it.lag)));
                 starts.insert(part, it.start_offset);
@@ -124,7 +126,7 @@ pub(super) async fn reset(
     at: &Address,
     name: &str,
     offsets: &Offsets,
-) -> Result<(), String> {
+) -> Result<()> {
     let offsets = Vec::from_iter(offsets);
     let topics = offsets.chunk_by(|a, b| a.0.topic == b.0.topic).map(|same| {
         AlterShareGroupOffsetsRequestTopic {
@@ -163,7 +165,7 @@ pub(super) async fn delete_offsets(
     at: &Address,
     name: &str,
     topics: &[String],
-) -> Result<(), String> {
+) -> Result<()> {
     let topics = topics
         .iter()
         .map(|topic| DeleteShareGroupOffsetsRequestTopic { topic_name: topic.clone() })
@@ -187,8 +189,8 @@ pub(super) async fn delete_offsets(
             it.error_message.as_deref(),
         ) {
             Ok(()) => outln!("{}: deleted the start offsets", printable(&it.topic_name)),
-            Err(why) => refused.push(why),
+            Err(why) => refused.push(format!("{why:#}")),
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refused.join("\n")) }
+    fail_if_any(&refused)
 }

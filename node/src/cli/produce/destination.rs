@@ -6,6 +6,7 @@ use crate::cli::ask::{REACH_TIMEOUT, accept};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::record_json::Input;
 use crate::cli::time;
+use anyhow::{Context as _, Result, bail};
 use klamm_client::partitioner::{by_crc32, by_key};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::id::PartitionIndex;
@@ -28,11 +29,11 @@ pub(super) struct Destination {
 
 impl Destination {
     /// Has the topic created, as the producer would.
-    pub(super) async fn describe(admin: &mut Admin, name: &str) -> Result<Self, String> {
+    pub(super) async fn describe(admin: &mut Admin, name: &str) -> Result<Self> {
         let partitions = count_partitions(admin, name).await?;
         let settings = configs::describe(admin, None, TOPIC, name).await.unwrap_or_else(|why| {
             eprintln!(
-                "klamm: warning: cannot check the timestamps against the topic's retention: {why}"
+                "klamm: warning: cannot check the timestamps against the topic's retention: {why:#}"
             );
             Vec::new()
         });
@@ -50,7 +51,7 @@ impl Destination {
     }
 
     /// Leaves the input's partition only if it is to be kept.
-    pub(super) fn check(&mut self, options: &Produce, input: &mut Input) -> Result<(), String> {
+    pub(super) fn check(&mut self, options: &Produce, input: &mut Input) -> Result<()> {
         if let Some(timestamp) = input.timestamp.filter(|_| options.timestamps == Timestamps::Check)
         {
             self.check_age(timestamp, input.is_copy)?;
@@ -64,10 +65,10 @@ impl Destination {
             "`--partitioner built-in` for Java's hash, or `--partitioner crc32` for librdkafka's",
         );
         if partition.0.unsigned_abs() >= self.partitions {
-            return Err(format!(
+            bail!(
                 "`{name}` has no partition {partition}; to keep the partitions, add some with \
                  `klamm topic grow`; to partition by key, add {choices}"
-            ));
+            );
         }
         if let Some(key) = input
             .payload
@@ -77,17 +78,17 @@ impl Destination {
         {
             self.hashes.retain(|hash| hash(key, self.partitions) == partition);
             if self.hashes.is_empty() {
-                return Err(format!(
+                bail!(
                     "the record is from partition {partition}, but its key belongs to another one \
                      of `{name}`; add `--partitioner input` to keep the partitions, {choices}"
-                ));
+                );
             }
         }
         Ok(())
     }
 
     /// Refuses the copy of a record, because its original may be deleted next.
-    fn check_age(&mut self, timestamp: Timestamp, is_copy: bool) -> Result<(), String> {
+    fn check_age(&mut self, timestamp: Timestamp, is_copy: bool) -> Result<()> {
         let Some(ms) = self.retention_ms.filter(|ms| time::now().0 - timestamp.0 > *ms) else {
             return Ok(());
         };
@@ -98,7 +99,7 @@ impl Destination {
              `--timestamps now` or `--timestamps keep`"
         );
         if is_copy {
-            return Err(problem);
+            bail!(problem);
         }
         if !std::mem::replace(&mut self.has_warned, true) {
             eprintln!("klamm: warning: {problem}");
@@ -107,7 +108,7 @@ impl Destination {
     }
 }
 
-async fn count_partitions(admin: &mut Admin, name: &str) -> Result<u32, String> {
+async fn count_partitions(admin: &mut Admin, name: &str) -> Result<u32> {
     let topics =
         Some(vec![MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() }]);
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
@@ -120,7 +121,7 @@ async fn count_partitions(admin: &mut Admin, name: &str) -> Result<u32, String> 
         let topic = response
             .topics
             .first()
-            .ok_or_else(|| format!("the broker's response does not include `{name}`"))?;
+            .with_context(|| format!("the broker's response does not include `{name}`"))?;
         if !topic.error_code.is_retriable() || tokio::time::Instant::now() >= deadline {
             accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
             return Ok(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));

@@ -1,6 +1,7 @@
 //! Splits the input into lines. They end in LF or CRLF, or in CR if the input has no LF. Otherwise
 //! a CR is part of a value.
 
+use anyhow::{Result, bail};
 use bytes::{Buf as _, Bytes, BytesMut};
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -20,13 +21,11 @@ impl Lines {
         Self { rest: BytesMut::new(), ending: None, line_bytes_max, number: 0 }
     }
 
-    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), String> {
+    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<()> {
         self.rest.extend_from_slice(chunk);
         if self.number == 0 && matches!(self.rest[..], [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..])
         {
-            return Err("the input is in UTF-16; convert it first, as with `iconv -f UTF-16 -t \
-                        UTF-8`"
-                .to_owned());
+            bail!("the input is in UTF-16; convert it first, as with `iconv -f UTF-16 -t UTF-8`");
         }
         Ok(())
     }
@@ -85,6 +84,10 @@ mod tests {
 
     #[test]
     fn utf16_is_refused() {
-        assert!(Lines::new(10).push(b"\xff\xfea\0\n\0").is_err_and(|why| why.contains("UTF-16")));
+        assert!(
+            Lines::new(10)
+                .push(b"\xff\xfea\0\n\0")
+                .is_err_and(|why| why.to_string().contains("UTF-16"))
+        );
     }
 }

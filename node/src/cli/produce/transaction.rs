@@ -4,6 +4,7 @@ use super::{Produce, Sender, Tally, describe_rejection, seed};
 use crate::cli::ask::refusal;
 use crate::cli::output::printable;
 use crate::cli::signals::StopSignals;
+use anyhow::{Result, anyhow};
 use klamm_client::producer::transactional::{
     Command, Config, Event, TransactionError, TransactionalProducer,
 };
@@ -43,7 +44,7 @@ impl Produce {
         self,
         mut admin: Admin,
         config: Config,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         crate::cli::ask::check_connection(&mut admin).await?;
         let id = printable(&config.transactional_id);
         let mut client = Client::with_connector(
@@ -55,7 +56,7 @@ impl Produce {
         if let Event::Failed(code) = client.event().await {
             return Err(match code {
                 ErrorCode::REQUEST_TIMED_OUT => {
-                    format!(
+                    anyhow!(
                         "cannot reach the transaction coordinator of `{id}`; check that a broker \
                          is running at the bootstrap address"
                     )
@@ -67,18 +68,18 @@ impl Produce {
         let feed = async {
             self.feed(&mut admin, &mut client, &mut tally).await?;
             tokio::time::sleep(SIGNAL_WAIT).await;
-            tally.first_failure.clone().map_or(Ok(()), Err)
+            tally.first_failure.clone().map_or(Ok(()), |why| Err(anyhow!(why)))
         };
         let fed = tokio::select! {
             biased;
-            signal = signals.next() => Err(format!("received {signal}")),
+            signal = signals.next() => Err(anyhow!("received {signal}")),
             fed = feed => fed,
         };
         client.tell(if fed.is_ok() { Command::Commit(None) } else { Command::Abort });
         let ended = tokio::select! {
             biased;
             ended = end(&mut client) => ended,
-            signal = signals.next() => Ended::Unconfirmed(format!("received {signal}")),
+            signal = signals.next() => Ended::Unconfirmed(anyhow!("received {signal}")),
         };
         match (fed, ended) {
             (Ok(()), Ended::AsRequested) => {
@@ -86,13 +87,13 @@ impl Produce {
                 Ok(())
             }
             (Err(why), Ended::AsRequested | Ended::Aborted(_)) | (Ok(()), Ended::Aborted(why)) => {
-                Err(format!("aborted the transaction of `{id}`: {why}"))
+                Err(anyhow!("aborted the transaction of `{id}`: {why:#}"))
             }
             (Err(why), Ended::Unconfirmed(_)) => {
-                Err(format!("the transaction of `{id}` was not committed: {why}"))
+                Err(anyhow!("the transaction of `{id}` was not committed: {why:#}"))
             }
-            (Ok(()), Ended::Unconfirmed(why)) => Err(format!(
-                "the commit of `{id}` was not confirmed, and may or may not have succeeded: {why}"
+            (Ok(()), Ended::Unconfirmed(why)) => Err(anyhow!(
+                "the commit of `{id}` was not confirmed, and may or may not have succeeded: {why:#}"
             )),
         }
     }
@@ -101,8 +102,8 @@ impl Produce {
 /// The outcome of a commit or abort, with the reason if it failed.
 enum Ended {
     AsRequested,
-    Aborted(String),
-    Unconfirmed(String),
+    Aborted(anyhow::Error),
+    Unconfirmed(anyhow::Error),
 }
 
 async fn end(client: &mut Client<TransactionalProducer>) -> Ended {
@@ -110,9 +111,9 @@ async fn end(client: &mut Client<TransactionalProducer>) -> Ended {
         let Event::Ended(outcome) = client.event().await else { continue };
         return match outcome {
             Ok(()) => Ended::AsRequested,
-            Err(TransactionError::Aborted(why)) => Ended::Aborted(describe_rejection(why)),
+            Err(TransactionError::Aborted(why)) => Ended::Aborted(anyhow!(describe_rejection(why))),
             Err(TransactionError::Fatal(code)) => {
-                Ended::Unconfirmed(describe_rejection(Why::Refused(code)))
+                Ended::Unconfirmed(anyhow!(describe_rejection(Why::Refused(code))))
             }
         };
     }

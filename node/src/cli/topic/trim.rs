@@ -4,10 +4,12 @@ use super::TIMEOUT_MS;
 use crate::cli::ask::{accept, refusal};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::confirm::{Confirm, records};
+use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::{self, Bounds, Offsets};
 use crate::cli::output::outln;
 use crate::cli::position::{self, Position};
 use crate::cli::{time, undated};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -33,7 +35,7 @@ pub(super) struct Trim {
 }
 
 impl Trim {
-    pub(super) async fn run(self, admin: &mut Admin) -> Result<(), String> {
+    pub(super) async fn run(self, admin: &mut Admin) -> Result<()> {
         let parts = offsets::partitions(admin, &self.place).await?;
         let Some(topic) = parts.first().map(|part| part.topic.to_string()) else { return Ok(()) };
         let bounds = offsets::bounds(admin, &parts).await?;
@@ -41,7 +43,7 @@ impl Trim {
         let wanted = self
             .wanted(admin, &bounds)
             .await
-            .map_err(|why| format!("{why}; nothing was deleted"))?;
+            .map_err(|why| anyhow!("{why:#}; nothing was deleted"))?;
         let (starts, ends) = &bounds;
         if self.confirm.dry_run {
             for (part, offset) in wanted.iter() {
@@ -62,7 +64,7 @@ impl Trim {
                 match delete_records(admin, at, batch, &wanted).await {
                     Ok(codes) => outcomes.extend(codes),
                     Err(why) => problems.push(format!(
-                        "cannot delete records of {} partition(s) at {at}: {why}",
+                        "cannot delete records of {} partition(s) at {at}: {why:#}",
                         batch.len()
                     )),
                 }
@@ -73,38 +75,35 @@ impl Trim {
                 Some(&ErrorCode::NONE) => {
                     outln!("{part}: the log start offset moved from {} to {offset}", starts[part])
                 }
-                Some(code) => {
-                    problems.push(refusal(&format!("cannot delete records of {part}"), *code, None))
-                }
+                Some(code) => problems.push(
+                    refusal(&format!("cannot delete records of {part}"), *code, None).to_string(),
+                ),
                 None => {}
             }
         }
-        if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+        fail_if_any(&problems)
     }
 
     /// The new log start offsets.
-    async fn wanted(&self, admin: &mut Admin, bounds: &Bounds) -> Result<Offsets, String> {
+    async fn wanted(&self, admin: &mut Admin, bounds: &Bounds) -> Result<Offsets> {
         if let Position::Backward(count) = self.before {
-            return Err(format!(
+            bail!(
                 "`--before -{count}` has no unit; write `-{count}d` for days, or `latest-{count}` \
                  for offsets"
-            ));
+            );
         }
         let (starts, ends) = bounds;
         let position = offsets::settle(self.before, ends)?;
         let mut wanted = offsets::resolve(admin, bounds, None, position).await?;
         for (part, offset) in &mut wanted {
             if *offset > ends[part] {
-                return Err(format!(
-                    "offset {offset} is not in {part}, which ends at {}",
-                    ends[part]
-                ));
+                bail!("offset {offset} is not in {part}, which ends at {}", ends[part]);
             }
             *offset = starts[part].max(*offset);
             if let Position::Time(before) = position
                 && let Some(record) = undated::first(admin, part, starts[part]..*offset).await?
             {
-                return Err(format!(
+                bail!(
                     "{part}: the record at offset {0} has the timestamp {1}, so it may be newer \
                      than {2}; trim by offset instead, as with `klamm topic trim {3}:{4} --before \
                      offset:{0}`",
@@ -113,7 +112,7 @@ impl Trim {
                     time::format(before),
                     part.topic,
                     part.partition
-                ));
+                );
             }
         }
         Ok(wanted)
@@ -121,7 +120,7 @@ impl Trim {
 }
 
 /// Reports in advance what the broker would refuse, if the configs can be read.
-async fn check_policy(admin: &mut Admin, topic: &str) -> Result<(), String> {
+async fn check_policy(admin: &mut Admin, topic: &str) -> Result<()> {
     let settings = configs::describe(admin, None, TOPIC, topic).await.unwrap_or_default();
     if configs::value(&settings, "cleanup.policy") == Some("compact") {
         return accept(
@@ -139,7 +138,7 @@ async fn delete_records(
     at: &Address,
     parts: &[TopicPartition],
     wanted: &Offsets,
-) -> Result<Vec<(TopicPartition, ErrorCode)>, String> {
+) -> Result<Vec<(TopicPartition, ErrorCode)>> {
     let partitions = parts
         .iter()
         .map(|part| DeleteRecordsPartition {

@@ -5,6 +5,7 @@ use crate::cli::confirm::{Confirm, records};
 use crate::cli::offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
+use anyhow::{Result, anyhow, bail};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
@@ -31,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<TopicPartition, &'static str> {
 async fn producers(
     admin: &mut Admin,
     part: &TopicPartition,
-) -> Result<(Address, Vec<ProducerState>), String> {
+) -> Result<(Address, Vec<ProducerState>)> {
     let at = leader(&admin.metadata(Some(&[part.topic.to_string()])).await?, part)?;
     let topics = vec![TopicRequest {
         name: part.topic.to_string(),
@@ -54,7 +55,7 @@ pub(super) async fn describe(
     admin: &mut Admin,
     part: &TopicPartition,
     output: Output,
-) -> Result<(), String> {
+) -> Result<()> {
     let (_, producers) = producers(admin, part).await?;
     let known = |number: i64| Some(number).filter(|number| *number >= 0).into();
     let rows = producers.iter().map(|it| {
@@ -83,23 +84,23 @@ pub(super) async fn abort(
     start: Offset,
     is_forced: bool,
     confirm: Confirm,
-) -> Result<(), String> {
+) -> Result<()> {
     let (at, producers) = producers(admin, part).await?;
     let Some(producer) =
         producers.iter().find(|producer| producer.current_txn_start_offset == start)
     else {
         let command = format!("klamm transaction producers {}:{}", part.topic, part.partition);
-        return Err(format!(
-            "{part}: no open transaction starts at offset {start}; run `{command}` to see the \
-             open ones"
-        ));
+        bail!(
+            "{part}: no open transaction starts at offset {start}; run `{command}` to see the open \
+             ones"
+        );
     };
     if !is_forced && let Some(id) = owner(admin, part, producer.producer_id).await? {
         let id = printable(&id);
-        return Err(format!(
+        bail!(
             "{part}: the transaction at offset {start} does not hang: it belongs to `{id}`; abort \
              that transactional id to end it in all partitions"
-        ));
+        );
     }
     let ends = offsets::ends(admin, std::slice::from_ref(part), false).await.unwrap_or_default();
     if !confirm.approve(&[format!(
@@ -109,7 +110,7 @@ pub(super) async fn abort(
         return Ok(());
     }
     let epoch = i16::try_from(producer.producer_epoch)
-        .map_err(|_| format!("{part}: the broker returned an invalid producer epoch"))?;
+        .map_err(|_| anyhow!("{part}: the broker returned an invalid producer epoch"))?;
     let marker = WritableTxnMarker {
         producer_id: producer.producer_id,
         producer_epoch: ProducerEpoch(epoch),
@@ -148,7 +149,7 @@ async fn owner(
     admin: &mut Admin,
     part: &TopicPartition,
     producer: ProducerId,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>> {
     let (found, problems) = super::find(
         admin,
         ListTransactionsRequest { producer_id_filters: vec![producer], ..Default::default() },
@@ -156,7 +157,7 @@ async fn owner(
     .await?;
     // The coordinator may be among the brokers that did not respond.
     if !problems.is_empty() {
-        return Err(problems.join("\n"));
+        bail!(problems.join("\n"));
     }
     for (at, listed) in found {
         let state = super::state(admin, &at, &listed.transactional_id).await?;

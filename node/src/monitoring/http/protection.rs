@@ -2,6 +2,7 @@
 
 use super::sender::{Login, Sender};
 use super::{Access, Admission, Answer, Site};
+use anyhow::{Context as _, Result};
 use axum::http::request::Parts;
 use klamm_metadata::security::Secret;
 use klamm_net::config::Config;
@@ -46,7 +47,7 @@ impl Protection {
     ///
     /// # Errors
     /// One line, with the setting and the cause.
-    pub fn of_node(config: &Config) -> Result<Self, String> {
+    pub fn of_node(config: &Config) -> Result<Self> {
         let (global, scope) =
             (Scope::global(&config.given), Scope::listener(&config.given, LISTENER));
         let usage = Usage { name: LISTENER.to_owned(), ..Usage::default() };
@@ -56,7 +57,7 @@ impl Protection {
             .eq_ignore_ascii_case("true")
             .then(|| Tls::of_listener(&scope, Protocol::SaslSsl, usage));
         let logins = klamm_net::config::http_logins(&config.given)?;
-        let tls = tls.transpose().map_err(|why| format!("`http.ssl.enable`: {why}"))?;
+        let tls = tls.transpose().context("`http.ssl.enable`")?;
         let advertised = config
             .listeners
             .advertised

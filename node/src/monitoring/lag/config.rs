@@ -3,6 +3,7 @@
 use super::file::ConfigFile;
 use super::notifier::Hook;
 use super::section::Section;
+use anyhow::{Context as _, Result};
 use klamm_client::lag::Settings;
 use klamm_protocol::address::Address;
 use regex::Regex;
@@ -64,15 +65,15 @@ impl Groups {
     }
 
     /// Takes a section's `group-allowlist` and `group-denylist`.
-    pub(super) fn read(section: &mut Section<'_>) -> Result<Self, String> {
-        let mut patterns = |key, old_key| -> Result<Vec<Regex>, String> {
+    pub(super) fn read(section: &mut Section<'_>) -> Result<Self> {
+        let mut patterns = |key, old_key| -> Result<Vec<Regex>> {
             if section.text(old_key)?.is_some() {
                 return Err(
                     section.error(format!("`{old_key}` is no longer read; rename it to `{key}`"))
                 );
             }
             let compile =
-                |pattern: String| Regex::new(&pattern).map_err(|e| format!("`{key}`: {e}"));
+                |pattern: String| Regex::new(&pattern).with_context(|| format!("`{key}`"));
             section
                 .text(key)?
                 .into_iter()
@@ -128,7 +129,7 @@ impl Config {
     ///
     /// # Errors
     /// One or more lines: what is wrong, and where.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         ConfigFile::parse(text).map(|file| file.config().clone())
     }
 }
@@ -140,7 +141,7 @@ mod tests {
     const LEAST: &str = "[cluster.local]\nservers = ['127.0.0.1:9092']\n";
 
     fn refused(more: &str) -> String {
-        Config::parse(&format!("{LEAST}{more}")).expect_err("it is refused")
+        format!("{:#}", Config::parse(&format!("{LEAST}{more}")).expect_err("it is refused"))
     }
 
     #[test]
@@ -266,11 +267,15 @@ mod tests {
                 .contains("consumer.x: `group-denylist`")
         );
         assert!(refused("[storage.a]\n[storage.b]").contains("one `[storage.NAME]`"));
-        assert!(Config::parse("").expect_err("nothing to do").contains("no cluster"));
         assert!(
-            Config::parse("[cluster.x]\nservers = ['localhost']")
-                .expect_err("no port")
-                .contains("expected HOST:PORT")
+            format!("{:#}", Config::parse("").expect_err("nothing to do")).contains("no cluster")
+        );
+        assert!(
+            format!(
+                "{:#}",
+                Config::parse("[cluster.x]\nservers = ['localhost']").expect_err("no port")
+            )
+            .contains("expected HOST:PORT")
         );
     }
 }

@@ -3,6 +3,7 @@
 
 use super::look::{Offsets, committed};
 use super::owners;
+use anyhow::Result;
 use klamm_client::lag::Owner;
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
@@ -24,7 +25,7 @@ pub(super) async fn owners(
     at: &Address,
     kind: &str,
     group_ids: Vec<String>,
-) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>, String> {
+) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>> {
     let (request, version): (Request, _) = match kind {
         "consumer" => (
             ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
@@ -76,7 +77,7 @@ pub(super) async fn start_offsets(
     admin: &mut Admin,
     at: &Address,
     groups: &[String],
-) -> Result<Vec<(String, Offsets)>, String> {
+) -> Result<Vec<(String, Offsets)>> {
     let groups = groups
         .iter()
         .map(|group| DescribeShareGroupOffsetsRequestGroup {

@@ -8,6 +8,7 @@ use super::section::{Context, Section};
 use super::security::Secured;
 use super::watch::{Monitor, Watcher, monitor_with};
 use crate::monitoring::http::Protection;
+use anyhow::{Result, anyhow, bail};
 use klamm_client::lag::Settings;
 use klamm_net::client::Connector;
 use klamm_protocol::address::Address;
@@ -67,9 +68,10 @@ impl ConfigFile {
     ///
     /// # Errors
     /// What is wrong, and in which section or line.
-    pub fn read(path: &Path) -> Result<Self, String> {
-        let text = String::from_utf8(std::fs::read(path).map_err(|e| e.to_string())?);
-        let text = text.map_err(|_| "the file is not valid UTF-8; save it in that encoding")?;
+    pub fn read(path: &Path) -> Result<Self> {
+        let text = String::from_utf8(std::fs::read(path)?);
+        let text =
+            text.map_err(|_| anyhow!("the file is not valid UTF-8; save it in that encoding"))?;
         let environment = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
@@ -104,7 +106,7 @@ impl ConfigFile {
     ///
     /// # Errors
     /// What is wrong, and in which section or line.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         Self::with_environment(text, [])
     }
 
@@ -135,7 +137,7 @@ impl ConfigFile {
     fn with_environment(
         text: &str,
         environment: impl IntoIterator<Item = (String, String)>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let table = parse_toml(text.trim_start_matches('\u{feff}'))?;
         let prefix = Section::new(String::new(), table.clone(), &Context::default())?
             .section("general")?
@@ -149,14 +151,14 @@ impl ConfigFile {
 }
 
 /// The parser's own message quotes the line, which may hold a password.
-fn parse_toml(text: &str) -> Result<Table, String> {
+fn parse_toml(text: &str) -> Result<Table> {
     toml::from_str(text).map_err(|e| {
         let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        format!("line {}: invalid TOML: {}", before.matches('\n').count() + 1, e.message())
+        anyhow!("line {}: invalid TOML: {}", before.matches('\n').count() + 1, e.message())
     })
 }
 
-fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
+fn read_sections(mut file: Section<'_>) -> Result<(Config, Details)> {
     let mut general = file.section("general")?;
     general.ignore(&["pidfile", "stdout-logfile"]);
     general.text("env-var-prefix")?;
@@ -176,9 +178,7 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
         clusters.insert(name, watched);
     }
     if clusters.is_empty() {
-        return Err("no cluster is configured; add `[cluster.NAME]` with `servers = \
-                    [\"HOST:9092\"]`"
-            .to_owned());
+        bail!("no cluster is configured; add `[cluster.NAME]` with `servers = [\"HOST:9092\"]`");
     }
     for (name, section) in file.modules("consumer")? {
         details.consumers.insert(
@@ -203,7 +203,7 @@ fn read_sections(mut file: Section<'_>) -> Result<(Config, Details), String> {
 }
 
 impl Profiles {
-    fn read(file: &mut Section<'_>) -> Result<Self, String> {
+    fn read(file: &mut Section<'_>) -> Result<Self> {
         let mut profiles = SortedMap::new();
         for (name, mut section) in file.modules("client-profile")? {
             let (tls, sasl, has_iam) =
@@ -226,7 +226,7 @@ impl Profiles {
     }
 
     /// Loads the profile that a section names, and returns it as `/v3/config` shows it too.
-    fn take(&self, section: &mut Section<'_>) -> Result<(Connector, Value), String> {
+    fn take(&self, section: &mut Section<'_>) -> Result<(Connector, Value)> {
         let Some(name) = section.text("client-profile")? else {
             return Ok((Connector::default(), Self::show("", "", "")));
         };
@@ -234,9 +234,9 @@ impl Profiles {
             .profiles
             .get(&name.to_lowercase())
             .ok_or_else(|| section.error(format!("there is no client-profile `{name}`")))?;
-        let error = |why: String| section.error(format!("client-profile `{name}`: {why}"));
+        let error = |why: anyhow::Error| section.error(format!("client-profile `{name}`: {why:#}"));
         if profile.has_iam {
-            return Err(error("AWS IAM is not supported".to_owned()));
+            return Err(error(anyhow!("AWS IAM is not supported")));
         }
         let (tls, shown_tls) = profile
             .tls
@@ -262,10 +262,7 @@ impl Profiles {
     }
 }
 
-fn read_cluster(
-    mut section: Section<'_>,
-    profiles: &Profiles,
-) -> Result<(Watched, Connector), String> {
+fn read_cluster(mut section: Section<'_>, profiles: &Profiles) -> Result<(Watched, Connector)> {
     expect_class(&mut section, "kafka")?;
     let (connector, _) = profiles.take(&mut section)?;
     let servers = section
@@ -293,7 +290,7 @@ fn read_consumer(
     profiles: &Profiles,
     clusters: &mut BTreeMap<String, Watched>,
     connectors: &mut SortedMap<String, Connector>,
-) -> Result<Value, String> {
+) -> Result<Value> {
     let class = section.text("class-name")?.unwrap_or_else(|| "kafka".to_owned());
     let cluster = section.text("cluster")?.ok_or_else(|| section.error("`cluster` is missing"))?;
     let name = cluster_named(clusters, &cluster)
@@ -336,12 +333,10 @@ fn read_consumer(
 fn read_settings(
     file: &mut Section<'_>,
     clusters: &mut BTreeMap<String, Watched>,
-) -> Result<(Settings, Option<PathBuf>), String> {
+) -> Result<(Settings, Option<PathBuf>)> {
     let (mut storages, mut evaluators) = (file.modules("storage")?, file.modules("evaluator")?);
     if storages.len() > 1 || evaluators.len() > 1 {
-        return Err(
-            "at most one `[storage.NAME]` and one `[evaluator.NAME]` are allowed".to_owned()
-        );
+        bail!("at most one `[storage.NAME]` and one `[evaluator.NAME]` are allowed");
     }
     let (mut settings, mut folder) = (Settings::default(), None);
     if let Some((_, mut section)) = storages.pop() {
@@ -380,7 +375,7 @@ fn read_listeners(
     file: &mut Section<'_>,
     secured: &Secured,
     protections: &mut SortedMap<String, Protection>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>> {
     let mut listen = BTreeMap::new();
     for (name, mut section) in file.modules("httpserver")? {
         let tls = section
@@ -413,7 +408,7 @@ fn read_listeners(
 }
 
 /// Takes `class-name` of a section of which there is only one class.
-fn expect_class(section: &mut Section<'_>, class: &str) -> Result<(), String> {
+fn expect_class(section: &mut Section<'_>, class: &str) -> Result<()> {
     if section.text("class-name")?.is_some_and(|given| given != class) {
         section.note_ignored("class-name");
     }
@@ -432,8 +427,8 @@ pub(super) fn cluster_named<'a>(
         .map(String::as_str)
 }
 
-fn address(server: &str) -> Result<Address, String> {
-    let wrong = || format!("`{server}`: expected HOST:PORT, such as localhost:9092");
+fn address(server: &str) -> Result<Address> {
+    let wrong = || anyhow!("`{server}`: expected HOST:PORT, such as localhost:9092");
     let (host, port) = server.rsplit_once(':').ok_or_else(wrong)?;
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     Ok(Address { host, port: port.parse().map_err(|_| wrong())? })
@@ -449,7 +444,7 @@ mod tests {
     const MAIL: &str = "[notifier.my-mail]\nclass-name = 'email'\nserver = 'relay'\nfrom = \
                         'a@example.org'\nto = 'b@example.org'\n";
 
-    fn parse(more: &str) -> Result<ConfigFile, String> {
+    fn parse(more: &str) -> Result<ConfigFile> {
         ConfigFile::parse(&format!("{LEAST}{more}"))
     }
 
@@ -468,10 +463,12 @@ mod tests {
             (settings.minimum_complete, settings.allowed_lag, file.warnings.len()),
             (0.5, 7, 0)
         );
-        assert!(parse("SERVERS = ['b:1']").expect_err("ambiguous").contains("given twice"));
         assert!(
-            parse("offset-refresh = '10s'")
-                .expect_err("a unit")
+            format!("{:#}", parse("SERVERS = ['b:1']").expect_err("ambiguous"))
+                .contains("given twice")
+        );
+        assert!(
+            format!("{:#}", parse("offset-refresh = '10s'").expect_err("a unit"))
                 .contains("cluster.local: `offset-refresh` must be a whole number")
         );
     }
@@ -509,12 +506,15 @@ mod tests {
         ];
         assert_eq!(file.warnings(), expected);
         assert!(
-            parse("[httpserver.x]\ntsl = 'y'").expect_err("no TLS").contains("did you mean `tls`")
+            format!("{:#}", parse("[httpserver.x]\ntsl = 'y'").expect_err("no TLS"))
+                .contains("did you mean `tls`")
         );
         assert!(
-            parse("[storage.x]\ngroup-whitelist = 'a'")
-                .expect_err("Burrow refuses it")
-                .contains("`group-allowlist`")
+            format!(
+                "{:#}",
+                parse("[storage.x]\ngroup-whitelist = 'a'").expect_err("Burrow refuses it")
+            )
+            .contains("`group-allowlist`")
         );
     }
 
@@ -547,7 +547,7 @@ mod tests {
             "[notifier.x]\nurl-open = 'https://a'\nheaders = { Token = \"hunter2\\n\" }",
             "[notifier.x]\nurl-open = 'https://a'\nheaders = 'Token: hunter2'",
         ] {
-            let error = parse(more).expect_err(more);
+            let error = format!("{:#}", parse(more).expect_err(more));
             assert!(!error.contains("hunter2"), "{error}");
         }
         let http = "[notifier.x]\nurl-open = 'https://me:hunter2@a/hunter2'\nheaders = { Token = \

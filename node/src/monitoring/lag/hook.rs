@@ -9,6 +9,7 @@ use super::turns::{Group, Turns};
 use super::watch::Monitor;
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{Client, Question, origin, requested_pause};
+use anyhow::{Context as _, Result, anyhow};
 use klamm_client::lag::Status;
 use klamm_client::lag::notify::{Notification, Notifier};
 use klamm_net::tls::Trust;
@@ -73,11 +74,11 @@ struct Due {
 enum Failure {
     /// The receiver asks for a pause.
     RateLimited(Duration),
-    Other(String),
+    Other(anyhow::Error),
 }
 
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
+impl From<anyhow::Error> for Failure {
+    fn from(why: anyhow::Error) -> Self {
         Self::Other(why)
     }
 }
@@ -85,12 +86,12 @@ impl From<String> for Failure {
 impl Alerter {
     /// # Errors
     /// One line: a template or a certificate file cannot be used.
-    pub fn new(hook: Hook, monitor: Arc<Monitor>) -> Result<Self, String> {
-        let cannot = |why| format!("notifier.{}: {why}", hook.name);
-        let open = load(hook.template_open.as_ref(), &hook.way).map_err(cannot)?;
+    pub fn new(hook: Hook, monitor: Arc<Monitor>) -> Result<Self> {
+        let cannot = || format!("notifier.{}", hook.name);
+        let open = load(hook.template_open.as_ref(), &hook.way).with_context(cannot)?;
         let close = load(hook.template_close.as_ref().filter(|_| hook.rules.send_close), &hook.way)
-            .map_err(cannot)?;
-        let sender = AssertUnwindSafe(Sender::new(&hook, &monitor).map_err(cannot)?);
+            .with_context(cannot)?;
+        let sender = AssertUnwindSafe(Sender::new(&hook, &monitor).with_context(cannot)?);
         let mut first = [0; 8];
         getrandom::fill(&mut first).expect("the system gives random bytes");
         let notifier =
@@ -123,7 +124,7 @@ impl Alerter {
                 Err(Failure::Other(why)) => {
                     warn!(
                         "notifier.{name}: cannot send a notification for group {group:?} in \
-                         cluster {cluster:?}: {why}"
+                         cluster {cluster:?}: {why:#}"
                     );
                     self.postpone(&due);
                 }
@@ -183,9 +184,8 @@ impl Alerter {
         match &self.sender.0 {
             Sender::Mail(relay) => {
                 let (relay, text) = (relay.clone(), text.expect("mail has a default template"));
-                Ok(tokio::task::spawn_blocking(move || relay.send(&text))
-                    .await
-                    .map_err(|e| e.to_string())??)
+                let sent = tokio::task::spawn_blocking(move || relay.send(&text)).await;
+                Ok(sent.map_err(anyhow::Error::from)??)
             }
             Sender::Http(webhook) => {
                 let (method, url) = if notice.is_close { &webhook.close } else { &webhook.open };
@@ -197,7 +197,7 @@ impl Alerter {
                     Some(pause) => Err(Failure::RateLimited(pause)),
                     None if response.status().is_success() => Ok(()),
                     None => {
-                        Err(format!("{} responded with {}", origin(&url), response.status()).into())
+                        Err(anyhow!("{} responded with {}", origin(&url), response.status()).into())
                     }
                 }
             }
@@ -206,7 +206,7 @@ impl Alerter {
 }
 
 impl Sender {
-    fn new(hook: &Hook, monitor: &Monitor) -> Result<Self, String> {
+    fn new(hook: &Hook, monitor: &Monitor) -> Result<Self> {
         let security = monitor.details.notifiers.get(&hook.name).cloned().unwrap_or_default();
         match &hook.way {
             Way::Email(mail) => {
@@ -216,9 +216,7 @@ impl Sender {
                 let client =
                     Client::new(Trust::new(security.extra_ca.as_deref(), security.noverify)?)?;
                 let target = |call: &Call| {
-                    Template::new(&call.url)
-                        .map(|url| (call.method.clone(), url))
-                        .map_err(|why| format!("URL: {why}"))
+                    Template::new(&call.url).map(|url| (call.method.clone(), url)).context("URL")
                 };
                 let (open, close) = (target(open)?, target(close.as_ref().unwrap_or(open))?);
                 Ok(Self::Http(Box::new(Webhook { client, open, close, headers: headers.clone() })))
@@ -249,11 +247,11 @@ impl std::fmt::Debug for Webhook {
 }
 
 /// The template in a file, or the default one if the notifier's class has any.
-fn load(path: Option<&PathBuf>, way: &Way) -> Result<Option<Template>, String> {
+fn load(path: Option<&PathBuf>, way: &Way) -> Result<Option<Template>> {
     let Some(path) = path else {
         return matches!(way, Way::Email(_)).then(|| Template::new(MAIL_TEMPLATE)).transpose();
     };
-    let text = std::fs::read_to_string(path)
-        .map_err(|e| format!("cannot read {}: {e}", path.display()))?;
-    Template::new(&text).map(Some).map_err(|why| format!("{}: {why}", path.display()))
+    let text =
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    Template::new(&text).map(Some).with_context(|| path.display().to_string())
 }

@@ -1,6 +1,7 @@
 //! Saves the monitor's history across restarts, in one file that is replaced atomically.
 
 use super::watch::Monitor;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_client::lag::SavedHistory;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -62,12 +63,12 @@ impl Monitor {
     ///
     /// # Errors
     /// One line: the folder cannot be used, or the file is none of ours.
-    pub fn load_history(&self, folder: &Path) -> Result<(), String> {
+    pub fn load_history(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)
-            .map_err(|e| format!("cannot create {}: {e}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
         let path = folder.join(FILE);
         let cannot = |why: &dyn std::fmt::Display| {
-            format!(
+            anyhow!(
                 "cannot use {}: {why}; move it away to start with an empty history",
                 path.display()
             )

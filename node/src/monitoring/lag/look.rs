@@ -7,6 +7,7 @@
 use super::config::{Groups, Watched};
 use super::descriptions;
 use super::tails::Tails;
+use anyhow::{Result, bail};
 use klamm_client::lag::Observation;
 use klamm_net::client::Connector;
 use klamm_net::client::admin::{Admin, unexpected_response};
@@ -81,7 +82,7 @@ impl Poller {
             Ok(metadata) => metadata,
             Err(why) => {
                 self.brokers.clear();
-                result.failures.push(why);
+                result.failures.push(format!("{why:#}"));
                 return result;
             }
         };
@@ -97,7 +98,7 @@ impl Poller {
         for (leader, parts) in parts_by_leader(&metadata) {
             for parts in parts.chunks(PARTITIONS_AT_ONCE) {
                 if let Err(why) = self.bounds(&leader, parts, &mut result).await {
-                    result.failures.push(why);
+                    result.failures.push(format!("{why:#}"));
                 }
             }
         }
@@ -110,7 +111,7 @@ impl Poller {
         let mut result = PollResult::default();
         for broker in self.brokers.clone() {
             if let Err(why) = self.groups(&broker, &mut result.look).await {
-                result.failures.push(why);
+                result.failures.push(format!("{why:#}"));
             }
         }
         result.look.has_all_groups =
@@ -123,7 +124,7 @@ impl Poller {
         leader: &Address,
         parts: &[TopicPartition],
         result: &mut PollResult,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let log_ends = self.list_offsets(leader, parts, LATEST).await?;
         result.look.ends.extend(self.tails.record_ends(&mut self.admin, leader, &log_ends).await);
         result.log_ends.extend(log_ends);
@@ -136,7 +137,7 @@ impl Poller {
         leader: &Address,
         parts: &[TopicPartition],
         timestamp: Timestamp,
-    ) -> Result<Vec<(TopicPartition, Offset)>, String> {
+    ) -> Result<Vec<(TopicPartition, Offset)>> {
         let mut topics = BTreeMap::<&Topic, Vec<ListOffsetsPartition>>::new();
         for part in parts {
             let partition = ListOffsetsPartition {
@@ -171,7 +172,7 @@ impl Poller {
     }
 
     /// Looks at the groups that a broker coordinates.
-    async fn groups(&mut self, at: &Address, look: &mut Observation) -> Result<(), String> {
+    async fn groups(&mut self, at: &Address, look: &mut Observation) -> Result<()> {
         let listed = self.list(at).await?;
         for group in &listed {
             look.groups.entry(group.group_id.clone()).or_default();
@@ -201,14 +202,14 @@ impl Poller {
         Ok(())
     }
 
-    async fn list(&mut self, at: &Address) -> Result<Vec<ListedGroup>, String> {
+    async fn list(&mut self, at: &Address) -> Result<Vec<ListedGroup>> {
         let response =
             self.admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
         let Response::ListGroups(response) = response else {
             return Err(unexpected_response(&response));
         };
         if !response.error_code.is_none() {
-            return Err(format!("{at}: cannot list groups: {}", response.error_code.name()));
+            bail!("{at}: cannot list groups: {}", response.error_code.name());
         }
         // Groups of other protocols (Connect's workers, say) commit no offsets.
         let is_ours = |group: &ListedGroup| {
@@ -218,11 +219,7 @@ impl Poller {
         Ok(response.groups.into_iter().filter(is_ours).collect())
     }
 
-    async fn offsets(
-        &mut self,
-        at: &Address,
-        groups: &[String],
-    ) -> Result<Vec<(String, Offsets)>, String> {
+    async fn offsets(&mut self, at: &Address, groups: &[String]) -> Result<Vec<(String, Offsets)>> {
         let many = self.admin.negotiate(at, ApiKey::OffsetFetch, 9).await? >= MANY_GROUPS;
         let mut found = Vec::new();
         for groups in groups.chunks(if many { GROUPS_AT_ONCE } else { 1 }) {

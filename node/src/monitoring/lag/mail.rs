@@ -3,6 +3,7 @@
 
 use super::notifier::{AuthType, Mail, Security};
 use super::template::Rendered;
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use klamm_net::tls::Trust;
@@ -15,7 +16,6 @@ use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
-use std::error::Error;
 use std::time::Duration;
 
 /// The port on which TLS starts before SMTP does (RFC 8314).
@@ -31,7 +31,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(mail: Mail, security: &Security, timeout: Duration) -> Result<Self, String> {
+    pub(super) fn new(mail: Mail, security: &Security, timeout: Duration) -> Result<Self> {
         // Without a login, mail also goes to a relay that has no STARTTLS, so refusing an
         // unverified one would protect nothing (RFC 7435).
         let is_opportunistic =
@@ -42,11 +42,12 @@ impl Relay {
     }
 
     /// Sends a rendered template. Blocks.
-    pub(super) fn send(&self, text: &Rendered) -> Result<(), String> {
+    pub(super) fn send(&self, text: &Rendered) -> Result<()> {
         let message = compose(&self.mail, text)?;
         // A reply of several lines must not split the log line.
+        // Without `{:#}`: lettre's messages already include their causes.
         self.deliver(&message).map_err(|e| {
-            format!(
+            anyhow!(
                 "{}:{}: {}",
                 self.mail.server,
                 self.mail.port,
@@ -55,7 +56,7 @@ impl Relay {
         })
     }
 
-    fn deliver(&self, message: &Message) -> Result<(), Box<dyn Error>> {
+    fn deliver(&self, message: &Message) -> Result<()> {
         let (server, hello) = (self.mail.server.trim_matches(['[', ']']), ClientId::default());
         // lettre takes no verifier of ours. It checks the handshake's signature; the chain is
         // checked below, before anything but EHLO is sent.
@@ -78,9 +79,7 @@ impl Relay {
         }
         if let Some((username, password)) = &self.mail.login {
             if !connection.is_encrypted() {
-                return Err("the server does not offer STARTTLS; refusing to send the login \
-                            without TLS"
-                    .into());
+                bail!("the server does not offer STARTTLS; refusing to send the login without TLS");
             }
             self.log_in(&mut connection, username, password)?;
         }
@@ -95,7 +94,7 @@ impl Relay {
         connection: &mut SmtpConnection,
         username: &str,
         password: &str,
-    ) -> Result<(), Box<dyn Error>> {
+    ) -> Result<()> {
         let mechanisms: &[Mechanism] = match self.auth_type {
             None => &[Mechanism::Plain, Mechanism::Login],
             Some(AuthType::Plain) => &[Mechanism::Plain],
@@ -124,12 +123,12 @@ fn cram_md5(username: &str, password: &str, challenge: &[u8]) -> Result<String, 
 
 /// Builds the message. As in Burrow, the first line is `Subject: …`, and a `Content-Type: …` line
 /// sets the type of the body. Only the template's own text can start such a line, never a value.
-fn compose(mail: &Mail, text: &Rendered) -> Result<Message, String> {
+fn compose(mail: &Mail, text: &Rendered) -> Result<Message> {
     let mut lines = text.lines().into_iter();
     let subject = lines
         .next()
         .and_then(|line| line.header("Subject"))
-        .ok_or("the template must begin with `Subject: `")?;
+        .context("the template must begin with `Subject: `")?;
     let (mut media_type, mut body) = ("text/plain".to_owned(), Vec::new());
     for line in lines {
         if let Some(value) = line.header("Content-Type") {
@@ -143,7 +142,7 @@ fn compose(mail: &Mail, text: &Rendered) -> Result<Message, String> {
         .map(|line| if media_type == "text/html" { line.html() } else { line.plain() })
         .collect();
     let content_type = ContentType::parse(&format!("{media_type}; charset=utf-8"))
-        .map_err(|e| format!("invalid Content-Type: {e}"))?;
+        .map_err(|e| anyhow!("invalid Content-Type: {e}"))?;
     let message = mail
         .to
         .iter()
@@ -154,7 +153,7 @@ fn compose(mail: &Mail, text: &Rendered) -> Result<Message, String> {
         .header(content_type);
     message
         .body(body.join("\n").trim_start_matches(['\r', '\n']).to_owned())
-        .map_err(|e| e.to_string())
+        .map_err(|e| anyhow!("{e}"))
 }
 
 #[cfg(test)]

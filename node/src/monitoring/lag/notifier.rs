@@ -4,6 +4,7 @@ use super::config::Groups;
 use super::section::Section;
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{has_login, header_map, is_exposed, origin};
+use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use klamm_client::lag::Status;
@@ -109,7 +110,7 @@ impl AuthType {
         }
     }
 
-    fn read(section: &mut Section<'_>) -> Result<Option<Self>, String> {
+    fn read(section: &mut Section<'_>) -> Result<Option<Self>> {
         let Some(name) = section.text("auth-type")? else { return Ok(None) };
         let known = [Self::Plain, Self::Login, Self::CramMd5]
             .into_iter()
@@ -121,10 +122,7 @@ impl AuthType {
 }
 
 /// Reads one section; `None` for the class that sends nothing.
-pub(super) fn read(
-    name: &str,
-    mut section: Section<'_>,
-) -> Result<Option<(Hook, Security)>, String> {
+pub(super) fn read(name: &str, mut section: Section<'_>) -> Result<Option<(Hook, Security)>> {
     let interval =
         section.seconds("interval")?.unwrap_or(Duration::from_secs(60)).max(Duration::from_secs(1));
     let rules = read_rules(&mut section, interval)?;
@@ -163,7 +161,7 @@ pub(super) fn read(
     Ok(Some((hook, security)))
 }
 
-fn read_rules(section: &mut Section<'_>, interval: Duration) -> Result<Rules, String> {
+fn read_rules(section: &mut Section<'_>, interval: Duration) -> Result<Rules> {
     let threshold =
         match section.number::<u8>("threshold", "1 (OK), 2 (WARN) or 3 (ERR)")?.unwrap_or(2) {
             0 | 1 => Status::Ok,
@@ -185,7 +183,7 @@ fn read_rules(section: &mut Section<'_>, interval: Duration) -> Result<Rules, St
     })
 }
 
-fn read_http(section: &mut Section<'_>, send_close: bool) -> Result<Way, String> {
+fn read_http(section: &mut Section<'_>, send_close: bool) -> Result<Way> {
     let url_open =
         section.text("url-open")?.ok_or_else(|| section.error("`url-open` is missing"))?;
     let url_close = section.text("url-close")?.unwrap_or_else(|| url_open.clone());
@@ -229,7 +227,7 @@ fn read_http(section: &mut Section<'_>, send_close: bool) -> Result<Way, String>
     Ok(Way::Http { open, close, headers })
 }
 
-fn read_mail(section: &mut Section<'_>) -> Result<Mail, String> {
+fn read_mail(section: &mut Section<'_>) -> Result<Mail> {
     let server = section.text("server")?.ok_or_else(|| {
         section.error("`server` is missing; set it to the host name of an SMTP relay")
     })?;
@@ -255,7 +253,7 @@ fn read_mail(section: &mut Section<'_>) -> Result<Mail, String> {
     })
 }
 
-fn read_login(section: &mut Section<'_>) -> Result<Option<(String, String)>, String> {
+fn read_login(section: &mut Section<'_>) -> Result<Option<(String, String)>> {
     let password = section.text("password")?.unwrap_or_default();
     Ok(section.text("username")?.map(|username| (username, password)))
 }
@@ -403,8 +401,7 @@ mod tests {
         };
         assert_eq!((mail.port, mail.to.iter().count(), mail.login), (25, 2, None));
         assert!(
-            hook(&format!("{letter}to = 'nobody'"))
-                .expect_err("no address")
+            format!("{:#}", hook(&format!("{letter}to = 'nobody'")).expect_err("no address"))
                 .contains("such as someone@example.org")
         );
     }

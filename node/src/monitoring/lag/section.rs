@@ -2,9 +2,11 @@
 //! in quotes, and environment variables such as `BURROW_NOTIFIER_MAIL_PASSWORD` taking precedence.
 //! Errors name keys, never values, which may be secrets.
 
+use anyhow::{Result, anyhow, bail};
 use klamm_protocol::collections::SortedMap;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 use toml::{Table, Value};
@@ -52,7 +54,7 @@ impl Context {
 }
 
 impl<'a> Section<'a> {
-    pub(super) fn new(path: String, table: Table, context: &'a Context) -> Result<Self, String> {
+    pub(super) fn new(path: String, table: Table, context: &'a Context) -> Result<Self> {
         let mut section = Self { path, values: SortedMap::new(), known: Vec::new(), context };
         for (key, value) in table {
             let key = key.to_lowercase();
@@ -76,16 +78,16 @@ impl<'a> Section<'a> {
     }
 
     /// The table at `key`; an empty one if there is none.
-    pub(super) fn section(&mut self, key: &'static str) -> Result<Self, String> {
+    pub(super) fn section(&mut self, key: &'static str) -> Result<Self> {
         Self::new(key.to_owned(), self.table(key)?, self.context)
     }
 
     /// The sections `[key.NAME]`, by name.
-    pub(super) fn modules(&mut self, key: &'static str) -> Result<Vec<(String, Self)>, String> {
+    pub(super) fn modules(&mut self, key: &'static str) -> Result<Vec<(String, Self)>> {
         let table = self.table(key)?;
         let module = |(name, value): (String, Value)| {
             let Value::Table(table) = value else {
-                return Err(format!("{key}: {name:?} must be inside a section `[{key}.NAME]`"));
+                bail!("{key}: {name:?} must be inside a section `[{key}.NAME]`");
             };
             let section = Self::new(format!("{key}.{}", name.escape_debug()), table, self.context)?;
             Ok((name, section))
@@ -94,7 +96,7 @@ impl<'a> Section<'a> {
     }
 
     /// A string; `None` if it is missing or empty.
-    pub(super) fn text(&mut self, key: &'static str) -> Result<Option<String>, String> {
+    pub(super) fn text(&mut self, key: &'static str) -> Result<Option<String>> {
         let text = self.take(key).map(|value| {
             scalar(value).ok_or_else(|| self.error(format!("`{key}` must be a string")))
         });
@@ -106,18 +108,20 @@ impl<'a> Section<'a> {
         &mut self,
         key: &'static str,
         what: &str,
-    ) -> Result<Option<T>, String> {
-        let invalid = self.error(format!("`{key}` must be {what}"));
-        let text = self.text(key).map_err(|_| invalid.clone())?;
-        text.map(|text| text.trim().parse().map_err(|_| invalid)).transpose()
+    ) -> Result<Option<T>> {
+        let text = self.text(key);
+        let invalid = || self.error(format!("`{key}` must be {what}"));
+        text.map_err(|_| invalid())?
+            .map(|text| text.trim().parse().map_err(|_| invalid()))
+            .transpose()
     }
 
-    pub(super) fn seconds(&mut self, key: &'static str) -> Result<Option<Duration>, String> {
+    pub(super) fn seconds(&mut self, key: &'static str) -> Result<Option<Duration>> {
         let seconds = self.number::<u64>(key, "a whole number of seconds, without a unit")?;
         Ok(seconds.map(|seconds| Duration::from_secs(seconds.min(SECONDS_MAX))))
     }
 
-    pub(super) fn flag(&mut self, key: &'static str) -> Result<bool, String> {
+    pub(super) fn flag(&mut self, key: &'static str) -> Result<bool> {
         match self.text(key)?.unwrap_or_default().trim().to_lowercase().as_str() {
             "true" | "t" | "1" => Ok(true),
             "false" | "f" | "0" | "" => Ok(false),
@@ -126,7 +130,7 @@ impl<'a> Section<'a> {
     }
 
     /// A list of strings, or one string with spaces or commas between the items.
-    pub(super) fn list(&mut self, key: &'static str) -> Result<Vec<String>, String> {
+    pub(super) fn list(&mut self, key: &'static str) -> Result<Vec<String>> {
         let items = self.take(key).map_or_else(Vec::new, |value| {
             if let Value::Array(items) = value { items } else { vec![value] }
         });
@@ -141,7 +145,7 @@ impl<'a> Section<'a> {
             .collect())
     }
 
-    pub(super) fn map(&mut self, key: &'static str) -> Result<BTreeMap<String, String>, String> {
+    pub(super) fn map(&mut self, key: &'static str) -> Result<BTreeMap<String, String>> {
         let entries =
             self.table(key)?.into_iter().map(|(name, value)| Some((name, scalar(value)?)));
         entries
@@ -169,21 +173,21 @@ impl<'a> Section<'a> {
         }
     }
 
-    pub(super) fn warn(&self, message: impl AsRef<str>) {
-        self.context.warnings.borrow_mut().push(self.error(message));
+    pub(super) fn warn(&self, message: impl Display) {
+        self.context.warnings.borrow_mut().push(self.error(message).to_string());
     }
 
     /// `message`, prefixed with the name of this section.
-    pub(super) fn error(&self, message: impl AsRef<str>) -> String {
+    pub(super) fn error(&self, message: impl Display) -> anyhow::Error {
         if self.path.is_empty() {
-            message.as_ref().to_owned()
+            anyhow!("{message:#}")
         } else {
-            format!("{}: {}", self.path, message.as_ref())
+            anyhow!("{}: {message:#}", self.path)
         }
     }
 
     /// Warns about each key that was not taken.
-    pub(super) fn finish(self) -> Result<(), String> {
+    pub(super) fn finish(self) -> Result<()> {
         for key in self.values.keys() {
             let nearest = self
                 .known
@@ -221,7 +225,7 @@ impl<'a> Section<'a> {
         self.context.overrides.get(&variable).cloned().map(Value::String).or(written)
     }
 
-    fn table(&mut self, key: &'static str) -> Result<Table, String> {
+    fn table(&mut self, key: &'static str) -> Result<Table> {
         self.known.push(key);
         let value = self.values.remove(key).unwrap_or_else(|| Value::Table(Table::new()));
         if let Value::Table(table) = value {

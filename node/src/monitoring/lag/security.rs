@@ -2,6 +2,7 @@
 //! section uses them.
 
 use super::section::Section;
+use anyhow::{Context as _, Result, bail};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::{Login, Mechanism};
 use klamm_net::connector::Credentials;
@@ -29,7 +30,7 @@ struct SaslSection {
 }
 
 impl Secured {
-    pub(super) fn read(file: &mut Section<'_>) -> Result<Self, String> {
+    pub(super) fn read(file: &mut Section<'_>) -> Result<Self> {
         let mut secured = Self { tls: SortedMap::new(), sasl: SortedMap::new() };
         for (name, mut section) in file.modules("tls")? {
             let (ca, certificate, key) =
@@ -55,10 +56,12 @@ impl Secured {
     }
 
     /// Loads a section, and returns it as `/v3/config` shows it too. A server needs a certificate.
-    pub(super) fn tls(&self, name: &str, is_server: bool) -> Result<(Tls, Value), String> {
+    pub(super) fn tls(&self, name: &str, is_server: bool) -> Result<(Tls, Value)> {
         let path = format!("tls.{}", name.escape_debug());
-        let TlsSection { ca, certificate, key, noverify } =
-            self.tls.get(&name.to_lowercase()).ok_or(format!("there is no `[{path}]`"))?;
+        let TlsSection { ca, certificate, key, noverify } = self
+            .tls
+            .get(&name.to_lowercase())
+            .with_context(|| format!("there is no `[{path}]`"))?;
         let source =
             |key: &str, file: &String| (format!("{path}.{key}"), Source::File(file.into()));
         let key_store = match (certificate, key) {
@@ -66,7 +69,7 @@ impl Secured {
                 Some(Store::new(vec![source("certfile", certificate), source("keyfile", key)]))
             }
             (None, None) if !is_server => None,
-            _ => return Err(format!("`[{path}]` needs both `certfile` and `keyfile`")),
+            _ => bail!("`[{path}]` needs both `certfile` and `keyfile`"),
         };
         let trust_store = ca.as_ref().map(|file| Store::new(vec![source("cafile", file)]));
         let tls = Tls::new(Settings::new(
@@ -83,19 +86,22 @@ impl Secured {
     }
 
     /// The login of a section, and the section as `/v3/config` shows it.
-    pub(super) fn sasl(&self, name: &str) -> Result<(Credentials, Value), String> {
+    pub(super) fn sasl(&self, name: &str) -> Result<(Credentials, Value)> {
         let path = format!("sasl.{}", name.escape_debug());
-        let section =
-            self.sasl.get(&name.to_lowercase()).ok_or(format!("there is no `[{path}]`"))?;
+        let section = self
+            .sasl
+            .get(&name.to_lowercase())
+            .with_context(|| format!("there is no `[{path}]`"))?;
         let mechanism = Mechanism::named(&section.mechanism)
             .filter(|mechanism| *mechanism != Mechanism::OAuthBearer);
-        let mechanism = mechanism
-            .ok_or(format!("`{path}.mechanism`: expected PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"))?;
+        let mechanism = mechanism.with_context(|| {
+            format!("`{path}.mechanism`: expected PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512")
+        })?;
         let (user, secret) = section
             .user
             .clone()
             .zip(section.password.clone())
-            .ok_or(format!("`[{path}]` needs `username` and `password`"))?;
+            .with_context(|| format!("`[{path}]` needs `username` and `password`"))?;
         let shown = json!({ "name": name, "handshake-first": true, "username": user });
         Ok((Credentials::password(Login { mechanism, user, secret }), shown))
     }

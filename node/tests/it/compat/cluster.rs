@@ -3,6 +3,7 @@
 use super::{eventually, path};
 use crate::clients::address;
 use crate::process::{Process, Site};
+use anyhow::anyhow;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use rustix::process::Signal;
@@ -55,7 +56,7 @@ impl Cluster {
                 if is_ready {
                     Ok(())
                 } else {
-                    Err(format!("not all replicas are in sync: {metadata:?}"))
+                    Err(anyhow!("not all replicas are in sync: {metadata:?}"))
                 }
             })
             .await;

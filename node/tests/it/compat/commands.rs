@@ -5,6 +5,7 @@ use super::http::{assert_metrics, assert_routes, json_fields, start_monitor};
 use super::{eventually, recorded};
 use crate::process::{KLAMM, Site};
 use crate::security::klamm;
+use anyhow::anyhow;
 use std::io::Write as _;
 use std::process::Command;
 
@@ -43,7 +44,7 @@ async fn released_commands_routes_and_metrics_of_a_secured_node_work() {
 
 async fn assert_prints(site: &Site, command: &str, fields: &str) {
     eventually(async || {
-        let output = klamm(site, command, "text\n")?;
+        let output = klamm(site, command, "text\n").map_err(anyhow::Error::msg)?;
         // Warnings may follow the JSON.
         let value =
             serde_json::Deserializer::from_str(&output).into_iter().next().and_then(Result::ok);
@@ -53,7 +54,7 @@ async fn assert_prints(site: &Site, command: &str, fields: &str) {
         if missing.is_empty() {
             Ok(())
         } else {
-            Err(format!("{command}: missing {missing:?} in {output}"))
+            Err(anyhow!("{command}: missing {missing:?} in {output}"))
         }
     })
     .await;

@@ -6,6 +6,7 @@ use super::{eventually, path, recorded};
 use crate::clients::produce;
 use crate::process::Site;
 use crate::security::klamm;
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use klamm_client::consumer::{self, Consumer, Isolation, Reset};
 use klamm_client::io::Common;
@@ -250,7 +251,7 @@ async fn assert_contents(cluster: &Cluster, expected: &BTreeSet<String>) {
         if found == *expected {
             Ok(())
         } else {
-            Err(format!("missing: {:#?}\nunexpected: {:#?}", expected - &found, &found - expected))
+            Err(anyhow!("missing: {:#?}\nunexpected: {:#?}", expected - &found, &found - expected))
         }
     })
     .await;
@@ -261,7 +262,7 @@ async fn assert_contents(cluster: &Cluster, expected: &BTreeSet<String>) {
 }
 
 /// The cluster's contents, in the format of `describe` in `jepsen/system/checks/fixture.py`.
-async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
+async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>> {
     let (mut admin, mut lines) = (cluster.admin(1), BTreeSet::new());
     for topic in admin.metadata(None).await?.topics.into_iter().filter(|topic| !topic.is_internal) {
         let name = topic.name.expect("a name");
@@ -279,7 +280,7 @@ async fn contents(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
     Ok(lines)
 }
 
-async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> {
+async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>> {
     let resource = DescribeConfigsResource {
         resource_type: TOPIC_RESOURCE,
         resource_name: topic.to_owned(),
@@ -299,7 +300,7 @@ async fn configs(admin: &mut Admin, topic: &str) -> Result<Vec<String>, String> 
         .collect())
 }
 
-async fn groups(admin: &mut Admin) -> Result<Vec<String>, String> {
+async fn groups(admin: &mut Admin) -> Result<Vec<String>> {
     let request = Request::ListGroups(ListGroupsRequest::default());
     let Response::ListGroups(listed) = admin.send(request, 5).await? else {
         panic!("wrong response type")

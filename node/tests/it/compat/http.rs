@@ -5,6 +5,7 @@ use super::{eventually, recorded};
 use crate::clients::produce;
 use crate::lag::http_ask;
 use crate::process::{KLAMM, Process, Site};
+use anyhow::anyhow;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -18,7 +19,10 @@ async fn released_routes_and_metrics_are_served() {
     let site = Site::new("compat-lag", "");
     // The monitor ignores commits that are older than a week, such as the fixture's.
     let commit = format!("group -b {} reset billing plain --to 25", cluster.broker(1));
-    eventually(async || site.run(Command::new(KLAMM).args(commit.split(' ')))).await;
+    eventually(async || {
+        site.run(Command::new(KLAMM).args(commit.split(' '))).map_err(anyhow::Error::msg)
+    })
+    .await;
     let (_process, monitor) = start_monitor(&site, &cluster.broker(1).to_string());
 
     // Some metrics appear only with traffic, an error response or an under-replicated partition.
@@ -68,7 +72,7 @@ pub(super) async fn assert_metrics(servers: &[String], file: &str) {
         if missing.is_empty() {
             Ok(())
         } else {
-            Err(format!("released metrics are missing: {missing:#?}"))
+            Err(anyhow!("released metrics are missing: {missing:#?}"))
         }
     })
     .await;
@@ -100,7 +104,7 @@ async fn assert_route(server: &str, method: &str, path: &str, fields: &[&str]) {
         if status == 200 && missing.is_empty() {
             Ok(())
         } else {
-            Err(format!("{method} {path}: {status}, missing {missing:?} in {body}"))
+            Err(anyhow!("{method} {path}: {status}, missing {missing:?} in {body}"))
         }
     })
     .await;

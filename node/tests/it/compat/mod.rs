@@ -8,6 +8,7 @@ mod data;
 mod flags;
 mod http;
 
+use anyhow::Result;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,13 +29,13 @@ fn of_all_releases(name: &str) -> String {
 }
 
 /// Retries for up to two minutes, then fails with the last error.
-async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> T {
     let mut last = "the first attempt did not finish".to_owned();
     let retries = async {
         loop {
             match attempt().await {
                 Ok(value) => return value,
-                Err(error) => last = error,
+                Err(error) => last = format!("{error:#}"),
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }

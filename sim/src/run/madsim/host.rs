@@ -225,8 +225,10 @@ impl Host {
         };
         let mut stop = self.stop.subscribe();
         let config = self.config.lock().expect("the lock is not poisoned").clone();
+        let describe = |why| format!("{why:#}");
+        let security = Security::load(&config).map_err(describe)?;
         let mut node =
-            Node::start(&config, Security::load(&config)?, self.bucket.clone(), world).await?;
+            Node::start(&config, security, self.bucket.clone(), world).await.map_err(describe)?;
         *self.viewer.lock().expect("the lock is not poisoned") = Some(node.viewer());
         let stopped = tokio::select! {
             biased;

@@ -116,7 +116,7 @@ async fn restore_until_done(
         };
         match timeout(Duration::from_nanos(limit), run).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(why)) => failure = why.to_string(),
+            Ok(Err(why)) => failure = format!("{why:#}"),
             Err(_) => failure = "it does not end".to_owned(),
         }
         sleep(PAUSE).await;

@@ -7,6 +7,7 @@
 use super::writer::Writer;
 use super::{Own, POLL_MAX, describe_rejection, drive, polled};
 use crate::run::client::{Transactions, key};
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_checker::history::{Action, Completion, Key, Mop, Offset, Polled};
 use klamm_client::consumer::{self, Target};
 use klamm_client::producer::transactional::{self, Command, Event, TransactionError};
@@ -78,7 +79,7 @@ impl Own {
         let mut progress = Progress { mops: mops.to_vec(), ..Progress::default() };
         let performed = timeout(PHASE_MAX, self.perform(&mut progress))
             .await
-            .unwrap_or_else(|_| Err("timed out".to_owned()));
+            .unwrap_or_else(|_| Err(anyhow!("timed out")));
         let rng = &mut self.transactor().rng;
         let (is_abandoned, is_aborted) =
             (rng.random_ratio(1, ABANDON_ONE_IN), rng.random_ratio(1, ABORT_ONE_IN));
@@ -89,7 +90,7 @@ impl Own {
             }
             Ok(_) if is_aborted => self.abort(&mut progress, "aborted on purpose".to_owned()).await,
             Ok(offsets) => self.commit_transaction(&mut progress, offsets).await,
-            Err(why) => self.abort(&mut progress, why).await,
+            Err(why) => self.abort(&mut progress, format!("{why:#}")).await,
         };
         progress
             .rebalances
@@ -102,14 +103,14 @@ impl Own {
     }
 
     /// Each send is acknowledged before the next step, so that a poll could see it.
-    async fn perform(&mut self, progress: &mut Progress) -> Result<(), String> {
+    async fn perform(&mut self, progress: &mut Progress) -> Result<()> {
         for step in 0..progress.mops.len() {
             progress.mops[step] = match progress.mops[step] {
                 Mop::Send { key, value, .. } => {
                     let written = self
                         .write(key, value)
                         .await
-                        .map_err(|failure| describe_rejection(failure.why))?;
+                        .map_err(|failure| anyhow!(describe_rejection(failure.why)))?;
                     Mop::Send { key, offset: written.base.map(|base| Offset(base.0)), value }
                 }
                 Mop::Poll(_) => Mop::Poll(Some(self.poll_in(progress).await?)),
@@ -118,7 +119,7 @@ impl Own {
         Ok(())
     }
 
-    async fn poll_in(&mut self, progress: &mut Progress) -> Result<Polled, String> {
+    async fn poll_in(&mut self, progress: &mut Progress) -> Result<Polled> {
         self.hear_all(progress)?;
         timeout(POLL_MAX, self.wait_for_records()).await.unwrap_or(Ok(()))?;
         self.hear_all(progress)?;
@@ -132,7 +133,7 @@ impl Own {
     }
 
     /// Handles the consumer's queued events, so that `progress` agrees with its current assignment.
-    fn hear_all(&mut self, progress: &mut Progress) -> Result<(), String> {
+    fn hear_all(&mut self, progress: &mut Progress) -> Result<()> {
         let mut heard = Ok(());
         while let Some(event) = self.consumer.take_event() {
             heard = heard.and(self.on_event(event));
@@ -148,15 +149,15 @@ impl Own {
 
     /// The offsets to commit. A consumer that assigns its own partitions has none: its commits
     /// would move the group's members.
-    fn offsets(&mut self, progress: &mut Progress) -> Result<Option<GroupOffsets>, String> {
+    fn offsets(&mut self, progress: &mut Progress) -> Result<Option<GroupOffsets>> {
         self.hear_all(progress)?;
         if progress.is_revoked {
-            return Err("partitions revoked".to_owned());
+            bail!("partitions revoked");
         }
         if self.by_hand || progress.polled.is_empty() {
             return Ok(None);
         }
-        let member = self.consumer.machine().group_offsets().ok_or("partitions lost")?;
+        let member = self.consumer.machine().group_offsets().context("partitions lost")?;
         Ok(Some(GroupOffsets {
             offsets: progress
                 .polled

@@ -9,8 +9,10 @@ mod tokens;
 use super::jvm::{LOGIN_CONFIG, SystemProperties};
 use super::scope::Scope;
 use super::{encoding, secrets};
+use anyhow::{Context as _, Result, anyhow};
 use klamm_metadata::security::sasl::Mechanism;
 use klamm_protocol::collections::SortedMap;
+use std::fmt::Display;
 use std::path::Path;
 use syntax::Entry;
 use tokens::Dialect;
@@ -30,7 +32,7 @@ pub struct Options {
 impl Options {
     /// The key for the listener and mechanism comes first, then the listener's section, then the
     /// general section. Kafka ignores a less specific key, so that one comes last.
-    pub fn read(scope: &Scope<'_>) -> Result<Self, String> {
+    pub fn read(scope: &Scope<'_>) -> Result<Self> {
         let sections = match scope.listener_name() {
             _ if scope.is_most_specific(KEY) => Vec::new(),
             Some(listener) => vec![format!("{listener}.KafkaServer"), "KafkaServer".to_owned()],
@@ -45,31 +47,32 @@ impl Options {
                     && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
                 let name = if is_class { name } else { "that is named" };
                 let supported = "klamm has Kafka's modules for PLAIN, SCRAM and OAUTHBEARER";
-                return Err(options
-                    .error(&format!("the login module {name} is not supported; {supported}")));
+                return Err(
+                    options.error(format!("the login module {name} is not supported; {supported}"))
+                );
             }
-            scope.system().check_login_module(name).map_err(|why| options.error(&why))?;
+            scope.system().check_login_module(name).map_err(|why| options.error(why))?;
         }
         Ok(options)
     }
 
     /// The first of these sections that has entries.
-    fn of_file(system: &SystemProperties, names: &[String]) -> Result<Option<Self>, String> {
+    fn of_file(system: &SystemProperties, names: &[String]) -> Result<Option<Self>> {
         let Some(path) = system.jaas_file().filter(|_| !names.is_empty()).transpose()? else {
             return Ok(None);
         };
         let shown = secrets::one_line(&path);
         let text = encoding::read(Path::new(&path))
-            .map_err(|e| format!("cannot read the JAAS file {shown} (-D{LOGIN_CONFIG}): {e}"))?;
+            .with_context(|| format!("cannot read the JAAS file {shown} (-D{LOGIN_CONFIG})"))?;
         let mut sections = syntax::file(&text, system)
-            .map_err(|(line, why)| format!("JAAS file {shown}:{line}: {why}"))?;
+            .map_err(|(line, why)| why.context(format!("JAAS file {shown}:{line}")))?;
         Ok(names.iter().find_map(|name| {
             let entries = sections.remove(name).filter(|entries| !entries.is_empty())?;
             Some(Self { entries, source: format!("section {name} of {shown}") })
         }))
     }
 
-    fn of_property(scope: &Scope<'_>) -> Result<Self, String> {
+    fn of_property(scope: &Scope<'_>) -> Result<Self> {
         let (source, is_client) = (scope.cite(KEY), scope.listener_name().is_none());
         let Some(text) = scope.get(KEY) else { return Ok(Self { entries: Vec::new(), source }) };
         let entry = syntax::property(text, Dialect::Property).or_else(|why| {
@@ -79,7 +82,7 @@ impl Options {
             if !is_client && entry.options.keys().any(|name| name.starts_with('#')) {
                 return Err(scope.error(KEY, why));
             }
-            warn!("{source}: Kafka cannot read this entry: {why}");
+            warn!("{source}: Kafka cannot read this entry: {why:#}");
             Ok(entry)
         });
         Ok(Self { entries: vec![entry?], source })
@@ -117,8 +120,8 @@ impl Options {
     }
 
     /// A message about these entries. `why` must not quote them.
-    pub fn error(&self, why: &str) -> String {
-        format!("{}: {why}", self.source)
+    pub fn error(&self, why: impl Display) -> anyhow::Error {
+        anyhow!("{}: {why:#}", self.source)
     }
 }
 

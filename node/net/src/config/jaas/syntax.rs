@@ -4,6 +4,7 @@
 use super::tokens::Token::{Invalid, Symbol, Text};
 use super::tokens::{self, Dialect, Token};
 use crate::config::jvm::SystemProperties;
+use anyhow::{Result, anyhow, bail};
 use std::collections::BTreeMap;
 
 /// It has no `Debug`, so that it cannot be printed.
@@ -15,21 +16,24 @@ pub(super) struct Entry {
 type Sections = BTreeMap<String, Vec<Entry>>;
 
 /// The value of `sasl.jaas.config`.
-pub(super) fn property(text: &str, dialect: Dialect) -> Result<Entry, String> {
+pub(super) fn property(text: &str, dialect: Dialect) -> Result<Entry> {
     let (_, tokens) = tokens::split(text, dialect);
     let mut rest = &tokens[..];
     let entry = entry(&mut rest, &|value| Ok(value.to_owned())).map_err(|why| {
         if rest.is_empty() {
-            format!("{why}. End a continued line with `\\`, and quote a value that contains `/`")
+            anyhow!("{why:#}. End a continued line with `\\`, and quote a value that contains `/`")
         } else {
             why
         }
     })?;
-    if rest.is_empty() { Ok(entry) } else { Err("expected only one entry".to_owned()) }
+    if rest.is_empty() { Ok(entry) } else { Err(anyhow!("expected only one entry")) }
 }
 
 /// The sections of a file, with `${name}` in values replaced. An error comes with its line number.
-pub(super) fn file(text: &str, system: &SystemProperties) -> Result<Sections, (usize, String)> {
+pub(super) fn file(
+    text: &str,
+    system: &SystemProperties,
+) -> Result<Sections, (usize, anyhow::Error)> {
     let (offsets, tokens) = tokens::split(text, Dialect::File);
     let mut rest = &tokens[..];
     sections(&mut rest, system).map_err(|why| {
@@ -38,14 +42,14 @@ pub(super) fn file(text: &str, system: &SystemProperties) -> Result<Sections, (u
     })
 }
 
-fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections, String> {
+fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections> {
     let mut sections = Sections::new();
     while !rest.is_empty() {
         let [Text(name), Symbol('{'), more @ ..] = *rest else {
             return Err(error(rest, "expected a section, such as `KafkaServer {`"));
         };
         if sections.contains_key(name) {
-            return Err("an earlier section has the same name".to_owned());
+            bail!("an earlier section has the same name");
         }
         *rest = more;
         let mut entries = Vec::new();
@@ -53,7 +57,7 @@ fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections, 
             entries.push(entry(rest, &|value| system.expand(value))?);
         }
         let [Symbol('}'), Symbol(';'), more @ ..] = *rest else {
-            return Err("the section must end with `};`".to_owned());
+            bail!("the section must end with `}};`");
         };
         *rest = more;
         sections.insert(name.clone(), entries);
@@ -61,10 +65,7 @@ fn sections(rest: &mut &[Token], system: &SystemProperties) -> Result<Sections, 
     Ok(sections)
 }
 
-fn entry(
-    rest: &mut &[Token],
-    expand: &dyn Fn(&str) -> Result<String, String>,
-) -> Result<Entry, String> {
+fn entry(rest: &mut &[Token], expand: &dyn Fn(&str) -> Result<String>) -> Result<Entry> {
     let [Text(module), Text(flag), more @ ..] = *rest else {
         return Err(error(
             rest,
@@ -88,7 +89,7 @@ fn entry(
                 options.insert(name.clone(), expand(value)?);
                 *rest = more;
             }
-            [] | [Symbol('}'), ..] => return Err("the entry must end with `;`".to_owned()),
+            [] | [Symbol('}'), ..] => bail!("the entry must end with `;`"),
             _ => {
                 return Err(error(
                     rest,
@@ -100,7 +101,7 @@ fn entry(
 }
 
 /// What is wrong with one of the next tokens, or else `expected`.
-fn error(rest: &[Token], expected: &str) -> String {
+fn error(rest: &[Token], expected: &str) -> anyhow::Error {
     let cause = |token: &Token| match token {
         Invalid(why) => Some(*why),
         Text(text) if text.contains('\u{a0}') => {
@@ -108,14 +109,14 @@ fn error(rest: &[Token], expected: &str) -> String {
         }
         Text(_) | Symbol(_) => None,
     };
-    rest.iter().take(3).find_map(cause).unwrap_or(expected).to_owned()
+    anyhow!("{}", rest.iter().take(3).find_map(cause).unwrap_or(expected))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn options(rest: &str) -> Result<Vec<String>, String> {
+    fn options(rest: &str) -> Result<Vec<String>> {
         let entry = property(&format!("Module {rest}"), Dialect::Property)?;
         Ok(entry.options.iter().map(|(name, value)| format!("{name}:{value}")).collect())
     }
@@ -139,7 +140,8 @@ mod tests {
             "; hunter2",
         ] {
             assert!(
-                !options(&format!("required{rest}")).unwrap_err().contains("hunter2"),
+                !format!("{:#}", options(&format!("required{rest}")).unwrap_err())
+                    .contains("hunter2"),
                 "{rest}"
             );
         }
@@ -150,7 +152,9 @@ mod tests {
         for end in ["\n", "\r\n", "\r"] {
             let text = ["A {", "M required", "a=b", "};"].join(end);
             assert_eq!(
-                file(&text, &SystemProperties::default()).err(),
+                file(&text, &SystemProperties::default())
+                    .err()
+                    .map(|(line, why)| (line, format!("{why:#}"))),
                 Some((4, "the entry must end with `;`".to_owned()))
             );
         }

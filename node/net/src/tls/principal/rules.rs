@@ -2,6 +2,7 @@
 //! `Matcher`.
 
 use super::pattern::Pattern;
+use anyhow::{Context as _, Result, anyhow};
 use klamm_metadata::security::sasl::NAME_BYTES_MAX;
 use regex::Regex;
 use std::sync::LazyLock;
@@ -28,7 +29,7 @@ enum Piece {
 
 impl Rules {
     /// Parses `RULE:pattern/replacement/[LU]` and `DEFAULT`, separated by commas.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self> {
         let (mut rules, mut rest) = (Vec::new(), text);
         loop {
             rest = rest.trim_start_matches(|c: char| c == ',' || c.is_ascii_whitespace());
@@ -36,7 +37,7 @@ impl Rules {
                 return Ok(Self(rules));
             }
             let number = rules.len() + 1;
-            let parts = SYNTAX.captures(rest).ok_or_else(|| {
+            let parts = SYNTAX.captures(rest).with_context(|| {
                 format!("rule {number} is neither DEFAULT nor RULE:pattern/replacement/[LU]")
             })?;
             rest = &rest[parts[0].len()..];
@@ -46,9 +47,9 @@ impl Rules {
             };
             let pattern = Box::new(
                 Pattern::compile(pattern.as_str())
-                    .map_err(|why| format!("the pattern of rule {number}: {why}"))?,
+                    .map_err(|why| anyhow!("the pattern of rule {number}: {why}"))?,
             );
-            let replacement = replacement(&parts[2], pattern.names()).ok_or_else(|| {
+            let replacement = replacement(&parts[2], pattern.names()).with_context(|| {
                 format!(
                     "the replacement of rule {number} has a `$` that names no group; escape a \
                      literal one"

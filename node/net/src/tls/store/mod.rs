@@ -8,6 +8,7 @@ mod pkcs12;
 
 use super::certificate::Certificate;
 use super::identity::Identity;
+use anyhow::{Result, anyhow, bail};
 use klamm_metadata::security::Secret;
 use klamm_protocol::collections::SharedSort as _;
 use openssl::error::ErrorStack;
@@ -91,7 +92,7 @@ impl Store {
     }
 
     /// The current bytes of each source.
-    pub(super) fn read(&self) -> Result<Vec<Secret>, String> {
+    pub(super) fn read(&self) -> Result<Vec<Secret>> {
         let read = |named: &(String, Source)| match &named.1 {
             Source::Text(text) => Ok(text.clone()),
             Source::File(path) | Source::HiddenFile(path) => {
@@ -106,7 +107,7 @@ impl Store {
                     ""
                 };
                 bytes.map(Secret::new).map_err(|error| {
-                    format!("{}: cannot read the file: {error}{hint}", name(named))
+                    anyhow!("{}: cannot read the file: {error}{hint}", name(named))
                 })
             }
         };
@@ -114,31 +115,31 @@ impl Store {
     }
 
     /// The first key that has a certificate, in what `read` returned.
-    pub(super) fn identity(&self, read: &[Secret]) -> Result<Identity, String> {
+    pub(super) fn identity(&self, read: &[Secret]) -> Result<Identity> {
         let store = self.password.as_ref().map(Secret::expose);
         let key = self.key_password.as_ref().map_or(store.unwrap_or_default(), Secret::expose);
         let Contents { keys, unlinked, .. } =
             self.open(read, Passwords { store, key: Some(key) })?;
-        let mut problem = "found no private key; if it is encrypted, `ssl.key.password` is wrong \
-                           or missing"
-            .to_owned();
+        let mut problem = anyhow!(
+            "found no private key; if it is encrypted, `ssl.key.password` is wrong or missing"
+        );
         for (key, linked) in keys {
             match Identity::new(key, linked, &unlinked) {
                 Ok(identity) => return Ok(identity),
                 Err(why) => problem = why,
             }
         }
-        Err(format!("{}: {problem}", self.name()))
+        Err(problem.context(self.name()))
     }
 
     /// The trusted certificates in what `read` returned.
-    pub(super) fn trusted(&self, read: &[Secret]) -> Result<Vec<Certificate>, String> {
+    pub(super) fn trusted(&self, read: &[Secret]) -> Result<Vec<Certificate>> {
         let contents = self.open(
             read,
             Passwords { store: self.password.as_ref().map(Secret::expose), key: None },
         )?;
         if contents.trusted.is_empty() && !contents.may_be_empty {
-            return Err(format!("{}: found no certificate", self.name()));
+            bail!("{}: found no certificate", self.name());
         }
         Ok(self.without_skipped(contents.trusted, read))
     }
@@ -173,16 +174,16 @@ impl Store {
         )
     }
 
-    pub(super) fn revocation_lists(&self, read: &[Secret]) -> Result<Vec<X509Crl>, String> {
+    pub(super) fn revocation_lists(&self, read: &[Secret]) -> Result<Vec<X509Crl>> {
         let lists = self.open(read, Passwords { store: None, key: None })?.revocation_lists;
         if lists.is_empty() {
-            Err(format!("{}: found no revocation list in PEM format", self.name()))
+            Err(anyhow!("{}: found no revocation list in PEM format", self.name()))
         } else {
             Ok(lists)
         }
     }
 
-    fn open(&self, read: &[Secret], passwords: Passwords<'_>) -> Result<Contents, String> {
+    fn open(&self, read: &[Secret], passwords: Passwords<'_>) -> Result<Contents> {
         LazyLock::force(&PROVIDERS);
         let mut contents = Contents::default();
         for (source, bytes) in self.sources.iter().zip(read) {
@@ -199,7 +200,7 @@ impl Store {
                 }
                 bytes => pem::open(bytes, passwords, &mut contents),
             };
-            opened.map_err(|why| format!("{}: {why}", name(source)))?;
+            opened.map_err(|why| anyhow!("{}: {why}", name(source)))?;
         }
         Ok(contents)
     }

@@ -10,6 +10,7 @@ mod partitions;
 mod segments;
 mod usage;
 
+use anyhow::{Result, anyhow};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SharedSort as _;
@@ -33,16 +34,16 @@ pub struct Inspection {
 ///
 /// # Errors
 /// A message that lists what cannot be served.
-pub fn check(log_dirs: &[PathBuf]) -> Result<Inspection, String> {
+pub fn check(log_dirs: &[PathBuf]) -> Result<Inspection> {
     let inspection = Inspection::of(log_dirs);
     let list: String =
         inspection.refusals().iter().map(|finding| format!("\n  - {finding}")).collect();
     if list.is_empty() {
         return Ok(inspection);
     }
-    Err(format!(
-        "the log directories hold data that this version of klamm cannot serve:{list}\nNothing \
-         was changed. See docs/guide/migrate.md"
+    Err(anyhow!(
+        "the log directories hold data that this version of klamm cannot serve:{list}\nNothing was \
+         changed. See docs/guide/migrate.md"
     ))
 }
 

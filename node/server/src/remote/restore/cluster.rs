@@ -1,10 +1,11 @@
 //! The requests of a restore to the running cluster. Each is repeated until it succeeds, fails for
 //! good, or the timeout has passed.
 
+use anyhow::{Result, anyhow};
 use klamm_config::Properties;
 use klamm_config::remote::{ID, ORIGIN, URL_CHECKSUM};
 use klamm_log::restore::{Existing, Positions};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::{Admin, NoCoordinator, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
@@ -42,16 +43,16 @@ const BROKER_RESOURCE: i8 = 4;
 const LATEST: Timestamp = Timestamp(-1);
 
 /// The effective configs of a new topic, or why it was refused.
-type Created = Result<Properties, String>;
+type Created = Result<Properties>;
 
 enum Problem {
-    Transient(String),
-    Final(String),
+    Transient(anyhow::Error),
+    Final(anyhow::Error),
 }
 
 /// A request that got no response.
-impl From<String> for Problem {
-    fn from(why: String) -> Self {
+impl From<anyhow::Error> for Problem {
+    fn from(why: anyhow::Error) -> Self {
         Self::Transient(why)
     }
 }
@@ -95,7 +96,7 @@ impl Cluster<'_> {
     pub(super) async fn topics(
         &mut self,
         expected: &[CreatableTopic],
-    ) -> Result<SortedMap<String, Existing>, String> {
+    ) -> Result<SortedMap<String, Existing>> {
         retry!(self, self.try_topics(expected))
     }
 
@@ -107,7 +108,7 @@ impl Cluster<'_> {
         let counts: SortedMap<String, usize> =
             listed.into_iter().filter_map(|it| Some((it.name?, it.partitions.len()))).collect();
         if let Some(missing) = expected.iter().find(|topic| !counts.contains_key(&topic.name)) {
-            return Err(format!(
+            return Err(anyhow!(
                 "`{}` was created, but is not listed; check the permission to describe it",
                 missing.name
             )
@@ -138,7 +139,7 @@ impl Cluster<'_> {
                         .into_iter()
                         .filter_map(|it| Some((it.name, it.value?)))
                         .collect()),
-                    Err(Problem::Final(why)) => Err(why),
+                    Err(Problem::Final(why)) => Err(format!("{why:#}")),
                     Err(transient) => return Err(transient),
                 };
                 topics.insert(
@@ -151,7 +152,7 @@ impl Cluster<'_> {
     }
 
     /// `None` if the cluster has no bucket, or does not show it to this user.
-    pub(super) async fn url_checksum(&mut self) -> Result<Option<String>, String> {
+    pub(super) async fn url_checksum(&mut self) -> Result<Option<String>> {
         retry!(self, self.try_url_checksum())
     }
 
@@ -185,7 +186,7 @@ impl Cluster<'_> {
         &mut self,
         mut topics: &[CreatableTopic],
         validate_only: bool,
-    ) -> Result<SortedMap<String, Created>, String> {
+    ) -> Result<SortedMap<String, Created>> {
         let mut results = SortedMap::new();
         while !topics.is_empty() {
             let mut partitions = 0;
@@ -239,11 +240,7 @@ impl Cluster<'_> {
     }
 
     /// Commits the offsets of those partitions for which the group has none.
-    pub(super) async fn commit(
-        &mut self,
-        group: &str,
-        positions: &Positions,
-    ) -> Result<(), String> {
+    pub(super) async fn commit(&mut self, group: &str, positions: &Positions) -> Result<()> {
         retry!(self, self.try_commit(group, positions))
     }
 
@@ -297,10 +294,13 @@ impl Cluster<'_> {
     }
 
     async fn coordinator(&mut self, what: &str, group: &str) -> Result<Address, Problem> {
-        let (found, denied) =
-            (self.admin.coordinator(group).await, ErrorCode::GROUP_AUTHORIZATION_FAILED);
-        if found.as_ref().is_err_and(|why| why.contains(denied.name())) {
-            accept(what, denied, None)?;
+        let found = self.admin.coordinator(group).await;
+        if let Err(why) = &found
+            && let Some(NoCoordinator {
+                code: code @ ErrorCode::GROUP_AUTHORIZATION_FAILED, ..
+            }) = why.downcast_ref()
+        {
+            accept(what, *code, None)?;
         }
         Ok(found?)
     }
@@ -311,7 +311,7 @@ impl Cluster<'_> {
         &mut self,
         group: &str,
         starts: &SortedMap<TopicPartition, Offset>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         retry!(self, self.try_start_share_group(group, starts))
     }
 
@@ -355,7 +355,7 @@ impl Cluster<'_> {
     pub(super) async fn await_leaders(
         &mut self,
         mut waiting: SortedSet<TopicPartition>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         while !waiting.is_empty() {
             retry!(self, self.remove_served(&mut waiting))?;
         }
@@ -404,7 +404,7 @@ impl Cluster<'_> {
             }
         }
         match waiting.first().filter(|_| waiting.len() == before) {
-            Some(first) => Err(format!(
+            Some(first) => Err(anyhow!(
                 "{before} copied partition(s), such as {first}, are not served yet; check the \
                  brokers' logs"
             )
@@ -452,7 +452,7 @@ fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Result<(), Prob
         }
         _ => "",
     };
-    let why = format!(
+    let why = anyhow!(
         "{what}: {} ({}){remedy}",
         message.filter(|it| !it.is_empty()).unwrap_or(code.message()),
         code.name()

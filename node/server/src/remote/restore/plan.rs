@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::store::{Store, in_parallel};
 use super::{Error, Options, Plan, source, verify};
 use crate::remote::Bucket;
+use anyhow::{Result, anyhow};
 use klamm_config::Properties;
 use klamm_config::remote::{self, Owner, RemoteTopicId, URL};
 use klamm_log::remote::layout::PartitionDir;
@@ -23,7 +24,7 @@ pub async fn plan(
     admin: &mut Admin,
     clock: &Clock,
     options: &Options,
-) -> Result<Plan, Error> {
+) -> Result<Plan> {
     let (store, mut cluster) = (Store::new(bucket), Cluster { admin, timeout: options.timeout });
     let existing = cluster.topics(&[]).await?;
     let own = existing
@@ -59,17 +60,14 @@ pub(super) async fn create_topics(
     plan: &Plan,
     cluster: &mut Cluster<'_>,
     validate_only: bool,
-) -> Result<SortedMap<String, Properties>, Error> {
+) -> Result<SortedMap<String, Properties>> {
     let results = cluster.create(&plan.missing_topics(), validate_only).await?;
-    Error::unless_empty(results.values().filter_map(|result| result.clone().err()).collect())?;
+    let refusals = results.values().filter_map(|result| result.as_ref().err());
+    Error::unless_empty(refusals.map(|why| format!("{why:#}")).collect())?;
     Ok(results.into_iter().filter_map(|(name, configs)| Some((name, configs.ok()?))).collect())
 }
 
-async fn load_manifests(
-    plan: &mut Plan,
-    store: &Store<'_>,
-    options: &Options,
-) -> Result<(), String> {
+async fn load_manifests(plan: &mut Plan, store: &Store<'_>, options: &Options) -> Result<()> {
     let mut parts = Vec::new();
     for (at, topic) in plan.topics.iter().enumerate() {
         let Some(source) = topic.entry.remote else { continue };
@@ -108,7 +106,7 @@ async fn check_bucket(
     cluster: &mut Cluster<'_>,
     own: Option<Owner>,
     options: &Options,
-) -> Result<(), String> {
+) -> Result<()> {
     let Some((ours, theirs)) = options.url.as_ref().zip(cluster.url_checksum().await?) else {
         return Ok(());
     };
@@ -118,7 +116,7 @@ async fn check_bucket(
     {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "the cluster has another `{URL}`; copy the source's folder there. If both name the same \
          bucket, create any tiered topic first, so that the cluster's folder shows it"
     ))

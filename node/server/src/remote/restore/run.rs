@@ -6,6 +6,7 @@ use super::store::{Store, in_parallel};
 use super::verify::{RELOADS_MAX, TOO_FAST};
 use super::{Error, Options, Plan, Topic};
 use crate::remote::Bucket;
+use anyhow::{Result, anyhow, bail};
 use klamm_log::remote::layout::{self, PartitionDir, SegmentName};
 use klamm_log::remote::{Manifest, RemoteFault, RemoteSegment};
 use klamm_log::restore::describe_loss;
@@ -27,7 +28,7 @@ pub async fn run(
     admin: &mut Admin,
     options: &Options,
     progress: Progress<'_>,
-) -> Result<Plan, Error> {
+) -> Result<Plan> {
     let (store, mut cluster) = (Store::new(bucket), Cluster { admin, timeout: options.timeout });
     create_topics(&plan, &mut cluster, false).await?;
     let existing = cluster.topics(&plan.missing_topics()).await?;
@@ -47,9 +48,8 @@ pub async fn run(
     for ((topic, at), copied) in pending.into_iter().zip(copied) {
         match copied {
             Ok((manifest, lost)) => plan.on_copied((topic, at), manifest, &lost),
-            Err(why) => {
-                problems.push(format!("cannot restore {}: {why}", plan.topics[topic].partition(at)))
-            }
+            Err(why) => problems
+                .push(format!("cannot restore {}: {why:#}", plan.topics[topic].partition(at))),
         }
     }
     Error::unless_empty(problems)?;
@@ -63,17 +63,17 @@ pub async fn run(
 }
 
 /// The cluster's own catalog shows that it uses this bucket. Its URL may be spelled differently.
-async fn await_catalog(plan: &Plan, store: &Store<'_>, deadline: Instant) -> Result<(), String> {
+async fn await_catalog(plan: &Plan, store: &Store<'_>, deadline: Instant) -> Result<()> {
     let Some(owner) = plan.topics.iter().find_map(|topic| Some(topic.target?.id.owner())) else {
         return Ok(());
     };
     while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).next().is_none() {
         if Instant::now() >= deadline {
-            return Err(format!(
+            bail!(
                 "the cluster has not written its folder {owner} to this bucket; check that its \
-                 `remote.log.storage.url` names the same bucket and prefix, and check the \
-                 brokers' logs"
-            ));
+                 `remote.log.storage.url` names the same bucket and prefix, and check the brokers' \
+                 logs"
+            );
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -90,9 +90,9 @@ async fn copy(
     topic: &Topic,
     at: usize,
     progress: Progress<'_>,
-) -> Result<Result<Copied, String>, String> {
+) -> Result<Result<Copied>> {
     let Some((source, target)) = topic.entry.remote.zip(topic.target) else {
-        return Ok(Err("its topic was deleted".to_owned()));
+        return Ok(Err(anyhow!("its topic was deleted")));
     };
     let (index, mut manifest) = (topic.partition(at).partition, topic.manifests[at].clone());
     let (from, to) = (PartitionDir::new(source, index), PartitionDir::new(target.id, index));
@@ -101,9 +101,10 @@ async fn copy(
     let mut present = SortedSet::new();
     for _ in 0..=RELOADS_MAX {
         if manifest.leader_epoch() >= target.leader_epoch {
-            return Ok(Err("the source's leader epoch has passed that of the new topic; delete \
-                           the topic and restore it again"
-                .to_owned()));
+            return Ok(Err(anyhow!(
+                "the source's leader epoch has passed that of the new topic; delete the topic and \
+                 restore it again"
+            )));
         }
         let missing: Vec<RemoteSegment> =
             manifest.segments().iter().filter(|it| !present.contains(&it.name)).copied().collect();
@@ -124,9 +125,9 @@ async fn copy(
             missing.iter().filter(|it| !present.contains(&it.name)).collect();
         if let Some(last) = lost.last() {
             let Some(newer) = store.source_manifest(from).await? else {
-                return Ok(Err(
-                    "the source has deleted its topic; delete the new topic too".to_owned()
-                ));
+                return Ok(Err(anyhow!(
+                    "the source has deleted its topic; delete the new topic too"
+                )));
             };
             if !newer.lists(last.name) {
                 manifest = newer;
@@ -140,5 +141,5 @@ async fn copy(
             .collect();
         return store.publish(&manifest, to).await.map(|()| Ok((manifest, lost)));
     }
-    Ok(Err(TOO_FAST.to_owned()))
+    Ok(Err(anyhow!(TOO_FAST)))
 }

@@ -1,7 +1,7 @@
 //! Finds the cluster to restore in the bucket, and reads its catalog and group offsets.
 
-use super::Error;
-use super::store::{Store, in_parallel};
+use super::store::{Decoded, Store, in_parallel};
+use anyhow::Result;
 use klamm_config::remote::Owner;
 use klamm_log::remote::{Catalog, Generation, GroupOffset, SharedTopic, Uploaded, layout};
 use klamm_log::restore::{check_source, choose_source};
@@ -12,28 +12,24 @@ pub(super) async fn find(
     store: &Store<'_>,
     from: Option<Owner>,
     own: Option<Owner>,
-) -> Result<(Owner, Catalog), Error> {
+) -> Result<(Owner, Catalog)> {
     if let Some(from) = from {
-        check_source(from, own)?;
-        if let Some(catalog) = catalog(store, from).await?? {
+        check_source(from, own).map_err(anyhow::Error::msg)?;
+        if let Some(catalog) = catalog(store, from).await?.map_err(anyhow::Error::msg)? {
             return Ok((from, catalog));
         }
     }
     let mut found = Vec::new();
     for name in store.list("").await? {
         let Some(owner) = Owner::parse(&name).filter(|owner| Some(*owner) != own) else { continue };
-        found.extend(
-            catalog(store, owner).await.flatten().transpose().map(|catalog| (owner, catalog)),
-        );
+        let catalog = catalog(store, owner).await.unwrap_or_else(|why| Err(format!("{why:#}")));
+        found.extend(catalog.transpose().map(|catalog| (owner, catalog)));
     }
-    choose_source(found, from, own, time)
+    Ok(choose_source(found, from, own, time)?)
 }
 
 /// The folder may be a copy of the one that its objects name.
-async fn catalog(
-    store: &Store<'_>,
-    owner: Owner,
-) -> Result<Result<Option<Catalog>, String>, String> {
+async fn catalog(store: &Store<'_>, owner: Owner) -> Result<Decoded<Option<Catalog>>> {
     let mut catalog = store.newest(&layout::catalog_dir(owner), Catalog::decode).await?;
     catalog
         .iter_mut()
@@ -58,7 +54,7 @@ pub(super) async fn groups(
     store: &Store<'_>,
     owner: Owner,
     lost: &mut Vec<String>,
-) -> Result<(Vec<GroupOffset>, Vec<SharedTopic>), String> {
+) -> Result<(Vec<GroupOffset>, Vec<SharedTopic>)> {
     let decode =
         |content: &[u8]| Ok((GroupOffset::decode_all(content)?, SharedTopic::decode_all(content)?));
     let dir = layout::groups_dir(owner);
@@ -85,10 +81,7 @@ pub(super) async fn groups(
 
 /// How far the brokers' uploads had come. `None` if the folder is of a release that does not record
 /// that.
-pub(super) async fn uploads(
-    store: &Store<'_>,
-    owner: Owner,
-) -> Result<Option<Vec<Uploaded>>, String> {
+pub(super) async fn uploads(store: &Store<'_>, owner: Owner) -> Result<Option<Vec<Uploaded>>> {
     let is_recorded =
         store.list(&owner.to_string()).await?.iter().any(|name| Generation::parse(name).is_some());
     let dir = layout::uploads_dir(owner);

@@ -1,6 +1,7 @@
 //! The bucket as a restore uses it: with retries, and a limit on the requests in flight.
 
 use crate::remote::Bucket;
+use anyhow::{Result, anyhow, bail};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use klamm_log::remote::layout::{self, PartitionDir};
 use klamm_log::remote::{
@@ -19,6 +20,9 @@ const RETRIES: u32 = 5;
 /// It doubles with each retry.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
+/// The content of an object, or the core's description of its damage.
+pub(super) type Decoded<T> = Result<T, String>;
+
 pub(super) struct Store<'a> {
     bucket: &'a dyn Bucket,
     requests: Semaphore,
@@ -34,7 +38,7 @@ impl<'a> Store<'a> {
         }
     }
 
-    pub(super) async fn list(&self, dir: &str) -> Result<Vec<String>, String> {
+    pub(super) async fn list(&self, dir: &str) -> Result<Vec<String>> {
         retry(|| self.list_once(dir)).await
     }
 
@@ -44,8 +48,8 @@ impl<'a> Store<'a> {
     pub(super) async fn newest<T>(
         &self,
         dir: &str,
-        decode: fn(&[u8]) -> Result<T, String>,
-    ) -> Result<Result<Option<T>, String>, String> {
+        decode: fn(&[u8]) -> Decoded<T>,
+    ) -> Result<Decoded<Option<T>>> {
         confirm(|| async move {
             let mut found = Ok(Ok(None));
             for key in
@@ -59,7 +63,7 @@ impl<'a> Store<'a> {
                 {
                     Ok(Ok(document)) => return Ok(Ok(Some(document))),
                     Ok(Err(why)) => found.and(Ok(Err(unreadable(why)))),
-                    Err(fault) => Err(unreadable(fault.to_string())),
+                    Err(fault) => Err(anyhow!(unreadable(fault.to_string()))),
                 };
             }
             found
@@ -71,27 +75,24 @@ impl<'a> Store<'a> {
     pub(super) async fn read<T>(
         &self,
         key: &str,
-        decode: fn(&[u8]) -> Result<T, String>,
-    ) -> Result<Result<T, String>, String> {
+        decode: fn(&[u8]) -> Decoded<T>,
+    ) -> Result<Decoded<T>> {
         confirm(|| async move {
             let reply = self
                 .perform(RemoteOp::Get { key: key.to_owned() })
                 .await
-                .map_err(|fault| format!("cannot read {key}: {fault}"))?;
+                .map_err(|fault| anyhow!("cannot read {key}: {fault}"))?;
             Ok(decode(&reply.into_content()))
         })
         .await
     }
 
     /// Rebuilds it from the segments if necessary.
-    pub(super) async fn source_manifest(
-        &self,
-        dir: PartitionDir,
-    ) -> Result<Option<Manifest>, String> {
+    pub(super) async fn source_manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>> {
         retry(|| async move {
             let (mut rebuilder, mut op) = Rebuilder::start(dir, Offset::ZERO);
             loop {
-                match rebuilder.advance(self.perform(op).await)? {
+                match rebuilder.advance(self.perform(op).await).map_err(anyhow::Error::msg)? {
                     LoadStep::Next(next, next_op) => (rebuilder, op) = (next, next_op),
                     LoadStep::Done(manifest) => return Ok(manifest),
                 }
@@ -105,7 +106,7 @@ impl<'a> Store<'a> {
         &self,
         dir: PartitionDir,
         segment: RemoteSegment,
-    ) -> Result<Result<Inspection, String>, String> {
+    ) -> Result<Decoded<Inspection>> {
         confirm(|| async move {
             let _memory = self
                 .memory
@@ -127,20 +128,23 @@ impl<'a> Store<'a> {
         dir: PartitionDir,
         segment: RemoteSegment,
         fault: RemoteFault,
-    ) -> Result<String, String> {
+    ) -> Result<String> {
         if fault != RemoteFault::NotFound
             && self.list_once(&dir.segments()).await?.contains(&segment.name.to_string())
         {
-            return Err(format!("cannot read or copy {}: {fault}", dir.segment(segment.name)));
+            bail!("cannot read or copy {}: {fault}", dir.segment(segment.name));
         }
         Ok(RemoteFault::NotFound.to_string())
     }
 
-    pub(super) async fn manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>, String> {
+    pub(super) async fn manifest(&self, dir: PartitionDir) -> Result<Option<Manifest>> {
         retry(|| async move {
             let (mut loader, mut op) = ManifestLoader::start(dir);
             loop {
-                match loader.advance(self.perform(op).await)? {
+                match loader
+                    .advance(self.perform(op).await)
+                    .map_err(|it| anyhow!(String::from(it)))?
+                {
                     LoadStep::Next(next, next_op) => (loader, op) = (next, next_op),
                     LoadStep::Done(manifest) => return Ok(manifest),
                 }
@@ -157,7 +161,7 @@ impl<'a> Store<'a> {
         to: PartitionDir,
         segment: RemoteSegment,
         is_listed: bool,
-    ) -> Result<bool, String> {
+    ) -> Result<bool> {
         if is_listed && self.check_size(to, segment).await.is_ok() {
             return Ok(true);
         }
@@ -180,7 +184,7 @@ impl<'a> Store<'a> {
     }
 
     /// Azure accepts a copy before it has finished.
-    async fn check_size(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<(), String> {
+    async fn check_size(&self, dir: PartitionDir, segment: RemoteSegment) -> Result<()> {
         let (key, size) = (dir.segment(segment.name), segment.object_bytes());
         match self
             .perform(RemoteOp::GetRanges {
@@ -190,35 +194,31 @@ impl<'a> Store<'a> {
             .await
         {
             Ok(RemoteReply::Ranges(parts)) if parts.iter().any(|part| !part.is_empty()) => Ok(()),
-            Ok(_) => Err(format!("the copy {key} is incomplete")),
-            Err(fault) => Err(format!("the copy {key} is incomplete: {fault}")),
+            Ok(_) => Err(anyhow!("the copy {key} is incomplete")),
+            Err(fault) => Err(anyhow!("the copy {key} is incomplete: {fault}")),
         }
     }
 
     /// Creates a partition's first manifest, unless an earlier attempt has. Its leader may have
     /// replaced that one already.
-    pub(super) async fn publish(
-        &self,
-        manifest: &Manifest,
-        dir: PartitionDir,
-    ) -> Result<(), String> {
+    pub(super) async fn publish(&self, manifest: &Manifest, dir: PartitionDir) -> Result<()> {
         retry(|| async move {
             if layout::sequences(&self.list_once(&dir.manifests()).await?).next().is_some() {
                 return Ok(());
             }
             match self.perform(manifest.copy_to(dir)).await {
                 Ok(_) | Err(RemoteFault::Exists) => Ok(()),
-                Err(fault) => Err(format!("cannot write to {}: {fault}", dir.manifests())),
+                Err(fault) => Err(anyhow!("cannot write to {}: {fault}", dir.manifests())),
             }
         })
         .await
     }
 
-    async fn list_once(&self, dir: &str) -> Result<Vec<String>, String> {
+    async fn list_once(&self, dir: &str) -> Result<Vec<String>> {
         let what = if dir.is_empty() { "the bucket" } else { dir };
         let outcome = self.perform(RemoteOp::List { dir: dir.to_owned() }).await;
         let mut names =
-            outcome.map_err(|fault| format!("cannot list {what}: {fault}"))?.into_names();
+            outcome.map_err(|fault| anyhow!("cannot list {what}: {fault}"))?.into_names();
         names.sort();
         Ok(names)
     }
@@ -229,9 +229,7 @@ impl<'a> Store<'a> {
     }
 }
 
-async fn retry<T, F: Future<Output = Result<T, String>>>(
-    attempt: impl Fn() -> F,
-) -> Result<T, String> {
+async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
     for failures in 0..RETRIES {
         if let Ok(done) = attempt().await {
             return Ok(done);
@@ -242,9 +240,9 @@ async fn retry<T, F: Future<Output = Result<T, String>>>(
 }
 
 /// Like `retry`, but also repeats an attempt that finds damage, which may have happened in transit.
-async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(
+async fn confirm<T, F: Future<Output = Result<Decoded<T>>>>(
     attempt: impl Fn() -> F,
-) -> Result<Result<T, String>, String> {
+) -> Result<Decoded<T>> {
     for _ in 0..RETRIES {
         if let Ok(intact) = retry(&attempt).await? {
             return Ok(Ok(intact));
@@ -255,10 +253,10 @@ async fn confirm<T, F: Future<Output = Result<Result<T, String>, String>>>(
 
 /// Runs `count` tasks, a bounded number at a time, and returns their results in order. The first
 /// error cancels the others.
-pub(super) async fn in_parallel<T, F: Future<Output = Result<T, String>>>(
+pub(super) async fn in_parallel<T, F: Future<Output = Result<T>>>(
     count: usize,
     task: impl Fn(usize) -> F,
-) -> Result<Vec<T>, String> {
+) -> Result<Vec<T>> {
     let numbered = |at| {
         let task = task(at);
         async move { task.await.map(|result| (at, result)) }

@@ -1,6 +1,7 @@
 //! Reads every segment of a partition of the source.
 
 use super::store::{Store, in_parallel};
+use anyhow::{Result, anyhow};
 use klamm_log::remote::Manifest;
 use klamm_log::remote::layout::PartitionDir;
 use klamm_log::restore::{Inspections, Verified};
@@ -14,7 +15,7 @@ pub(super) async fn partition(
     store: &Store<'_>,
     dir: PartitionDir,
     mut manifest: Manifest,
-) -> Result<Verified, String> {
+) -> Result<Verified> {
     let mut found = Inspections::default();
     for _ in 0..=RELOADS_MAX {
         let unread = found.unread(&manifest);
@@ -27,5 +28,5 @@ pub(super) async fn partition(
             None => return Ok(found.finish(dir, manifest)),
         }
     }
-    Err(TOO_FAST.to_owned())
+    Err(anyhow!(TOO_FAST))
 }

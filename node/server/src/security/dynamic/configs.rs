@@ -1,6 +1,7 @@
 //! What each dynamic security config means for this node, given its file.
 
 use crate::security::{BROKER_MECHANISM, CONTROLLER_MECHANISM};
+use anyhow::{Result, anyhow};
 use klamm_config::known::{self, Class};
 use klamm_config::security;
 use klamm_metadata::controller::Image;
@@ -162,12 +163,12 @@ pub(super) fn of_listener<'a>(
 }
 
 /// The configuration with `applied` over its file, validated like a file.
-pub(super) fn overlay(config: &Config, applied: &Configs) -> Result<Config, String> {
+pub(super) fn overlay(config: &Config, applied: &Configs) -> Result<Config> {
     if applied.is_empty() {
         return Ok(config.clone());
     }
     let mut given = config.given.clone();
     applied.iter().for_each(|(name, value)| given.set_dynamic(name, value));
-    let loaded = config::read(given).map_err(|problems| problems.join("; "))?;
+    let loaded = config::read(given).map_err(|problems| anyhow!(problems.join("; ")))?;
     Ok(Config { given: loaded.config.given, ..config.clone() })
 }

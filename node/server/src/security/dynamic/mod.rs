@@ -13,6 +13,7 @@ pub(super) use configs::Configs;
 pub(crate) use gate::Gate;
 
 use super::Security;
+use anyhow::{Context as _, Result, anyhow, bail};
 use configs::{CLIENT_AUTH, Effect, applied, of_listener, overlay, stored};
 use klamm_core::broker::View;
 use klamm_metadata::controller::image::Resource;
@@ -104,29 +105,25 @@ impl DynamicSecurity {
     }
 
     /// Decides whether the node could have these security configs instead of its current ones.
-    pub(crate) fn validate(
-        &self,
-        requested: Configs,
-    ) -> impl Future<Output = Result<(), String>> + use<> {
+    pub(crate) fn validate(&self, requested: Configs) -> impl Future<Output = Result<()>> + use<> {
         let (targets, validating) = (Arc::clone(&self.targets), Arc::clone(&self.validating));
         let current = self.committed.borrow().clone();
         let validation = async move {
-            let current = current.ok_or("this node has not caught up with the metadata log yet")?;
+            let current =
+                current.context("this node has not caught up with the metadata log yet")?;
             let permit = validating.acquire_owned().await;
-            blocking::run(move || (targets.validate(current, requested), permit).0)
-                .await
-                .map_err(|error| error.to_string())?
+            blocking::run(move || (targets.validate(current, requested), permit).0).await?
         };
         async move {
             timeout(VALIDATION_MAX, validation)
                 .await
-                .unwrap_or_else(|_| Err("timed out reading the stores".to_owned()))
+                .unwrap_or_else(|_| Err(anyhow!("timed out reading the stores")))
         }
     }
 }
 
 impl Targets {
-    fn validate(&self, current: Configs, requested: Configs) -> Result<(), String> {
+    fn validate(&self, current: Configs, requested: Configs) -> Result<()> {
         for (name, value) in
             requested.iter().filter(|(name, value)| current.get(*name) != Some(value))
         {
@@ -136,7 +133,7 @@ impl Targets {
             if effect == Effect::Conflict
                 || (effect == Effect::Inactive && name.ends_with(CLIENT_AUTH))
             {
-                return Err(effect.explain(name).unwrap_or_default());
+                bail!(effect.explain(name).unwrap_or_default());
             }
         }
         // Operators set the same values again after they have replaced a store's file.
@@ -147,7 +144,7 @@ impl Targets {
         self.changed(&current, &requested).try_for_each(|name| {
             self.tls[name]
                 .validate(&Scope::listener(&given, name))
-                .map_err(|why| format!("listener {name}: {why}"))
+                .with_context(|| format!("listener {name}"))
         })
     }
 
@@ -156,7 +153,7 @@ impl Targets {
         self.tls.keys().filter(move |name| of_listener(before, name).ne(of_listener(after, name)))
     }
 
-    fn apply(&self, listener: &str, configs: &Configs) -> Result<(), String> {
+    fn apply(&self, listener: &str, configs: &Configs) -> Result<()> {
         let own = of_listener(configs, listener)
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
@@ -183,7 +180,7 @@ async fn follow(
                 (Arc::clone(&targets), listener.clone(), current.clone());
             match blocking::run(move || targets.apply(&name, &configs))
                 .await
-                .unwrap_or_else(|error| Err(error.to_string()))
+                .unwrap_or_else(|error| Err(error.into()))
             {
                 Ok(()) => {
                     failed.remove(listener);
@@ -192,7 +189,7 @@ async fn follow(
                 Err(why) if failed.insert(listener.clone()) => {
                     error!(
                         "listener {listener}: refusing new connections until its dynamic TLS \
-                         configs can be applied: {why}"
+                         configs can be applied: {why:#}"
                     );
                 }
                 Err(_) => {}

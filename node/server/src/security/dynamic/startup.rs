@@ -3,6 +3,7 @@
 use super::configs::{CLIENT_AUTH, Effect, applied, overlay, stored};
 use crate::bootstrap::preflight::Inspection;
 use crate::security::Security;
+use anyhow::{Result, anyhow, bail};
 use klamm_metadata::controller::Image;
 use klamm_metadata::controller::image::Resource;
 use klamm_net::config::Config;
@@ -14,11 +15,11 @@ impl Security {
     /// # Errors
     /// As `load`. A takeover also fails on a dynamic security config that differs from the file and
     /// cannot be applied.
-    pub fn load_with_metadata(config: &Config, inspection: &Inspection) -> Result<Self, String> {
+    pub fn load_with_metadata(config: &Config, inspection: &Inspection) -> Result<Self> {
         if inspection.is_kafkas() {
             let conflicts = explain(config, inspection.image(), true, Effect::Conflict);
             if !conflicts.is_empty() {
-                return Err(format!("cannot take over from Kafka: {}", conflicts.join(". Also, ")));
+                bail!("cannot take over from Kafka: {}", conflicts.join(". Also, "));
             }
         }
         let applied = applied(config, stored(inspection.image(), &Resource::broker(config.node)));
@@ -28,7 +29,7 @@ impl Security {
             if names.is_empty() {
                 why
             } else {
-                format!("{why} (dynamic configs override the file: {})", names.join(", "))
+                anyhow!("{why:#} (dynamic configs override the file: {})", names.join(", "))
             }
         })
     }

@@ -4,6 +4,7 @@
 use super::fault::Fault;
 use super::timeline::{Event, State, Timeline};
 use crate::monitoring::http::{Answer, Method, Request, Site, StatusCode};
+use anyhow::anyhow;
 use axum::Router;
 use axum::http::HeaderMap;
 use axum::http::header::{HOST, ORIGIN};
@@ -74,10 +75,10 @@ impl Site for Control {
 impl Control {
     async fn trigger(&self, body: &[u8], until: Until) -> Answer {
         let parsed = serde_json::from_slice::<Fault>(body)
-            .map_err(|e| format!(r#"invalid fault: {e}; send at most 64 KiB of JSON, such as {{"fault":"restart","broker":1}}"#));
+            .map_err(|e| anyhow!(r#"invalid fault: {e}; send at most 64 KiB of JSON, such as {{"fault":"restart","broker":1}}"#));
         let fault = match parsed.and_then(|fault| fault.check(self.brokers).map(|()| fault)) {
             Ok(fault) => fault,
-            Err(why) => return error(StatusCode::BAD_REQUEST, &why),
+            Err(why) => return error(StatusCode::BAD_REQUEST, &format!("{why:#}")),
         };
         let (reply, replied) = oneshot::channel();
         if let Err(mpsc::error::TrySendError::Full(_)) =

@@ -1,6 +1,7 @@
 //! The faults. One type defines the subcommands of `klamm chaos`, the JSON of the control endpoint
 //! and the steps of the schedule.
 
+use anyhow::{Result, bail};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -84,12 +85,12 @@ pub(super) enum Fault {
 
 impl Fault {
     /// Checks the arguments for a cluster of `brokers`.
-    pub(super) fn check(&self, brokers: i32) -> Result<(), String> {
+    pub(super) fn check(&self, brokers: i32) -> Result<()> {
         let (broker, millis) = match *self {
             Self::LeaderChange { topic: Some(ref topic) }
                 if !(1..=TOPIC_BYTES_MAX).contains(&topic.len()) =>
             {
-                return Err(format!("a topic name has 1 to {TOPIC_BYTES_MAX} bytes"));
+                bail!("a topic name has 1 to {TOPIC_BYTES_MAX} bytes");
             }
             Self::LeaderChange { .. } | Self::CoordinatorMove {} => (None, 0),
             Self::Restart { broker, duration_ms }
@@ -99,14 +100,10 @@ impl Fault {
             Self::Delay { broker, duration_ms, delay_ms } => (broker, duration_ms.max(delay_ms)),
         };
         if let Some(broker) = broker.filter(|id| !(1..=brokers).contains(id)) {
-            return Err(format!(
-                "broker {broker} does not exist; the broker ids are 1 to {brokers}"
-            ));
+            bail!("broker {broker} does not exist; the broker ids are 1 to {brokers}");
         }
         if millis > MILLIS_MAX {
-            return Err(format!(
-                "{millis} ms is too long; a duration or delay is at most {MILLIS_MAX} ms"
-            ));
+            bail!("{millis} ms is too long; a duration or delay is at most {MILLIS_MAX} ms");
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use super::ports::Ports;
 use crate::cli::ask::accept;
+use anyhow::{Result, bail};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
@@ -36,16 +37,13 @@ impl Leaders {
         Self((1..=brokers).map(|node| Admin::new(vec![address(node)])).collect())
     }
 
-    pub(super) async fn has_topic(&mut self, name: &str) -> Result<bool, String> {
+    pub(super) async fn has_topic(&mut self, name: &str) -> Result<bool> {
         Ok(partitions(&self.0[0].metadata(None).await?).any(|(topic, _)| topic == name))
     }
 
     /// Gives each partition of the selected topics to its next in-sync replica. Returns how many
     /// partitions moved.
-    pub(super) async fn rotate(
-        &mut self,
-        is_selected: impl Fn(&str) -> bool,
-    ) -> Result<usize, String> {
+    pub(super) async fn rotate(&mut self, is_selected: impl Fn(&str) -> bool) -> Result<usize> {
         let mut moves = Moves::new();
         for (topic, partition) in
             partitions(&self.0[0].metadata(None).await?).filter(|(topic, _)| is_selected(topic))
@@ -65,7 +63,7 @@ impl Leaders {
     }
 
     /// Waits until all brokers are online and all replicas are in sync.
-    pub(super) async fn wait_until_in_sync(&mut self) -> Result<(), String> {
+    pub(super) async fn wait_until_in_sync(&mut self) -> Result<()> {
         let brokers = self.0.len();
         self.wait_until("all replicas to be in sync", |metadata| {
             metadata.brokers.len() == brokers
@@ -75,7 +73,7 @@ impl Leaders {
     }
 
     /// Returns to a restarted broker the partitions of which it is the preferred leader.
-    pub(super) async fn restore(&mut self, broker: BrokerId) -> Result<(), String> {
+    pub(super) async fn restore(&mut self, broker: BrokerId) -> Result<()> {
         let mut moves = Moves::new();
         for (topic, it) in partitions(&self.0[0].metadata(None).await?)
             .filter(|(_, it)| it.replica_nodes.first() == Some(&broker))
@@ -88,7 +86,7 @@ impl Leaders {
         self.elect(&moves).await
     }
 
-    async fn reassign(&mut self, moves: &Moves) -> Result<(), String> {
+    async fn reassign(&mut self, moves: &Moves) -> Result<()> {
         let topics = moves.iter().map(|(name, partitions)| {
             let partitions = partitions.iter().map(|(index, to)| ReassignablePartition {
                 partition_index: *index,
@@ -121,7 +119,7 @@ impl Leaders {
         })
     }
 
-    async fn elect(&mut self, moves: &Moves) -> Result<(), String> {
+    async fn elect(&mut self, moves: &Moves) -> Result<()> {
         let topics = moves.iter().map(|(name, partitions)| TopicPartitions {
             topic: name.clone(),
             partitions: partitions.keys().copied().collect(),
@@ -151,15 +149,12 @@ impl Leaders {
         &mut self,
         what: &str,
         holds: impl Fn(&MetadataResponse) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         for admin in &mut self.0 {
             while !admin.metadata(None).await.is_ok_and(|metadata| holds(&metadata)) {
                 if Instant::now() >= deadline {
-                    return Err(format!(
-                        "timed out after {} s waiting for {what}",
-                        SETTLE_TIMEOUT.as_secs()
-                    ));
+                    bail!("timed out after {} s waiting for {what}", SETTLE_TIMEOUT.as_secs());
                 }
                 sleep(POLL_INTERVAL).await;
             }

@@ -18,6 +18,7 @@ pub(in crate::cli) use trigger::Trigger;
 
 use super::nodes::Nodes;
 use crate::cli::output::outln;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use control::{Control, NoWebPages, QUEUED_MAX, Triggered, Until, Waiter};
 use fault::Fault;
@@ -51,9 +52,9 @@ pub(super) struct Options {
 /// Why a fault did not finish.
 enum Problem {
     Skipped(String),
-    Failed(String),
+    Failed(anyhow::Error),
     /// A node failed to stop or to start, which ends `klamm dev`.
-    Fatal(String),
+    Fatal(anyhow::Error),
 }
 
 pub(super) struct Chaos {
@@ -73,7 +74,7 @@ impl Chaos {
         ports: Ports,
         brokers: i32,
         is_public: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let random = || u64::from(getrandom::u32().expect("the system gives random bytes"));
         let seed = (!options.no_schedule).then(|| options.seed.unwrap_or_else(random));
         let mut proxies = Vec::new();
@@ -95,7 +96,7 @@ impl Chaos {
     }
 
     /// Injects faults until a node fails, and returns the reason.
-    pub(super) async fn run(&mut self, nodes: &mut Nodes<'_>) -> String {
+    pub(super) async fn run(&mut self, nodes: &mut Nodes<'_>) -> anyhow::Error {
         outln!("chaos: control endpoint http://{}", self.ports.control());
         match self.seed {
             Some(seed) => outln!(
@@ -137,7 +138,7 @@ impl Chaos {
         fault: &Fault,
         mut waiter: Option<Waiter>,
         nodes: &mut Nodes<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let source = if waiter.is_some() { Source::Trigger } else { Source::Schedule };
         let started = self.timeline.record(source, State::Started, fault, fault.to_string());
         let in_effect = || {
@@ -147,11 +148,11 @@ impl Chaos {
         };
         let result = self.apply(fault, nodes, in_effect).await;
         let (state, message) = match &result {
-            Ok(message) => (State::Finished, message),
-            Err(Problem::Skipped(why)) => (State::Skipped, why),
-            Err(Problem::Failed(why) | Problem::Fatal(why)) => (State::Failed, why),
+            Ok(message) => (State::Finished, message.clone()),
+            Err(Problem::Skipped(why)) => (State::Skipped, why.clone()),
+            Err(Problem::Failed(why) | Problem::Fatal(why)) => (State::Failed, format!("{why:#}")),
         };
-        let ended = self.timeline.record(source, state, fault, message.clone());
+        let ended = self.timeline.record(source, state, fault, message);
         if let Some(waiter) = waiter {
             drop(waiter.reply.send(ended));
         }
@@ -272,8 +273,8 @@ fn index_of(broker: i32) -> usize {
     usize::try_from(broker - 1).expect("the broker id was checked")
 }
 
-async fn bind(address: SocketAddr) -> Result<TcpListener, String> {
+async fn bind(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.map_err(|e| {
-        format!("cannot listen on {address}: {e}; stop the process that uses it, or set --port")
+        anyhow!("cannot listen on {address}: {e}; stop the process that uses it, or set --port")
     })
 }

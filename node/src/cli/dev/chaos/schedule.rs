@@ -69,7 +69,7 @@ mod tests {
                     .map(|(_, fault)| serde_json::json!(fault)["fault"].to_string())
                     .collect();
                 assert_eq!(kinds.len(), 6, "{round:?}");
-                round.iter().for_each(|(_, fault)| assert_eq!(fault.check(brokers), Ok(())));
+                round.iter().for_each(|(_, fault)| fault.check(brokers).unwrap());
             }
         }
     }

@@ -2,11 +2,11 @@
 
 use super::fault::Fault;
 use super::timeline::Event;
-use crate::cli::Failure;
 use crate::cli::ask::run;
 use crate::cli::output::{outln, printable};
 use crate::monitoring::http::Method;
 use crate::monitoring::http::client::{Question, fetch};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -35,7 +35,7 @@ pub(in crate::cli) struct Trigger {
 }
 
 impl Trigger {
-    pub(in crate::cli) fn run(&self) -> Result<(), Failure> {
+    pub(in crate::cli) fn run(&self) -> Result<()> {
         let url = format!(
             "http://{}/faults{}",
             super::Ports(self.port).control(),
@@ -49,14 +49,15 @@ impl Trigger {
                 headers: &BTreeMap::new(),
                 body: json!(self.fault).to_string(),
             };
-            let (status, body) =
-                fetch(question, RESPONSE_TIMEOUT).await.map_err(|why| format!("{why}; {hint}"))?;
+            let (status, body) = fetch(question, RESPONSE_TIMEOUT)
+                .await
+                .map_err(|why| anyhow!("{why:#}; {hint}"))?;
             let unexpected = || format!("{url}: unexpected response with status {status}; {hint}");
             if !status.is_success() {
                 let error: Value = serde_json::from_str(&body).unwrap_or_default();
-                return Err(error["message"].as_str().map_or_else(unexpected, printable));
+                bail!(error["message"].as_str().map_or_else(unexpected, printable));
             }
-            let event: Event = serde_json::from_str(&body).map_err(|_| unexpected())?;
+            let event: Event = serde_json::from_str(&body).map_err(|_| anyhow!(unexpected()))?;
             outln!("{}", event.to_string().trim_start());
             Ok(())
         })

@@ -5,6 +5,7 @@
 //! calls, and a status that is compared with a number is converted first.
 
 use super::{Sink, layout};
+use anyhow::{Result, anyhow};
 use gotmpl::parse::{CommandNode, Expr, ListNode, Node, PipeNode, Pos};
 use gotmpl::{Template, TemplateError, Value};
 use jiff::Timestamp;
@@ -90,14 +91,14 @@ const FUNCTIONS: &[(&str, Function)] = &[
 /// The function that writes an action's result to the sink.
 const EMIT: &str = "Emit";
 
-pub(super) fn render(source: &str, values: &Json, sink: &Sink) -> Result<(), String> {
+pub(super) fn render(source: &str, values: &Json, sink: &Sink) -> Result<()> {
     parse(source, sink)?
         .execute_template(&mut sink.clone(), NAME, &data(values))
-        .map_err(|e| e.to_string())
+        .map_err(|e| anyhow!("{e}"))
 }
 
 /// Parses a template whose values will be written to `sink`.
-pub(super) fn parse(source: &str, sink: &Sink) -> Result<Template, String> {
+pub(super) fn parse(source: &str, sink: &Sink) -> Result<Template> {
     let sink = sink.clone();
     let mut template = Template::new(NAME).func(EMIT, move |args| {
         let text = args
@@ -114,7 +115,7 @@ pub(super) fn parse(source: &str, sink: &Sink) -> Result<Template, String> {
                 .ok_or_else(|| TemplateError::Exec(format!("invalid arguments for {name}")))
         });
     }
-    template = template.parse(source).map_err(|e| e.to_string())?;
+    template = template.parse(source).map_err(|e| anyhow!("{e}"))?;
     let trees: Vec<_> = template
         .templates()
         .into_iter()
@@ -127,7 +128,7 @@ pub(super) fn parse(source: &str, sink: &Sink) -> Result<Template, String> {
     Ok(template)
 }
 
-fn rewrite_list(list: &mut ListNode) -> Result<(), String> {
+fn rewrite_list(list: &mut ListNode) -> Result<()> {
     for node in &mut list.nodes {
         match node {
             Node::List(list) => rewrite_list(list)?,
@@ -152,7 +153,7 @@ fn rewrite_list(list: &mut ListNode) -> Result<(), String> {
     Ok(())
 }
 
-fn rewrite_pipe(pipe: &mut PipeNode) -> Result<(), String> {
+fn rewrite_pipe(pipe: &mut PipeNode) -> Result<()> {
     for command in &mut pipe.commands {
         let has_number = command.args.iter().any(|arg| matches!(arg, Expr::Number(..)));
         let compares_with_number = has_number && calls(command, &COMPARISONS);
@@ -174,7 +175,7 @@ fn rewrite_pipe(pipe: &mut PipeNode) -> Result<(), String> {
 
 /// Removes the methods from the end of a chain of fields, and returns the one that must be called
 /// on the rest.
-fn rewrite_expr(expr: &mut Expr) -> Result<Option<&'static str>, String> {
+fn rewrite_expr(expr: &mut Expr) -> Result<Option<&'static str>> {
     let fields = match expr {
         Expr::Field(_, fields) | Expr::Variable(_, _, fields) => fields,
         Expr::Chain(_, inner, fields) => {
@@ -193,7 +194,7 @@ fn rewrite_expr(expr: &mut Expr) -> Result<Option<&'static str>, String> {
             return if is_known {
                 Ok(None)
             } else {
-                Err(format!("line {}: unknown function `{name}`", pos.line))
+                Err(anyhow!("line {}: unknown function `{name}`", pos.line))
             };
         }
         Expr::Dot(_) | Expr::String(..) | Expr::Number(..) | Expr::Bool(..) | Expr::Nil(_) => {

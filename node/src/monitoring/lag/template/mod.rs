@@ -7,6 +7,7 @@ mod go;
 mod layout;
 mod rendered;
 
+use anyhow::{Context as _, Result, anyhow};
 use minijinja::Environment;
 use regex::Regex;
 pub(super) use rendered::Rendered;
@@ -29,22 +30,21 @@ pub(super) struct Template {
 }
 
 impl Template {
-    pub(super) fn new(source: &str) -> Result<Self, String> {
+    pub(super) fn new(source: &str) -> Result<Self> {
         let source = source.trim_start_matches('\u{feff}');
         let is_go = GO_ACTION.is_match(source);
         if is_go {
-            go::parse(source, &Sink::default())
-                .map_err(|why| format!("invalid Go template: {why}"))?;
+            go::parse(source, &Sink::default()).context("invalid Go template")?;
         } else {
             Environment::new()
                 .template_from_str(source)
-                .map_err(|e| format!("invalid Jinja template: {e}"))?;
+                .map_err(|e| anyhow!("invalid Jinja template: {e}"))?;
         }
         Ok(Self { source: source.to_owned(), is_go })
     }
 
     /// Renders it with `values`, a notification as JSON.
-    pub(super) fn render(&self, values: &Value) -> Result<Rendered, String> {
+    pub(super) fn render(&self, values: &Value) -> Result<Rendered> {
         let extras = values["extras"].as_object().into_iter().flat_map(|extras| extras.values());
         let sink = Sink::trusting(extras.filter_map(Value::as_str));
         let outcome = if self.is_go {
@@ -52,7 +52,7 @@ impl Template {
         } else {
             render_jinja(&self.source, values, &sink)
         };
-        outcome.map_err(|why| format!("cannot render the template: {why}"))?;
+        outcome.context("cannot render the template")?;
         Ok(sink.finish())
     }
 }
@@ -64,17 +64,17 @@ impl std::fmt::Debug for Template {
     }
 }
 
-fn render_jinja(source: &str, values: &Value, sink: &Sink) -> Result<(), String> {
+fn render_jinja(source: &str, values: &Value, sink: &Sink) -> Result<()> {
     let (mut environment, marker) = (Environment::new(), sink.clone());
     environment.set_formatter(move |out, state, value| {
         let mut write = || minijinja::escape_formatter(out, state, value);
         if value.is_safe() { write() } else { marker.value(&value.to_string(), write) }
     });
-    let template = environment.template_from_str(source).map_err(|e| e.to_string())?;
+    let template = environment.template_from_str(source).map_err(|e| anyhow!("{e}"))?;
     template
         .render_captured_to(minijinja::value::Serde(values), sink.clone())
         .map(drop)
-        .map_err(|e| e.to_string())
+        .map_err(|e| anyhow!("{e}"))
 }
 
 #[cfg(test)]
@@ -141,7 +141,10 @@ mod tests {
         let encoded: Value =
             serde_json::from_str(&render("{{jsonencoder .Result}}", "g").plain()).expect("JSON");
         assert_eq!(encoded, values("g")["result"]);
-        assert!(Template::new("{{.Group | shout}}").expect_err("unknown").contains("shout"));
+        assert!(
+            format!("{:#}", Template::new("{{.Group | shout}}").expect_err("unknown"))
+                .contains("shout")
+        );
     }
 
     #[test]
@@ -151,14 +154,14 @@ mod tests {
             "http://a/{{.Extras.hook}}/{{.Group}}?g={{.Group}}",
         ] {
             assert_eq!(
-                render(source, "a/b ?#&\n").url().as_deref(),
-                Ok("http://a/T0/B0/a%2Fb%20%3F%23%26%0A?g=a%2Fb%20%3F%23%26%0A")
+                render(source, "a/b ?#&\n").url().unwrap(),
+                "http://a/T0/B0/a%2Fb%20%3F%23%26%0A?g=a%2Fb%20%3F%23%26%0A"
             );
             assert!(render(source, "..").url().is_err(), "it would address another resource");
         }
         assert_eq!(
-            render("http://a/?g={{.Group | urlquery}}", "a&b").url().as_deref(),
-            Ok("http://a/?g=a%26b")
+            render("http://a/?g={{.Group | urlquery}}", "a&b").url().unwrap(),
+            "http://a/?g=a%26b"
         );
     }
 

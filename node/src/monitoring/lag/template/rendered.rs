@@ -1,6 +1,7 @@
 //! The output of a template, in which inserted values can be told from the template's own text and
 //! escaped for their destination.
 
+use anyhow::{Result, bail};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -42,7 +43,7 @@ impl Rendered {
     }
 
     /// As a URL in which no value can change the structure.
-    pub(in crate::monitoring::lag) fn url(&self) -> Result<String, String> {
+    pub(in crate::monitoring::lag) fn url(&self) -> Result<String> {
         let url = self.form();
         let is_dots = |text: &str| matches!(text, "." | "..");
         let path = url.split(['?', '#']).next().unwrap_or_default();
@@ -50,7 +51,7 @@ impl Rendered {
         if path.split('/').any(is_dots)
             && self.0.iter().any(|piece| piece.is_value && is_dots(&piece.text))
         {
-            return Err("a name that is `.` or `..` cannot be part of a URL's path".to_owned());
+            bail!("a name that is `.` or `..` cannot be part of a URL's path");
         }
         Ok(url)
     }

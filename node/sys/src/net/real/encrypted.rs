@@ -1,8 +1,9 @@
 //! The halves of a TLS connection. `klamm_net::tls` does the handshake.
 
+mod failure;
 mod stream;
 
-pub use stream::NOT_TLS;
+pub use failure::Failure;
 pub use stream::Stream;
 
 use super::{Reading, Writing};

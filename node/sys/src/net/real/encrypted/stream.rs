@@ -1,7 +1,7 @@
 //! Runs OpenSSL over a socket. OpenSSL reads from and writes to memory, so that one system call
 //! carries several records.
 
-use super::{PIECE_BYTES, Socket};
+use super::{Failure, PIECE_BYTES, Socket};
 use bytes::{Buf as _, BytesMut};
 use openssl::error::ErrorStack;
 use openssl::ssl::{self, ErrorCode, Ssl, SslRef, SslStream};
@@ -20,9 +20,6 @@ const OVERHEAD_BYTES: usize = 256;
 /// Only a peer that provokes alerts without reading them gets this far.
 const UNSENT_BYTES_MAX: usize = 2 * PIECE_BYTES;
 
-/// The error text for a peer that sends plaintext.
-pub const NOT_TLS: &str = "the peer does not use TLS";
-
 /// A TLS connection. It has no buffers while it is idle. What was written is certain to be sent
 /// only after a flush.
 #[derive(Debug)]
@@ -30,7 +27,7 @@ pub struct Stream {
     tls: SslStream<Buffers>,
     socket: TcpStream,
     /// OpenSSL must not be called again after a fatal error.
-    failure: Option<&'static str>,
+    failure: Option<Failure>,
 }
 
 impl Stream {
@@ -82,7 +79,7 @@ impl Stream {
             Err(error) if error.code() == ErrorCode::WANT_READ => Ok(None),
             Err(error) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                *self.failure.insert(describe(&error)),
+                *self.failure.insert(Failure::first_cause(&error)),
             )),
         }
     }
@@ -200,19 +197,6 @@ impl AsyncWrite for Stream {
         }
         ready!(self.poll_send(cx))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
-}
-
-/// The first cause, without OpenSSL's codes and source lines.
-fn describe(error: &ssl::Error) -> &'static str {
-    match error.ssl_error().and_then(|stack| stack.errors().first()?.reason()) {
-        Some("wrong version number" | "http request" | "https proxy request") => NOT_TLS,
-        Some("peer did not return a certificate") => {
-            "the client sent no certificate; it may have none with a trusted issuer and a \
-             supported key"
-        }
-        Some(reason) => reason,
-        None => "the TLS connection was closed",
     }
 }
 
