@@ -11,6 +11,8 @@ use disk::Disk;
 use freeze::Freezer;
 use klamm_protocol::address::Address;
 use klamm_protocol::rng;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -134,17 +136,7 @@ impl Cluster {
     pub(super) async fn listening(&mut self, nodes: &[u32], most: Duration) -> Result<()> {
         let all = async {
             for node in nodes {
-                let at = self.shape.world.broker(*node).to_string();
-                while TcpStream::connect(&at).await.is_err() {
-                    self.reap_exited();
-                    if matches!(self.nodes[node], State::Down) {
-                        bail!(
-                            "node {node} exited before it started listening; see {}",
-                            self.shape.log(*node).display()
-                        );
-                    }
-                    tokio::time::sleep(LOOK).await;
-                }
+                poll_until!(Wait::every(LOOK), self.is_listening(*node).await?, |it| it);
             }
             Ok(())
         };
@@ -152,6 +144,21 @@ impl Cluster {
         waited.unwrap_or_else(|_| {
             Err(anyhow!("not all nodes are listening after {} s; see their logs", most.as_secs()))
         })
+    }
+
+    async fn is_listening(&mut self, node: u32) -> Result<bool> {
+        let at = self.shape.world.broker(node).to_string();
+        if TcpStream::connect(&at).await.is_ok() {
+            return Ok(true);
+        }
+        self.reap_exited();
+        if matches!(self.nodes[&node], State::Down) {
+            bail!(
+                "node {node} exited before it started listening; see {}",
+                self.shape.log(node).display()
+            );
+        }
+        Ok(false)
     }
 
     /// Ends a process at once, as a crash does.
@@ -172,9 +179,7 @@ impl Cluster {
         let Some(State::Up(child)) = self.nodes.get_mut(&node) else { return };
         signal(child, "TERM");
         let ended = async {
-            while !matches!(child.try_wait(), Ok(Some(_)) | Err(_)) {
-                tokio::time::sleep(LOOK).await;
-            }
+            poll_until!(Wait::every(LOOK), matches!(child.try_wait(), Ok(None)), |runs| !runs);
         };
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             if self.shape.stops_soon {

@@ -13,6 +13,8 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::ffi::OsString;
 use std::future::Future;
 use std::path::PathBuf;
@@ -110,16 +112,17 @@ impl Bootstrap {
 ///
 /// It waits briefly for a broker that is starting.
 pub(super) async fn check_connection(admin: &mut Admin) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
-    while let Err(why) = admin.metadata(Some(&[])).await {
-        let may_pass = admin.connector().is_plaintext()
-            || why.downcast_ref().is_some_and(NoResponse::has_unreachable_broker);
-        if !may_pass || tokio::time::Instant::now() >= deadline {
-            return Err(why);
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let is_plaintext = admin.connector().is_plaintext();
+    let may_pass = |why: &anyhow::Error| {
+        is_plaintext || why.downcast_ref().is_some_and(NoResponse::has_unreachable_broker)
+    };
+    poll_until!(reach(), admin.metadata(Some(&[])).await, |it| !it.as_ref().is_err_and(may_pass))?;
     Ok(())
+}
+
+/// The wait for a broker that is starting, a new topic, or a coordinator that is loading.
+pub(super) fn reach() -> Wait {
+    Wait::every(Duration::from_millis(100)).for_at_most(REACH_TIMEOUT)
 }
 
 /// Runs a step that the command can do without.

@@ -23,6 +23,8 @@ use clap::{Args, Subcommand};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::BrokerId;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -170,13 +172,9 @@ impl Cluster {
     }
 }
 
-async fn health(admin: &mut Admin, wait: Duration) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + wait;
-    let mut findings = state::State::check(admin).await;
-    while !findings.problems.is_empty() && tokio::time::Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(250)).await;
-        findings = state::State::check(admin).await;
-    }
+async fn health(admin: &mut Admin, timeout: Duration) -> Result<()> {
+    let wait = Wait::every(Duration::from_millis(250)).for_at_most(timeout);
+    let findings = poll_until!(wait, state::State::check(admin).await, |it| it.problems.is_empty());
     for warning in &findings.warnings {
         eprintln!("klamm: warning: {warning}");
     }

@@ -24,6 +24,8 @@ use klamm_server::{Node, Sizes, Stopped, World, remote};
 use klamm_store::{CLEAN_FILE, Identity, MetaProperties, takeover};
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::{AnyFs, Disk};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use klamm_sys::{bulk, host};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -40,7 +42,7 @@ const START_MAX: Duration = Duration::from_secs(3);
 /// How long to look for the cluster of a folder that is empty.
 const LOOK_MAX: Duration = Duration::from_secs(3);
 /// How often a starting node asks a controller that does not answer for its cluster id.
-const COMPARISONS_MAX: usize = 20;
+const COMPARISONS_MAX: u32 = 20;
 /// The newest version of `DescribeCluster` that is asked with, and its number for controllers
 /// (KIP-919).
 const DESCRIBE_CLUSTER: i16 = 1;
@@ -270,11 +272,11 @@ impl Serve {
 
 /// Testcontainers waits for these words of Kafka's, whatever the log level.
 async fn announce_serving(viewer: Viewer) {
-    while let Some(is_serving) = viewer.look(|view| view.is_serving()).await {
-        if is_serving {
-            return println!("klamm is serving clients (Transitioning from RECOVERY to RUNNING)");
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    let wait = Wait::every(Duration::from_millis(20));
+    let is_serving =
+        poll_until!(wait, viewer.look(|view| view.is_serving()).await, |it| it != Some(false));
+    if is_serving == Some(true) {
+        println!("klamm is serving clients (Transitioning from RECOVERY to RUNNING)");
     }
 }
 
@@ -334,19 +336,17 @@ async fn take_over(config: &Config, disks: &[LogDir], inspection: Inspection) ->
 /// Logs both ids if the controller belongs to another cluster. The quorum's own error response
 /// carries neither.
 async fn compare_cluster_ids(controller: Address, connector: Connector, ours: String) {
-    for _ in 0..COMPARISONS_MAX {
-        match cluster_there_is(vec![controller.clone()], &connector).await {
-            Some(theirs) if theirs == ours => return,
-            Some(theirs) => {
-                let theirs = theirs.escape_debug();
-                return error!(
-                    "cluster id mismatch: this node was formatted for cluster {ours}, but the \
+    let wait = Wait::every(LOOK_MAX).attempts(COMPARISONS_MAX);
+    let ask = || cluster_there_is(vec![controller.clone()], &connector);
+    if let Some(theirs) = poll_until!(wait, ask().await, |it| it.is_some())
+        && theirs != ours
+    {
+        let theirs = theirs.escape_debug();
+        error!(
+            "cluster id mismatch: this node was formatted for cluster {ours}, but the \
                      controller at {controller} belongs to cluster {theirs}. All nodes must be \
                      formatted with the same --cluster-id"
-                );
-            }
-            None => tokio::time::sleep(LOOK_MAX).await,
-        }
+        );
     }
 }
 

@@ -22,3 +22,4 @@ pub mod offload;
 pub mod random;
 mod syscalls;
 mod thread_group;
+pub mod wait;

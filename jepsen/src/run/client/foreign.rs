@@ -5,6 +5,8 @@ use super::{Clients, GROUP, PARTITIONS};
 use anyhow::{Context as _, Result};
 use klamm_checker::history::{Action, Completion, Op, Process, Stage, write_json_line};
 use klamm_client::consumer::Protocol;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::env;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -63,9 +65,7 @@ impl Foreign {
     /// It ends when there is nothing more to read.
     pub(super) async fn close(&mut self) {
         drop(self.line.get_mut().shutdown().await);
-        while let Ok(None) = self.child.try_wait() {
-            tokio::time::sleep(LOOK).await;
-        }
+        poll_until!(Wait::every(LOOK), matches!(self.child.try_wait(), Ok(None)), |runs| !runs);
     }
 
     fn spawn(python: &Path, clients: &Clients, process: Process) -> io::Result<Self> {

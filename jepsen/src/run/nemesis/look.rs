@@ -8,7 +8,10 @@ use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::wire::api::describe_quorum::{
     DescribeQuorumRequest, PartitionData, PartitionResult, TopicData,
 };
+use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,11 +59,6 @@ pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult> {
 /// replicas.
 pub(in crate::run) async fn assembled(cluster: &Cluster) {
     let mut admin = Admin::new(cluster.bootstrap());
-    while !admin
-        .metadata(Some(&[]))
-        .await
-        .is_ok_and(|metadata| metadata.brokers.len() == cluster.ids().len())
-    {
-        tokio::time::sleep(LOOK).await;
-    }
+    let has_all = |metadata: MetadataResponse| metadata.brokers.len() == cluster.ids().len();
+    poll_until!(Wait::every(LOOK), admin.metadata(Some(&[])).await.is_ok_and(has_all), |it| it);
 }

@@ -11,10 +11,13 @@ use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
+use klamm_protocol::wire::api::describe_quorum::PartitionResult;
 use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -26,14 +29,12 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Waits until a node that runs follows the quorum, and makes it a voter.
 pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address) -> Result<()> {
-    let directory = loop {
-        let quorum = quorum(admin).await?;
-        let observer = quorum.observers.iter().find(|observer| observer.replica_id == node);
-        if let Some(observer) = observer {
-            break observer.replica_directory_id;
-        }
-        tokio::time::sleep(LOOK).await;
+    let directory_of = |quorum: PartitionResult| {
+        let observer = quorum.observers.iter().find(|observer| observer.replica_id == node)?;
+        Some(observer.replica_directory_id)
     };
+    let directory =
+        poll_until!(Wait::every(LOOK), directory_of(quorum(admin).await?), |it| it.is_some());
     // It has a new disk, and its old directory id may still be a voter.
     leave_quorum(admin, node).await?;
     let listener =
@@ -42,7 +43,7 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
         cluster_id: None,
         timeout_ms: 10_000,
         voter_id: node,
-        voter_directory_id: directory,
+        voter_directory_id: directory.expect("the wait has no limit"),
         listeners: vec![listener],
         ..AddRaftVoterRequest::default()
     };
@@ -57,9 +58,7 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
 /// may end for good.
 pub(super) async fn leave(admin: &mut Admin, node: BrokerId, others: &[BrokerId]) -> Result<()> {
     let mut plan = Plan::new();
-    while hand_over(admin, node, others, &mut plan).await? {
-        tokio::time::sleep(LOOK).await;
-    }
+    poll_until!(Wait::every(LOOK), hand_over(admin, node, others, &mut plan).await?, |more| !more);
     leave_quorum(admin, node).await
 }
 

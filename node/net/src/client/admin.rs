@@ -15,13 +15,17 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::CorrelationId;
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
-use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::find_coordinator::{
+    FindCoordinatorRequest, FindCoordinatorResponse,
+};
 use klamm_protocol::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse,
 };
 use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
 use klamm_sys::net::write_memory;
 use klamm_sys::net::{self, Reader, Writer};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::AtomicU64;
@@ -254,29 +258,36 @@ impl Admin {
 
     async fn find_coordinator(&mut self, key_type: i8, kind: &str, key: &str) -> Result<Address> {
         let name = key.escape_debug();
-        for _ in 0..COORDINATOR_TRIES {
-            let request = FindCoordinatorRequest {
-                key: key.to_owned(),
-                key_type,
-                ..FindCoordinatorRequest::default()
-            };
-            let Response::FindCoordinator(found) =
-                self.send(Request::FindCoordinator(request), 3).await?
-            else {
-                continue;
-            };
-            match found.error_code {
-                ErrorCode::NONE => {
-                    return Ok(Address {
-                        host: found.host,
-                        port: u16::try_from(found.port).unwrap_or(0),
-                    });
-                }
-                code if code.is_retriable() => tokio::time::sleep(PAUSE).await,
-                code => bail!(NoCoordinator { subject: format!("{kind} `{name}`"), code }),
+        let wait = Wait::every(PAUSE).attempts(COORDINATOR_TRIES);
+        let found = poll_until!(wait, self.ask_for_coordinator(key_type, key).await?, |it| !it
+            .error_code
+            .is_retriable());
+        match found.error_code {
+            ErrorCode::NONE => {
+                Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) })
             }
+            code if code.is_retriable() => {
+                bail!("no coordinator for {kind} `{name}` yet; try again")
+            }
+            code => bail!(NoCoordinator { subject: format!("{kind} `{name}`"), code }),
         }
-        Err(anyhow!("no coordinator for {kind} `{name}` yet; try again"))
+    }
+
+    async fn ask_for_coordinator(
+        &mut self,
+        key_type: i8,
+        key: &str,
+    ) -> Result<FindCoordinatorResponse> {
+        let request = FindCoordinatorRequest {
+            key: key.to_owned(),
+            key_type,
+            ..FindCoordinatorRequest::default()
+        };
+        let response = self.send(Request::FindCoordinator(request), 3).await?;
+        let Response::FindCoordinator(found) = response else {
+            return Err(unexpected_response(&response));
+        };
+        Ok(found)
     }
 }
 

@@ -12,12 +12,14 @@ use crate::cli::configs;
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use klamm_config::remote::ENABLE;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -184,18 +186,16 @@ fn place(
 
 /// A new leader serves nothing until it has reached the bucket.
 async fn await_leaders(admin: &mut Admin, parts: &[TopicPartition]) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + SERVE_TIMEOUT;
-    loop {
-        match offsets::ends(admin, parts, false).await {
-            Ok(ends) => {
-                ends.iter().for_each(|(part, end)| outln!("{part}: continues at offset {end}"));
-                return Ok(());
-            }
-            Err(why) if tokio::time::Instant::now() >= deadline => bail!(
-                "{why:#}\nthe new leaders start serving when they reach the bucket; check `klamm \
-                 cluster health`"
-            ),
-            Err(_) => tokio::time::sleep(moves::POLL_INTERVAL).await,
-        }
+    let wait = Wait::every(moves::POLL_INTERVAL).for_at_most(SERVE_TIMEOUT);
+    let ends = poll_until!(wait, offsets::ends(admin, parts, false).await, |ends| ends.is_ok());
+    let ends = ends.map_err(|why| {
+        anyhow!(
+            "{why:#}\nthe new leaders start serving when they reach the bucket; check `klamm \
+             cluster health`"
+        )
+    })?;
+    for (part, end) in ends {
+        outln!("{part}: continues at offset {end}");
     }
+    Ok(())
 }

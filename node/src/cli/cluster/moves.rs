@@ -19,6 +19,8 @@ use klamm_protocol::wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
 };
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -152,19 +154,19 @@ pub(super) async fn wait_for(admin: &mut Admin, awaited: &BTreeSet<TopicPartitio
         ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} partitions {elapsed}")
             .expect("a valid template");
     let (bar, mut failures) = (ProgressBar::new(awaited.len() as u64).with_style(style), 0);
-    loop {
-        match ongoing(admin)
-            .await
-            .map(|ongoing| ongoing.keys().filter(|part| awaited.contains(part)).count())
-        {
-            Ok(0) => return Ok(()),
-            Ok(left) => {
-                bar.set_position((awaited.len() - left) as u64);
-                failures = 0;
-            }
-            Err(why) if failures == FAILURES_MAX => return Err(why),
-            Err(_) => failures += 1,
+    let mut count_left = |ongoing: Result<SortedMap<TopicPartition, _>>| match ongoing {
+        Ok(ongoing) => {
+            let left = ongoing.keys().filter(|part| awaited.contains(*part)).count();
+            bar.set_position((awaited.len() - left) as u64);
+            failures = 0;
+            Ok(Some(left))
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Err(why) if failures == FAILURES_MAX => Err(why),
+        Err(_) => {
+            failures += 1;
+            Ok(None)
+        }
+    };
+    poll_until!(Wait::every(POLL_INTERVAL), count_left(ongoing(admin).await)?, |it| it == Some(0));
+    Ok(())
 }

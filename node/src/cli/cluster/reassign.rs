@@ -23,6 +23,8 @@ use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
 use klamm_protocol::{ApiKey, Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -419,25 +421,25 @@ impl Layout {
 
 /// A reassignment also ends when someone cancels or replaces it.
 async fn confirm(admin: &mut Admin, moves: &[Move]) -> Result<()> {
-    let deadline = tokio::time::Instant::now() + METADATA_DELAY;
+    let wait = Wait::every(moves::POLL_INTERVAL).for_at_most(METADATA_DELAY);
     let targets: BTreeMap<&TopicPartition, &[BrokerId]> =
         moves.iter().map(|it| (&it.part, &it.to[..])).collect();
-    loop {
-        let metadata = admin.metadata(None).await?;
-        let missed = partitions(&metadata).filter(|(topic, it)| {
+    let count_missed = |metadata: &MetadataResponse| {
+        let missed = partitions(metadata).filter(|(topic, it)| {
             targets
                 .get(&TopicPartition::new(*topic, it.partition_index.0))
                 .is_some_and(|target| *target != it.replica_nodes)
         });
-        match missed.count() {
-            0 => return Ok(()),
-            missed if tokio::time::Instant::now() >= deadline => bail!(
-                "{missed} move(s) were cancelled or replaced; run this command again to balance \
-                 the cluster"
-            ),
-            _ => tokio::time::sleep(moves::POLL_INTERVAL).await,
-        }
+        missed.count()
+    };
+    let missed = poll_until!(wait, count_missed(&admin.metadata(None).await?), |it| it == 0);
+    if missed > 0 {
+        bail!(
+            "{missed} move(s) were cancelled or replaced; run this command again to balance the \
+             cluster"
+        );
     }
+    Ok(())
 }
 
 /// All registered brokers, fenced or not. `None` if the broker is too old to say.

@@ -14,9 +14,10 @@ use klamm_protocol::wire::api::add_raft_voter::{
 };
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_store::MetaProperties;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::Instant;
 
 const TIMEOUT_MS: i32 = 25_000;
 /// How long a node that has just started may take to catch up.
@@ -56,8 +57,11 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
             .collect(),
         ..Default::default()
     };
-    let response = send_until_caught_up(admin, request).await?;
-    if response.error_code == ErrorCode::REQUEST_TIMED_OUT {
+    let wait = Wait::every(super::moves::POLL_INTERVAL).for_at_most(CATCH_UP);
+    // The leader refuses at once, with this error, a node that has not caught up yet.
+    let is_early = |it: &AddRaftVoterResponse| it.error_code == ErrorCode::REQUEST_TIMED_OUT;
+    let response = poll_until!(wait, send(admin, &request).await?, |it| !is_early(&it));
+    if is_early(&response) {
         let quorum = quorum(admin).await?;
         if quorum
             .observers
@@ -80,22 +84,12 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
     Ok(())
 }
 
-async fn send_until_caught_up(
-    admin: &mut Admin,
-    request: AddRaftVoterRequest,
-) -> Result<AddRaftVoterResponse> {
-    let deadline = Instant::now() + CATCH_UP;
-    loop {
-        let response = ask_any(admin, request.clone()).await?;
-        let Response::AddRaftVoter(response) = response else {
-            return Err(unexpected_response(&response));
-        };
-        // The leader refuses at once, with this error, a node that has not caught up yet.
-        if response.error_code != ErrorCode::REQUEST_TIMED_OUT || Instant::now() >= deadline {
-            return Ok(response);
-        }
-        tokio::time::sleep(super::moves::POLL_INTERVAL).await;
-    }
+async fn send(admin: &mut Admin, request: &AddRaftVoterRequest) -> Result<AddRaftVoterResponse> {
+    let response = ask_any(admin, request.clone()).await?;
+    let Response::AddRaftVoter(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    Ok(response)
 }
 
 pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<()> {

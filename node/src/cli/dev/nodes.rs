@@ -8,6 +8,8 @@ use klamm_net::config::Config;
 use klamm_server::security::Security;
 use klamm_server::{Node, Stopped, remote};
 use klamm_sys::fs::Disk;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -54,9 +56,8 @@ impl<'a> Nodes<'a> {
                         && view.image().brokers().values().filter(|it| it.is_active()).count()
                             == count
                 };
-                while viewer.look(is_ready).await != Some(true) {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
+                let wait = Wait::every(Duration::from_millis(10));
+                poll_until!(wait, viewer.look(is_ready).await, |it| it == Some(true));
             }
         };
         tokio::select! {

@@ -2,7 +2,7 @@
 
 use super::lag::{self, Progress};
 use super::share::{self, ShareGroup};
-use crate::cli::ask::{REACH_TIMEOUT, accept, briefly, refusal};
+use crate::cli::ask::{accept, briefly, reach, refusal};
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::monitoring::lag::owners;
@@ -18,9 +18,9 @@ use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
 use klamm_protocol::{ApiKey, Request, Response};
+use klamm_sys::poll_until;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 /// A group's committed offsets.
 pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<Offsets> {
@@ -168,24 +168,33 @@ fn is_other_type(code: ErrorCode) -> bool {
 
 /// Retries briefly while the coordinator moves or loads.
 async fn read(admin: &mut Admin, name: &str) -> Result<(Address, Outcome, Offsets)> {
-    let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
-    loop {
-        let at = admin.coordinator(name).await?;
-        let attempt = async {
-            match ask_coordinator(admin, &at, name).await? {
-                Err((code, message)) if code.is_retriable() => {
-                    Err(refusal(&format!("`{name}`"), code, message.as_deref()))
-                }
-                Err(error) => Ok((Err(error), Offsets::new())),
-                Ok(group) => Ok((Ok(group), committed(admin, &at, name).await?)),
-            }
-        };
-        let is_last = tokio::time::Instant::now() >= deadline;
-        match if is_last { attempt.await } else { briefly(attempt).await } {
-            Ok((outcome, offsets)) => return Ok((at, outcome, offsets)),
-            Err(why) if is_last => return Err(why),
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+    let mut at;
+    let quick = poll_until!(
+        reach(),
+        {
+            at = admin.coordinator(name).await?;
+            briefly(read_at(admin, &at, name)).await
+        },
+        |it| it.is_ok()
+    );
+    // A coordinator that is only slow gets the full timeout.
+    let (outcome, offsets) = match quick {
+        Ok(found) => found,
+        Err(_) => {
+            at = admin.coordinator(name).await?;
+            read_at(admin, &at, name).await?
         }
+    };
+    Ok((at, outcome, offsets))
+}
+
+async fn read_at(admin: &mut Admin, at: &Address, name: &str) -> Result<(Outcome, Offsets)> {
+    match ask_coordinator(admin, at, name).await? {
+        Err((code, message)) if code.is_retriable() => {
+            Err(refusal(&format!("`{name}`"), code, message.as_deref()))
+        }
+        Err(error) => Ok((Err(error), Offsets::new())),
+        Ok(group) => Ok((Ok(group), committed(admin, at, name).await?)),
     }
 }
 

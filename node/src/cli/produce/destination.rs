@@ -2,7 +2,7 @@
 //! not deleted for its timestamps.
 
 use super::{PartitionerArg, Produce, Timestamps};
-use crate::cli::ask::{REACH_TIMEOUT, accept};
+use crate::cli::ask::{accept, reach};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::record_json::Input;
 use crate::cli::time;
@@ -11,9 +11,11 @@ use klamm_client::partitioner::{by_crc32, by_key};
 use klamm_net::client::admin::{Admin, unexpected_response};
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
+use klamm_protocol::wire::api::metadata::{
+    MetadataRequest, MetadataRequestTopic, MetadataResponseTopic,
+};
 use klamm_protocol::{Request, Response};
-use std::time::Duration;
+use klamm_sys::poll_until;
 
 #[derive(Debug)]
 pub(super) struct Destination {
@@ -109,23 +111,20 @@ impl Destination {
 }
 
 async fn count_partitions(admin: &mut Admin, name: &str) -> Result<u32> {
+    let topic =
+        poll_until!(reach(), look_up(admin, name).await?, |it| !it.error_code.is_retriable());
+    accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
+    Ok(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX))
+}
+
+async fn look_up(admin: &mut Admin, name: &str) -> Result<MetadataResponseTopic> {
     let topics =
         Some(vec![MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() }]);
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
-    let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
-    loop {
-        let response = admin.send(Request::Metadata(request.clone()), 12).await?;
-        let Response::Metadata(response) = response else {
-            return Err(unexpected_response(&response));
-        };
-        let topic = response
-            .topics
-            .first()
-            .with_context(|| format!("the broker's response does not include `{name}`"))?;
-        if !topic.error_code.is_retriable() || tokio::time::Instant::now() >= deadline {
-            accept(&format!("cannot produce to `{name}`"), topic.error_code, None)?;
-            return Ok(u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let response = admin.send(Request::Metadata(request), 12).await?;
+    let Response::Metadata(response) = response else {
+        return Err(unexpected_response(&response));
+    };
+    let topic = response.topics.into_iter().next();
+    topic.with_context(|| format!("the broker's response does not include `{name}`"))
 }

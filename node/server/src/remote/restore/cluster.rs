@@ -30,10 +30,11 @@ use klamm_protocol::wire::api::offset_commit::{
 };
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::time::Duration;
-use tokio::time::Instant;
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The topics or partitions in one request.
 const BATCH: usize = 500;
 /// The partitions that the controller creates for one request.
@@ -58,18 +59,10 @@ impl From<anyhow::Error> for Problem {
 }
 
 macro_rules! retry {
-    ($cluster:expr, $attempt:expr) => {{
-        let deadline = $cluster.deadline();
-        loop {
-            match $attempt.await {
-                Ok(done) => break Ok(done),
-                Err(Problem::Transient(_)) if Instant::now() < deadline => {
-                    tokio::time::sleep(POLL_INTERVAL).await
-                }
-                Err(Problem::Transient(why) | Problem::Final(why)) => break Err(why),
-            }
-        }
-    }};
+    ($cluster:expr, $attempt:expr) => {
+        poll_until!($cluster.wait(), $attempt.await, |it| !matches!(it, Err(Problem::Transient(_))))
+            .map_err(|(Problem::Transient(why) | Problem::Final(why))| why)
+    };
 }
 
 macro_rules! response {
@@ -88,8 +81,8 @@ pub(super) struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + self.timeout
+    pub(super) fn wait(&self) -> Wait {
+        Wait::every(POLL_INTERVAL).for_at_most(self.timeout)
     }
 
     /// All topics, once they include the `expected` ones.

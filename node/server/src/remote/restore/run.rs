@@ -1,6 +1,6 @@
 //! Carries out a plan.
 
-use super::cluster::{Cluster, POLL_INTERVAL};
+use super::cluster::Cluster;
 use super::plan::create_topics;
 use super::store::{Store, in_parallel};
 use super::verify::{RELOADS_MAX, TOO_FAST};
@@ -12,7 +12,8 @@ use klamm_log::remote::{Manifest, RemoteFault, RemoteSegment};
 use klamm_log::restore::describe_loss;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SortedSet;
-use tokio::time::Instant;
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 
 /// Called with the size of each segment that has been copied, or was there already.
 type Progress<'a> = &'a (dyn Fn(u64) + Sync);
@@ -33,7 +34,7 @@ pub async fn run(
     create_topics(&plan, &mut cluster, false).await?;
     let existing = cluster.topics(&plan.missing_topics()).await?;
     plan.adopt(&existing)?;
-    await_catalog(&plan, &store, cluster.deadline()).await?;
+    await_catalog(&plan, &store, cluster.wait()).await?;
     for (group, positions) in &plan.groups {
         cluster.commit(group, positions).await?;
     }
@@ -63,19 +64,17 @@ pub async fn run(
 }
 
 /// The cluster's own catalog shows that it uses this bucket. Its URL may be spelled differently.
-async fn await_catalog(plan: &Plan, store: &Store<'_>, deadline: Instant) -> Result<()> {
+async fn await_catalog(plan: &Plan, store: &Store<'_>, wait: Wait) -> Result<()> {
     let Some(owner) = plan.topics.iter().find_map(|topic| Some(topic.target?.id.owner())) else {
         return Ok(());
     };
-    while layout::newest(&store.list(&layout::catalog_dir(owner)).await?).next().is_none() {
-        if Instant::now() >= deadline {
-            bail!(
-                "the cluster has not written its folder {owner} to this bucket; check that its \
-                 `remote.log.storage.url` names the same bucket and prefix, and check the brokers' \
-                 logs"
-            );
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let dir = layout::catalog_dir(owner);
+    let has_catalog = |names: &[String]| layout::newest(names).next().is_some();
+    if !poll_until!(wait, has_catalog(&store.list(&dir).await?), |is_written| is_written) {
+        bail!(
+            "the cluster has not written its folder {owner} to this bucket; check that its \
+             `remote.log.storage.url` names the same bucket and prefix, and check the brokers' logs"
+        );
     }
     Ok(())
 }

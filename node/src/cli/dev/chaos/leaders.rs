@@ -14,8 +14,9 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
 use klamm_protocol::{Request, Response};
+use klamm_sys::poll_until;
+use klamm_sys::wait::Wait;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// How long the cluster may take to reach an expected state.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -150,13 +151,10 @@ impl Leaders {
         what: &str,
         holds: impl Fn(&MetadataResponse) -> bool,
     ) -> Result<()> {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let wait = Wait::every(POLL_INTERVAL).for_at_most(SETTLE_TIMEOUT);
         for admin in &mut self.0 {
-            while !admin.metadata(None).await.is_ok_and(|metadata| holds(&metadata)) {
-                if Instant::now() >= deadline {
-                    bail!("timed out after {} s waiting for {what}", SETTLE_TIMEOUT.as_secs());
-                }
-                sleep(POLL_INTERVAL).await;
+            if !poll_until!(wait, admin.metadata(None).await.as_ref().is_ok_and(&holds), |it| it) {
+                bail!("timed out after {} s waiting for {what}", SETTLE_TIMEOUT.as_secs());
             }
         }
         Ok(())
