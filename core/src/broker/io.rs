@@ -46,4 +46,9 @@ pub enum Halt {
         /// The cause.
         why: String,
     },
+    /// This node has committed metadata that the controller lacks. Its disk is not at fault.
+    MetadataConflict {
+        /// The cause, and what the operator can do.
+        why: String,
+    },
 }

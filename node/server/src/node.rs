@@ -574,8 +574,7 @@ impl Shutdown {
                 "{why}; the node cannot run without that log directory. Repair or replace its \
                  disk, then restart"
             )),
-            // The disk is not at fault, and the message has its own remedy.
-            Halt::Metadata { why } if why.contains("`klamm repair`") => Stopped::Failed(why),
+            Halt::MetadataConflict { why } => Stopped::Failed(why),
             Halt::Metadata { why } => Stopped::Failed(format!("{why}; {}", self.remedy)),
         }
     }

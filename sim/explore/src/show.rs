@@ -65,7 +65,8 @@ pub(crate) fn halt(halt: &Halt) -> &str {
         Halt::Unregistered { why }
         | Halt::Misconfigured { why }
         | Halt::DirsOffline { why }
-        | Halt::Metadata { why } => why,
+        | Halt::Metadata { why }
+        | Halt::MetadataConflict { why } => why,
     }
 }
 

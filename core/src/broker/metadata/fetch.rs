@@ -4,6 +4,7 @@ use super::recovery::CHOOSE_COPY;
 use super::snapshot_receiver::SnapshotReceiver;
 use super::{Call, MetadataManager};
 use crate::broker::context::{CallOutcome, Context, Phase};
+use crate::broker::io::Halt;
 use crate::broker::io::{Fetched, Unreachable};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::log::Log;
@@ -173,10 +174,12 @@ impl MetadataManager {
             }
         } else if let Some(to) = self.divergence(log, data) {
             if to < log.start() && self.image().was_repaired() {
-                return cx.halt_on_metadata(format!(
-                    "the metadata log was repaired both here and on another controller. \
+                return cx.halt(Halt::MetadataConflict {
+                    why: format!(
+                        "the metadata log was repaired both here and on another controller. \
                      {CHOOSE_COPY}"
-                ));
+                    ),
+                });
             }
             let to_keep = to.clamp(log.start(), log.end());
             if !self.halt_if_committed(cx, replicas, to) {

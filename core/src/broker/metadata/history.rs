@@ -8,6 +8,7 @@ use super::MetadataManager;
 use super::recovery::CHOOSE_COPY;
 use crate::broker::config::SmallFiles;
 use crate::broker::context::Context;
+use crate::broker::io::Halt;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Log;
@@ -91,12 +92,13 @@ impl MetadataManager {
         }
         probe!("a node keeps committed metadata that its leader lacks");
         let leader = cx.controller().map_or_else(String::new, |(id, _)| format!(", node {id},"));
-        cx.halt_on_metadata(format!(
+        let why = format!(
             "the active controller{leader} lacks the committed metadata from offset {offset} to \
              {committed}, which this node has. A controller, not necessarily that one, was \
              started on an empty disk or an old copy of its disk: stop it, and put the right one \
              back. Otherwise choose one of the two logs. {CHOOSE_COPY}"
-        ));
+        );
+        cx.halt(Halt::MetadataConflict { why });
         true
     }
 }

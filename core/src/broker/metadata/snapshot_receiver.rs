@@ -7,6 +7,7 @@
 use super::snapshots::SnapshotFile;
 use super::{MetadataManager, Operation};
 use crate::broker::context::{CallOutcome, Context, Phase};
+use crate::broker::io::Halt;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use bytes::{Bytes, BytesMut};
 use klamm_log::log::snapshot::SnapshotId;
@@ -185,7 +186,7 @@ impl MetadataManager {
         match snapshot::decode(&bytes) {
             Ok(contents) => {
                 if let Some(why) = self.would_lose_records(&contents.image) {
-                    return cx.halt_on_metadata(why);
+                    return cx.halt(Halt::MetadataConflict { why });
                 }
                 let operation = Operation::SaveFetchedSnapshot {
                     id,

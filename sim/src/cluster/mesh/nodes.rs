@@ -429,7 +429,8 @@ impl Mesh {
             Halt::Unregistered { why }
             | Halt::Misconfigured { why }
             | Halt::DirsOffline { why }
-            | Halt::Metadata { why } => self.record_state(id, State::Down, why),
+            | Halt::Metadata { why }
+            | Halt::MetadataConflict { why } => self.record_state(id, State::Down, why),
         }
         let node = &mut self.host_mut(id).node;
         match why {
@@ -440,7 +441,8 @@ impl Mesh {
             Halt::Unregistered { why }
             | Halt::Misconfigured { why }
             | Halt::DirsOffline { why }
-            | Halt::Metadata { why } => {
+            | Halt::Metadata { why }
+            | Halt::MetadataConflict { why } => {
                 node.crash(false);
                 Some(Step::Halted(id, why))
             }
