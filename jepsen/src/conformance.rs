@@ -25,7 +25,7 @@ static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 #[derive(clap::Args)]
 pub(crate) struct Conformance {
     /// Brokers of the cluster, separated by commas.
-    #[arg(long, short, required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+    #[arg(long, short, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     bootstrap_server: Vec<Address>,
     /// File with TLS and SASL settings: a Kafka client.properties, or a kcat configuration.
     #[arg(long, value_name = "FILE")]
@@ -42,13 +42,6 @@ pub(crate) struct Conformance {
     /// Print every checked request and response, and the errors that each API returned.
     #[arg(long)]
     verbose: bool,
-}
-
-fn address(text: &str) -> Result<Address, &'static str> {
-    let parse = |(host, port): (&str, &str)| {
-        Some(Address { host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
-    };
-    text.rsplit_once(':').and_then(parse).ok_or("expected HOST:PORT, such as localhost:9092")
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, &'static str> {

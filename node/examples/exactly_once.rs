@@ -27,8 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [broker, input, output, id] = &arguments[..] else {
         return Err("usage: exactly_once HOST:PORT INPUT OUTPUT TRANSACTIONAL_ID".into());
     };
-    let (host, port) = broker.rsplit_once(':').ok_or("expected HOST:PORT")?;
-    let common = Common::new(vec![Address { host: host.to_owned(), port: port.parse()? }]);
+    let common = Common::new(vec![broker.parse::<Address>()?]);
     let seed = getrandom::u64().map_err(|e| e.to_string())?;
 
     let config = transactional::Config::new(producer::Config::new(common.clone()), id);

@@ -182,11 +182,9 @@ fn parts(list: &str) -> impl Iterator<Item = &str> {
 /// Reads `host:port`, with an IPv6 address in brackets.
 #[must_use]
 pub fn address(text: &str) -> Option<Address> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-    let port = port.parse().ok().filter(|port| *port > 0)?;
-    if host.is_empty() || host.contains(['/', ' ', '[', ']', '@']) {
+    let Address { host, port } = text.parse().ok()?;
+    if port == 0 || host.is_empty() || host.contains(['/', ' ', '[', ']', '@']) {
         return None;
     }
-    Some(Address { host: host.to_owned(), port })
+    Some(Address { host, port })
 }

@@ -3,6 +3,7 @@
 
 use crate::id::BrokerId;
 use std::fmt;
+use std::str::FromStr;
 
 /// The host and port of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,6 +23,30 @@ impl fmt::Display for Address {
         }
     }
 }
+
+/// Reads `HOST:PORT`, with an IPv6 address in brackets. As in a listener, the host may be empty and
+/// the port may be 0.
+impl FromStr for Address {
+    type Err = InvalidAddress;
+
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        let (host, port) = text.rsplit_once(':').ok_or(InvalidAddress)?;
+        let host = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
+        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| InvalidAddress)? })
+    }
+}
+
+/// The text is not `HOST:PORT`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvalidAddress;
+
+impl fmt::Display for InvalidAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("expected HOST:PORT, such as localhost:9092")
+    }
+}
+
+impl std::error::Error for InvalidAddress {}
 
 /// The destination of a request to another node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,5 +95,23 @@ impl fmt::Display for Unreachable {
             Self::TimedOut => "request timed out",
             Self::Lost => "connection closed",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_read_as_it_is_written() {
+        for (text, host, port) in [("a.b:1", "a.b", 1), ("[::1]:9092", "::1", 9092), (":0", "", 0)]
+        {
+            let address = Address { host: host.to_owned(), port };
+            assert_eq!(address.to_string(), text);
+            assert_eq!(text.parse(), Ok(address));
+        }
+        for text in ["a", "a:", "a:65536", "[::1]"] {
+            assert_eq!(text.parse::<Address>(), Err(InvalidAddress), "{text}");
+        }
     }
 }

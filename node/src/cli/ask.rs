@@ -82,15 +82,10 @@ impl Bootstrap {
         let brokers = named.or(of_variable.as_deref()).or(of_file).unwrap_or("127.0.0.1:9092");
         let parse = |part: &str| {
             let part = part.split_once("://").map_or(part, |(_, address)| address);
-            let (host, port) = part.rsplit_once(':').unwrap_or((part, "9092"));
-            let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-            let port = port.parse().map_err(|_| {
-                anyhow!(
-                    "bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP): \
-                     expected HOST:PORT, such as localhost:9092"
-                )
-            })?;
-            Ok(Address { host, port })
+            let with_port = if part.contains(':') { part } else { &format!("{part}:9092") };
+            with_port.parse::<Address>().with_context(|| {
+                format!("bootstrap server `{part}` (`-b`, `bootstrap.servers` or $KLAMM_BOOTSTRAP)")
+            })
         };
         let addresses: Vec<Address> = brokers
             .split(',')

@@ -16,8 +16,7 @@ use klamm_protocol::{Request, Response};
 use klamm_sys::clock::Clock;
 
 pub(crate) fn address(text: &str) -> Address {
-    let (host, port) = text.rsplit_once(':').expect("host:port");
-    Address { host: host.to_owned(), port: port.parse().expect("a port") }
+    text.parse().expect("HOST:PORT")
 }
 
 pub(crate) async fn create(broker: &Address, topic: &str) {

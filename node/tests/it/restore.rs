@@ -559,9 +559,7 @@ async fn a_running_source_may_delete_segments_and_the_store_may_fail() {
     old.ok("topic create words -c remote.storage.enable=true");
     old.produce("", "a\n");
     new.await_upload("", 1, 0);
-    let (host, port) = new.address.split_once(':').unwrap();
-    let mut admin =
-        Admin::new(vec![Address { host: host.to_owned(), port: port.parse().unwrap() }]);
+    let mut admin = Admin::new(vec![new.address.parse::<Address>().unwrap()]);
     let faulty = FaultyBucket { root: bucket.path(""), operations: AtomicUsize::new(0) };
     let plan =
         restore::plan(&faulty, &mut admin, &Clock::new(), &Options::default()).await.unwrap();

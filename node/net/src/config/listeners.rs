@@ -6,6 +6,7 @@
 use super::given::Given;
 use super::protocol::{self, Protocol};
 use klamm_config::quorum;
+use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::ListenerId;
 use std::net::IpAddr;
@@ -35,17 +36,12 @@ impl Endpoint {
 
     fn parse(text: &str) -> Option<Self> {
         let (name, address) = text.split_once("://")?;
-        let (host, port) = address.rsplit_once(':')?;
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
+        let Address { host, port } = address.parse().ok()?;
         let plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
         if name.is_empty() || !name.chars().all(plain) || host.contains(['/', ' ', '[', ']']) {
             return None;
         }
-        Some(Self {
-            name: name.to_ascii_uppercase(),
-            host: host.to_owned(),
-            port: port.parse().ok()?,
-        })
+        Some(Self { name: name.to_ascii_uppercase(), host, port })
     }
 }
 

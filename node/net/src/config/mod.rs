@@ -27,6 +27,7 @@ use klamm_config::{
     BrokerConfig, Endpoint, Kind, LogDir, Properties, Roles, Valid, connections, keys, known,
     quorum,
 };
+use klamm_protocol::address::Address;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
 use klamm_sys::host::host_name;
 use klamm_sys::net::Sockets;
@@ -327,10 +328,7 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
 fn http(t: &mut ValueParser<'_>) -> Option<String> {
     let address =
         t.given.get(keys::HTTP_LISTEN.name).filter(|address| !address.is_empty())?.to_owned();
-    let has_port = address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
-    if !has_port {
+    if !address.parse::<Address>().is_ok_and(|it| !it.host.is_empty()) {
         t.wrong(
             keys::HTTP_LISTEN.name,
             "expected HOST:PORT, such as 127.0.0.1:9644 (0.0.0.0:9644 listens on all interfaces)",

@@ -10,6 +10,7 @@ use klamm_net::config::protocol::{Protocol, Usage};
 use klamm_net::config::scope::Scope;
 use klamm_net::distrust::Distrust;
 use klamm_net::tls::Tls;
+use klamm_protocol::address::Address;
 use klamm_server::security::audit::Refusals;
 use klamm_sys::host::kernel_host_name;
 use klamm_sys::net::encrypted::{Socket, Stream};
@@ -65,7 +66,7 @@ impl Protection {
             .chain(&config.listeners.advertised_controllers)
             .map(|it| it.host.clone());
         let listen =
-            config.http.iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+            config.http.iter().filter_map(|address| Some(address.parse::<Address>().ok()?.host));
         Ok(Self::with_hosts(
             tls,
             &logins,

@@ -8,7 +8,7 @@ use super::section::{Context, Section};
 use super::security::Secured;
 use super::watch::{Monitor, Watcher, monitor_with};
 use crate::monitoring::http::Protection;
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use klamm_client::lag::Settings;
 use klamm_net::client::Connector;
 use klamm_protocol::address::Address;
@@ -428,10 +428,7 @@ pub(super) fn cluster_named<'a>(
 }
 
 fn address(server: &str) -> Result<Address> {
-    let wrong = || anyhow!("`{server}`: expected HOST:PORT, such as localhost:9092");
-    let (host, port) = server.rsplit_once(':').ok_or_else(wrong)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    Ok(Address { host, port: port.parse().map_err(|_| wrong())? })
+    server.parse().with_context(|| format!("`{server}`"))
 }
 
 #[cfg(test)]
