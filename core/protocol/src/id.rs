@@ -1,5 +1,8 @@
 //! Newtypes for ids, offsets and epochs, so that functions do not take bare integers.
 
+use base64::Engine as _;
+use base64::alphabet::URL_SAFE;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -113,29 +116,17 @@ impl Uuid {
     /// Parses Kafka's text form: 22 characters of URL-safe base64. `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if text.len() != 22 {
-            return None;
-        }
-        let mut bits: u128 = 0;
-        for (i, c) in text.bytes().enumerate() {
-            let digit = u128::from(BASE64.iter().position(|d| *d == c)? as u8);
-            // 22 digits hold 132 bits; the last digit's low four are padding.
-            bits = if i == 21 { (bits << 2) | (digit >> 4) } else { (bits << 6) | digit };
-        }
-        Some(Self(bits.to_be_bytes()))
+        BASE64.decode(text).ok()?.try_into().ok().map(Self)
     }
 }
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// Like Java's decoder, it ignores the four unused bits of the last character.
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bits = u128::from_be_bytes(self.0);
-        for i in 0..22 {
-            let digit = if i == 21 { (bits << 4) & 63 } else { (bits >> (122 - 6 * i)) & 63 };
-            write!(f, "{}", char::from(BASE64[usize::try_from(digit).expect("six bits")]))?;
-        }
-        Ok(())
+        f.write_str(&BASE64.encode(self.0))
     }
 }
 

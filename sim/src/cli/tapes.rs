@@ -66,12 +66,11 @@ fn warn_of_unknown_entries(tape: &Tape) {
 
 /// Editors on Windows may save UTF-16, with a byte order mark.
 fn text_of(bytes: Vec<u8>) -> Option<String> {
-    let unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    String::from_utf16(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+    match bytes[..] {
+        [0xff, 0xfe, ..] => String::from_utf16le(&bytes).ok(),
+        [0xfe, 0xff, ..] => String::from_utf16be(&bytes).ok(),
+        _ => String::from_utf8(bytes).ok(),
+    }
 }
 
 pub(super) fn write(tape: &Tape, file: &Path) -> Result<()> {

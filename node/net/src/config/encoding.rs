@@ -23,10 +23,10 @@ pub fn read(path: &Path) -> io::Result<String> {
 
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        [_, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, _, ..] => utf16(bytes, u16::from_be_bytes)?,
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest).ok()?,
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest).ok()?,
+        [_, 0, ..] => String::from_utf16le(bytes).ok()?,
+        [0, _, ..] => String::from_utf16be(bytes).ok()?,
         // Java reads Latin-1, but most files are written in UTF-8. Lines are decoded one by one: an
         // old comment must not garble a new value.
         _ => bytes
@@ -37,11 +37,6 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
             .collect(),
     };
     (!text.contains('\0')).then_some(text)
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 fn utf8_or_latin1(line: &[u8]) -> String {
