@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::index::{Event, Index, Txn};
 use super::orders::Orders;
 use super::report::{Case, Findings};
-use super::scc::{ABSENT, Graph};
+use super::scc::Graph;
 use super::{Kind, Options};
 use crate::history::Stage;
 
@@ -56,9 +56,8 @@ pub(super) fn check(
     edges.truncate(ordered);
     wr_edges(index, |_, _| true, &mut edges);
     let graph = Graph::new(nodes, &edges);
-    let mut numbers = vec![ABSENT; nodes];
     for members in graph.components(ANY) {
-        let part = Component { index, graph: graph.select(&members, &mut numbers), members };
+        let part = Component { index, graph: graph.select(&members), members };
         part.name(findings);
     }
 }
@@ -157,8 +156,7 @@ impl Component<'_, '_> {
     }
 
     fn evidence(&self, component: &[u32], mask: u8) -> Case {
-        let mut numbers = vec![ABSENT; self.members.len()];
-        let graph = self.graph.select(component, &mut numbers);
+        let graph = self.graph.select(component);
         let tries = (0..graph.nodes()).take(STARTS_MAX);
         let cycle = tries
             .filter_map(|start| graph.cycle(start, mask))

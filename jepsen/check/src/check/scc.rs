@@ -1,73 +1,47 @@
-//! Strongly connected components of a graph in compact form, in linear time and without recursion
-//! (Tarjan). Knows nothing of what nodes and edges mean.
+//! The strongly connected components and the shortest cycles of a graph. It does not depend on what
+//! nodes and edges mean.
 
+use petgraph::algo::kosaraju_scc;
+use petgraph::graph::{DiGraph, NodeIndex};
+use petgraph::visit::{EdgeFiltered, EdgeRef as _};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A directed graph whose edges carry a set of bits.
-pub(super) struct Graph {
-    /// The edges out of node n are `first[n]..first[n + 1]`.
-    first: Vec<u32>,
-    edges: Vec<(u32, u8)>,
-}
+pub(super) struct Graph(DiGraph<(), u8>);
 
 impl Graph {
-    pub(super) fn new(nodes: usize, list: &[(u32, u32, u8)]) -> Self {
-        let mut first = vec![0_u32; nodes + 1];
-        for (from, _, _) in list {
-            first[*from as usize + 1] += 1;
+    pub(super) fn new(nodes: usize, edges: &[(u32, u32, u8)]) -> Self {
+        let mut graph = DiGraph::with_capacity(nodes, edges.len());
+        for _ in 0..nodes {
+            graph.add_node(());
         }
-        for node in 0..nodes {
-            first[node + 1] += first[node];
-        }
-        let mut next = first.clone();
-        let mut edges = vec![(0, 0); list.len()];
-        for (from, to, bits) in list {
-            edges[next[*from as usize] as usize] = (*to, *bits);
-            next[*from as usize] += 1;
-        }
-        Self { first, edges }
+        // petgraph visits the newest edge first, and the first of parallel edges names a step.
+        graph.extend_with_edges(edges.iter().rev().copied());
+        Self(graph)
     }
 
     pub(super) fn nodes(&self) -> u32 {
-        u32::try_from(self.first.len() - 1).expect("nodes are counted in 32 bits")
+        u32::try_from(self.0.node_count()).expect("nodes are counted in 32 bits")
     }
 
-    pub(super) fn out(&self, node: u32) -> &[(u32, u8)] {
-        &self.edges[self.first[node as usize] as usize..self.first[node as usize + 1] as usize]
+    fn out(&self, node: u32) -> impl Iterator<Item = (u32, u8)> {
+        self.0.edges(node.into()).map(|edge| (number_of(edge.target()), *edge.weight()))
     }
 
     /// The components of more than one node, over the edges that share a bit with `mask`.
     pub(super) fn components(&self, mask: u8) -> Vec<Vec<u32>> {
-        let nodes = self.nodes();
-        let mut tarjan = Tarjan {
-            graph: self,
-            mask,
-            state: vec![UNSEEN; nodes as usize],
-            stack: Vec::new(),
-            calls: Vec::new(),
-            next: 1,
-            found: Vec::new(),
-        };
-        for root in 0..nodes {
-            tarjan.visit(root);
-        }
-        tarjan.found
+        let masked = EdgeFiltered::from_fn(&self.0, |edge| edge.weight() & mask != 0);
+        let cyclic = kosaraju_scc(&masked).into_iter().filter(|members| members.len() > 1);
+        cyclic.map(|members| members.into_iter().map(number_of).collect()).collect()
     }
 
-    /// The graph among `members` alone: its node i is `members[i]` here. `numbers` is scratch
-    /// space, one entry for each node of this graph, all [`ABSENT`] before and after.
-    pub(super) fn select(&self, members: &[u32], numbers: &mut [u32]) -> Self {
-        for (number, member) in (0..).zip(members) {
-            numbers[*member as usize] = number;
-        }
+    /// The graph among `members` alone: its node i is `members[i]` here.
+    pub(super) fn select(&self, members: &[u32]) -> Self {
+        let numbers: BTreeMap<u32, u32> = members.iter().copied().zip(0..).collect();
         let mut edges = Vec::new();
-        for (number, member) in (0..).zip(members) {
-            let inside =
-                self.out(*member).iter().map(|(to, bits)| (number, numbers[*to as usize], *bits));
-            edges.extend(inside.filter(|(_, to, _)| *to != ABSENT));
-        }
-        for member in members {
-            numbers[*member as usize] = ABSENT;
+        for (from, member) in (0..).zip(members) {
+            let inside = |(to, bits)| Some((from, *numbers.get(&to)?, bits));
+            edges.extend(self.out(*member).filter_map(inside));
         }
         Self::new(members.len(), &edges)
     }
@@ -77,13 +51,13 @@ impl Graph {
         let mut predecessors = BTreeMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
-            for (to, bits) in self.out(node).iter().filter(|(_, bits)| bits & mask != 0) {
-                if *to == start {
-                    return Some(walk_back(&predecessors, start, node, *bits));
+            for (to, bits) in self.out(node).filter(|(_, bits)| bits & mask != 0) {
+                if to == start {
+                    return Some(walk_back(&predecessors, start, node, bits));
                 }
-                predecessors.entry(*to).or_insert_with(|| {
-                    queue.push_back(*to);
-                    (node, *bits)
+                predecessors.entry(to).or_insert_with(|| {
+                    queue.push_back(to);
+                    (node, bits)
                 });
             }
         }
@@ -91,8 +65,9 @@ impl Graph {
     }
 }
 
-/// In the scratch space of [`Graph::select`]: not a member.
-pub(super) const ABSENT: u32 = u32::MAX;
+fn number_of(node: NodeIndex) -> u32 {
+    u32::try_from(node.index()).expect("nodes are counted in 32 bits")
+}
 
 fn walk_back(
     predecessors: &BTreeMap<u32, (u32, u8)>,
@@ -109,84 +84,6 @@ fn walk_back(
     }
     path.reverse();
     path
-}
-
-const UNSEEN: u32 = 0;
-/// The node's component is complete.
-const CLOSED: u32 = u32::MAX;
-
-struct Tarjan<'g> {
-    graph: &'g Graph,
-    mask: u8,
-    /// Unseen, closed, or the lowest number known to be reachable.
-    state: Vec<u32>,
-    stack: Vec<u32>,
-    /// The explicit call stack: node, its own number, the next edge to look at.
-    calls: Vec<(u32, u32, u32)>,
-    next: u32,
-    found: Vec<Vec<u32>>,
-}
-
-impl Tarjan<'_> {
-    fn visit(&mut self, root: u32) {
-        if self.state[root as usize] != UNSEEN {
-            return;
-        }
-        self.enter(root);
-        while let Some((node, number, edge)) = self.calls.pop() {
-            match self.graph.out(node).get(edge as usize) {
-                Some((to, bits)) => {
-                    self.calls.push((node, number, edge + 1));
-                    if bits & self.mask != 0 {
-                        self.follow(node, *to);
-                    }
-                }
-                None => self.leave(node, number),
-            }
-        }
-    }
-
-    fn enter(&mut self, node: u32) {
-        self.state[node as usize] = self.next;
-        self.calls.push((node, self.next, 0));
-        self.stack.push(node);
-        self.next += 1;
-    }
-
-    fn follow(&mut self, node: u32, to: u32) {
-        match self.state[to as usize] {
-            UNSEEN => self.enter(to),
-            CLOSED => {}
-            low => self.lower(node, low),
-        }
-    }
-
-    fn lower(&mut self, node: u32, low: u32) {
-        let state = &mut self.state[node as usize];
-        *state = low.min(*state);
-    }
-
-    fn leave(&mut self, node: u32, number: u32) {
-        let low = self.state[node as usize];
-        if let Some((parent, _, _)) = self.calls.last() {
-            self.lower(*parent, low);
-        }
-        if low != number {
-            return;
-        }
-        let from = self
-            .stack
-            .iter()
-            .rposition(|n| *n == node)
-            .expect("a node stays on the stack until its component is complete");
-        let component = self.stack.split_off(from);
-        for member in &component {
-            self.state[*member as usize] = CLOSED;
-        }
-        if component.len() > 1 {
-            self.found.push(component);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -213,10 +110,8 @@ mod tests {
     #[test]
     fn a_selection_keeps_the_edges_among_its_members() {
         let graph = Graph::new(5, &[(0, 1, 1), (1, 2, 1), (2, 0, 1), (4, 2, 1), (2, 4, 2)]);
-        let mut numbers = vec![ABSENT; 5];
-        let part = graph.select(&[4, 2], &mut numbers);
+        let part = graph.select(&[4, 2]);
         assert_eq!(part.cycle(0, 3), Some(vec![(0, 1), (1, 2)]));
-        assert_eq!(numbers, [ABSENT; 5]);
         assert_eq!(part.nodes(), 2);
     }
 
