@@ -8,6 +8,8 @@ use klamm_checker::check::{Options as Allowed, check};
 use klamm_checker::edn::{EdnOps, write_edn_line};
 use klamm_checker::history::{JsonLines, write_json_line};
 use klamm_checker::workload::Options;
+use procfs_core::FromRead as _;
+use procfs_core::process::Schedstat;
 
 fn main() {
     // cargo passes `--bench`; a bare number is ours.
@@ -53,8 +55,6 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> T {
 
 /// What this thread has had of a processor: others may be busy meanwhile.
 fn processor_seconds() -> f64 {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let nanoseconds: f64 =
-        text.split(' ').next().and_then(|word| word.parse().ok()).expect("a number");
-    nanoseconds / 1e9
+    let times = Schedstat::from_file("/proc/thread-self/schedstat").expect("Linux");
+    times.sum_exec_runtime as f64 / 1e9
 }

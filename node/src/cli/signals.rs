@@ -1,6 +1,8 @@
 //! The signals that ask a node or a command to stop cleanly.
 
 use anyhow::{Context as _, Result};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -57,10 +59,6 @@ impl StopSignals {
 
 /// Whether the process was started with SIGHUP ignored. Installing a handler would undo that.
 fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
     // The lowest bit stands for signal 1, SIGHUP.
-    mask.is_some_and(|mask| mask & 1 == 1)
+    Status::from_file("/proc/self/status").is_ok_and(|status| status.sigign & 1 == 1)
 }

@@ -1,6 +1,8 @@
 //! The memory that is available to this process: the least of the machine's memory, the limits of
 //! its cgroups, and its resource limits.
 
+use procfs_core::process::MountInfo;
+use procfs_core::{FromRead as _, ProcessCGroups};
 use std::path::{Path, PathBuf};
 
 /// The bytes that the process may use. `None` without Linux's `/proc`, and in a simulation, which
@@ -40,33 +42,25 @@ fn number_after(text: &str, label: &str) -> Option<u64> {
 
 /// The directories of the process's memory cgroups, and of all their ancestors that are mounted.
 fn cgroup_dirs(memberships: &str, mounts: &str) -> Vec<PathBuf> {
-    let has = |list: &str, controller: &str| list.split(',').any(|name| name == controller);
-    let of_mount = |line: &str| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let controller = match file_system.split(' ').collect::<Vec<_>>()[..] {
-            ["cgroup2", ..] => "",
-            ["cgroup", _, options] if has(options, "memory") => "memory",
-            _ => return None,
-        };
-        let mut paths = mount
-            .split(' ')
-            .skip(3)
-            .map(|path| PathBuf::from(path.replace("\\040", " ").replace("\\134", "\\")));
-        let (root, mount_point) = (paths.next()?, paths.next()?);
-        let (_, own) = memberships
-            .lines()
-            .filter_map(|line| line.split_once(':')?.1.split_once(':'))
-            .find(|(list, _)| has(list, controller))?;
-        Some(
-            Path::new(own)
-                .strip_prefix(root)
-                .ok()?
-                .ancestors()
-                .map(|path| mount_point.join(path))
-                .collect::<Vec<_>>(),
-        )
+    let Ok(ProcessCGroups(memberships)) = ProcessCGroups::from_read(memberships.as_bytes()) else {
+        return Vec::new();
     };
-    mounts.lines().filter_map(of_mount).flatten().collect()
+    let unescape = |path: &str| PathBuf::from(path.replace("\\040", " ").replace("\\134", "\\"));
+    let of_mount = |mount: MountInfo| {
+        let own = memberships.iter().find(|own| match mount.fs_type.as_str() {
+            "cgroup2" => own.controllers.is_empty(),
+            "cgroup" => {
+                mount.super_options.contains_key("memory")
+                    && own.controllers.iter().any(|it| it == "memory")
+            }
+            _ => false,
+        })?;
+        let mount_point = unescape(mount.mount_point.to_str()?);
+        let own = Path::new(&own.pathname).strip_prefix(unescape(&mount.root)).ok()?;
+        Some(own.ancestors().map(|path| mount_point.join(path)).collect::<Vec<_>>())
+    };
+    let mounts = mounts.lines().flat_map(MountInfo::from_line);
+    mounts.filter_map(of_mount).flatten().collect()
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ use klamm_protocol::wire::api::produce::{
 use klamm_protocol::wire::batch::{self, Batch, BatchHeader, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::{Request, Response};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 use std::io::BufRead as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -460,12 +462,8 @@ impl Process {
     }
 
     fn peak_mib(&self) -> u64 {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).expect("it runs");
-        let kib = status.lines().find_map(|line| {
-            line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok()
-        });
-        kib.expect("Linux reports it") >> 10
+        let status = Status::from_file(format!("/proc/{}/status", self.0.id())).expect("it runs");
+        status.vmhwm.expect("Linux reports it") >> 10
     }
 }
 

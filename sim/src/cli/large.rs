@@ -4,6 +4,8 @@ use super::{Job, RunResult, Tier, catch_panic, print_result, timed};
 use crate::plan::NODES_MAX;
 use crate::plan::Plan;
 use crate::run::{Size, run_large};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -46,12 +48,5 @@ pub(super) fn large(&Large { seed, brokers, topics }: &Large) -> ExitCode {
 
 /// In KiB, where the system reports it.
 fn peak_memory() -> Option<f64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))?
-        .split_whitespace()
-        .next()?
-        .parse()
-        .ok()
+    Status::from_file("/proc/self/status").ok()?.vmhwm.map(|kib| kib as f64)
 }

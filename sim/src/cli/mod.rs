@@ -29,6 +29,8 @@ use crate::world::decisions::Decider;
 use anyhow::{Context as _, Result, anyhow};
 use clap::{Parser, Subcommand, ValueEnum};
 use klamm_protocol::probe::Mutation;
+use procfs_core::FromRead as _;
+use procfs_core::process::Schedstat;
 use std::io::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -410,8 +412,8 @@ fn catch_panic<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<
 
 /// The CPU time of this thread, if the system reports it.
 fn cpu_time() -> Option<Duration> {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
+    let times = Schedstat::from_file("/proc/thread-self/schedstat").ok()?;
+    Some(Duration::from_nanos(times.sum_exec_runtime))
 }
 
 #[cfg(madsim)]

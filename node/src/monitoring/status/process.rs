@@ -1,6 +1,8 @@
 //! Process resource metrics, under the standard names of the Prometheus client libraries.
 
 use crate::monitoring::http::metrics::{Family, Page};
+use procfs_core::FromRead as _;
+use procfs_core::process::StatM;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -18,7 +20,7 @@ const FDS_MAX: Family =
 pub(super) fn add(page: &mut Page) {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     page.add(&CPU, &[], format_args!("{}.{:09}", cpu.tv_sec, cpu.tv_nsec));
-    if let Some(pages) = resident_pages() {
+    if let Ok(StatM { resident: pages, .. }) = StatM::from_file("/proc/self/statm") {
         page.add(&MEMORY, &[], pages.saturating_mul(rustix::param::page_size() as u64));
     }
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
@@ -28,8 +30,4 @@ pub(super) fn add(page: &mut Page) {
     if let Some(max) = getrlimit(Resource::Nofile).current {
         page.add(&FDS_MAX, &[], max);
     }
-}
-
-fn resident_pages() -> Option<u64> {
-    std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()
 }
