@@ -487,8 +487,8 @@ mod tests {
 
     #[test]
     fn the_default_log_directory_is_used_only_if_it_is_formatted() {
-        let default =
-            std::env::temp_dir().join(format!("klamm-default-dir-{}", std::process::id()));
+        let parent = tempfile::tempdir().unwrap();
+        let default = parent.path().join("logs");
         let config = Config {
             log_dirs: vec![default.clone()],
             ..klamm_net::config::read(Given::default()).unwrap().config
@@ -502,6 +502,5 @@ mod tests {
         std::fs::create_dir(&default).unwrap();
         std::fs::write(default.join(MetaProperties::FILE), "").unwrap();
         assert_eq!(disks_to_serve(&config).unwrap().len(), 1);
-        std::fs::remove_dir_all(&default).unwrap();
     }
 }

@@ -135,23 +135,18 @@ mod tests {
                 use std::io::{ErrorKind, Read as _};
                 use std::net::{TcpListener, TcpStream};
                 use std::os::fd::AsFd as _;
+                use std::os::unix::fs::FileExt as _;
 
-                fn file_with(name: &str, content: &[u8]) -> std::fs::File {
-                    let path = std::env::temp_dir().join(format!(
-                        "klamm-{}-{name}-{}",
-                        stringify!($system),
-                        std::process::id()
-                    ));
-                    std::fs::write(&path, content).unwrap();
-                    let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
-                    std::fs::remove_file(path).unwrap();
+                fn file_with(content: &[u8]) -> std::fs::File {
+                    let file = tempfile::tempfile().unwrap();
+                    file.write_all_at(content, 0).unwrap();
                     file
                 }
 
                 #[test]
                 fn a_file_arrives_whole_through_a_socket_that_fills_up() {
                     let content: Vec<u8> = (0..24_u32 << 20).map(|at| (at % 251) as u8).collect();
-                    let file = file_with("send", &content);
+                    let file = file_with(&content);
                     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
                     let sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
                     let mut receiver = listener.accept().unwrap().0;
@@ -184,7 +179,7 @@ mod tests {
                 #[test]
                 fn hints_lose_no_unsynced_bytes() {
                     let (content, mut read) = (vec![7; 1 << 20], Vec::new());
-                    let mut file = file_with("hints", &content);
+                    let mut file = file_with(&content);
                     preallocate(file.as_fd(), 1 << 19, 1 << 20, 0);
                     start_writeback(file.as_fd(), 0, 1 << 19);
                     evict(file.as_fd(), 0, 1 << 20);
@@ -194,7 +189,7 @@ mod tests {
 
                 #[test]
                 fn nothing_is_preallocated_when_space_is_short() {
-                    let file = file_with("short", b"");
+                    let file = file_with(b"");
                     preallocate(file.as_fd(), 0, 1 << 20, u64::MAX);
                     assert_eq!(rustix::fs::fstat(&file).unwrap().st_blocks, 0);
                 }
@@ -208,7 +203,7 @@ mod tests {
 
                 #[test]
                 fn a_cached_read_gives_the_right_bytes_or_none() {
-                    let (file, mut buffer) = (file_with("read", b"0123456789"), [0; 4]);
+                    let (file, mut buffer) = (file_with(b"0123456789"), [0; 4]);
                     prefetch(file.as_fd(), 0, 10);
                     assert_eq!(
                         is_cached(file.as_fd(), 3),

@@ -8,28 +8,11 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(work)
 }
 
-/// A folder of its own for one test, removed with it.
-pub(crate) struct TempDir(pub(crate) std::path::PathBuf);
-
-impl TempDir {
-    pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("klamm-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        Self(path)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 #[test]
 fn pieces_are_written_in_order_and_reads_end_with_the_file() {
-    let dir = TempDir::new("pieces");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         let file = disk.open("a", Open::New).await.unwrap();
         let pieces: Vec<Bytes> = (0..3000u32)
             .map(|i| if i % 7 == 0 { Bytes::new() } else { i.to_be_bytes().to_vec().into() })
@@ -48,9 +31,9 @@ fn pieces_are_written_in_order_and_reads_end_with_the_file() {
 
 #[test]
 fn large_appends_add_only_their_bytes_also_after_a_truncation() {
-    let dir = TempDir::new("appends");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let file = Disk::new(&dir.0).unwrap().open("a", Open::New).await.unwrap();
+        let file = Disk::new(dir.path()).unwrap().open("a", Open::New).await.unwrap();
         let mut expected = Vec::new();
         for byte in 1..30 {
             if byte == 20 {
@@ -62,16 +45,16 @@ fn large_appends_add_only_their_bytes_also_after_a_truncation() {
             expected.extend(piece);
             assert_eq!(file.size().await.unwrap(), expected.len() as u64);
         }
-        assert!(std::fs::read(dir.0.join("a")).unwrap() == expected);
+        assert!(std::fs::read(dir.path().join("a")).unwrap() == expected);
     });
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn an_evicted_range_is_cold_until_it_is_warmed() {
-    let dir = TempDir::new("cold");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         let file = disk.open("a", Open::New).await.unwrap();
         let len = 3 << 20;
         file.write_at(0, &[vec![7; len].into()]).await.unwrap();
@@ -104,9 +87,9 @@ fn an_evicted_range_is_cold_until_it_is_warmed() {
 
 #[test]
 fn open_modes_require_or_forbid_an_existing_file() {
-    let dir = TempDir::new("opening");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         assert_eq!(disk.open("x", Open::Existing).await.unwrap_err().kind(), ErrorKind::NotFound);
         disk.open("x", Open::New)
             .await
@@ -122,9 +105,9 @@ fn open_modes_require_or_forbid_an_existing_file() {
 
 #[test]
 fn names_are_listed_sorted_and_files_outlive_their_names() {
-    let dir = TempDir::new("names");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         disk.create_dir("t-0").await.unwrap();
         let file = disk.open("t-0/b", Open::New).await.unwrap();
         file.write_at(0, &[Bytes::from_static(b"late")]).await.unwrap();
@@ -146,9 +129,9 @@ fn names_are_listed_sorted_and_files_outlive_their_names() {
 
 #[test]
 fn a_lock_is_held_until_its_handle_is_dropped() {
-    let dir = TempDir::new("lock");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         let held = disk.lock(".lock").await.unwrap();
         assert_eq!(disk.lock(".lock").await.unwrap_err().kind(), ErrorKind::WouldBlock);
         drop(held);
@@ -162,9 +145,9 @@ fn a_lock_is_held_until_its_handle_is_dropped() {
 fn a_long_turn_of_many_operations_gets_on() {
     use std::future::poll_fn;
     use std::task::Poll;
-    let dir = TempDir::new("turn");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = Disk::new(&dir.0).unwrap();
+        let disk = Disk::new(dir.path()).unwrap();
         let (mut done, mut idle) = (0, 0);
         poll_fn(|cx| {
             while done < 300 && idle < 20_000 {

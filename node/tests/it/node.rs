@@ -23,24 +23,20 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// A folder that is gone with this.
-pub(crate) struct Folder(PathBuf);
+/// A path that does not exist yet, and is deleted on drop.
+pub(crate) struct Folder {
+    path: PathBuf,
+    _parent: tempfile::TempDir,
+}
 
 impl Folder {
     pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("klamm-node-{name}-{}", std::process::id()));
-        drop(std::fs::remove_dir_all(&path));
-        Self(path)
+        let parent = tempfile::tempdir().expect("a temporary folder");
+        Self { path: parent.path().join(name), _parent: parent }
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.0));
+        &self.path
     }
 }
 

@@ -1,6 +1,6 @@
 //! The store on the real disk keeps its contract.
 
-use super::disk::{TempDir, block_on};
+use super::disk::block_on;
 use bytes::Bytes;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
@@ -16,19 +16,19 @@ fn owner() -> Identity {
 /// killed process would not. One thread for all of them ends those before the next store's first.
 #[test]
 fn the_contract_holds_on_the_real_disk() {
-    let dir = TempDir::new("contract");
+    let dir = tempfile::tempdir().unwrap();
     let runtime =
         tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
-    runtime.block_on(contract::suite(|name| AnyFs::new(Disk::new(dir.0.join(name)).unwrap())));
+    runtime.block_on(contract::suite(|name| AnyFs::new(Disk::new(dir.path().join(name)).unwrap())));
 }
 
 /// A runtime gives each poll a budget; the store, which does all its work in one, must not wait for
 /// more of it.
 #[test]
 fn many_operations_end_in_one_poll_of_a_runtime() {
-    let dir = TempDir::new("budget");
+    let dir = tempfile::tempdir().unwrap();
     block_on(async {
-        let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
+        let disk = AnyFs::new(Disk::new(dir.path()).unwrap());
         let properties = MetaProperties { owner: owner(), directory: Uuid([1; 16]) };
         format(&disk, &properties).await.unwrap();
         let Opened { mut store, .. } =
@@ -62,7 +62,7 @@ fn many_operations_end_in_one_poll_of_a_runtime() {
 #[test]
 fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() {
     const FOLDER: &str = "__cluster_metadata-0";
-    let dir = TempDir::new("snapshots");
+    let dir = tempfile::tempdir().unwrap();
     let large = vec![7; 20 << 20];
     let files = [
         ("00000000000000000000-0000000000.checkpoint", &b"first"[..]),
@@ -71,18 +71,18 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
         ("quorum-state", b"{}"),
     ];
     block_on(async {
-        let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
+        let disk = AnyFs::new(Disk::new(dir.path()).unwrap());
         let properties = MetaProperties {
             owner: Identity { cluster: "c".into(), node: BrokerId(1) },
             directory: Uuid([1; 16]),
         };
         format(&disk, &properties).await.unwrap();
-        std::fs::create_dir(dir.0.join(FOLDER)).unwrap();
+        std::fs::create_dir(dir.path().join(FOLDER)).unwrap();
         for (name, bytes) in files.iter() {
-            std::fs::write(dir.0.join(FOLDER).join(name), bytes).unwrap();
+            std::fs::write(dir.path().join(FOLDER).join(name), bytes).unwrap();
         }
         for _ in 0..2 {
-            let disk = AnyFs::new(Disk::new(&dir.0).unwrap());
+            let disk = AnyFs::new(Disk::new(dir.path()).unwrap());
             let identity = Identity { cluster: "c".into(), node: BrokerId(1) };
             let Opened { store, dirs } =
                 open(vec![(DirId(0), disk)], &identity, Options::default()).await;
@@ -97,7 +97,7 @@ fn snapshots_of_any_size_and_the_quorums_state_are_handed_over_and_left_alone() 
             assert_eq!(store.close(Bytes::new()).await, [(DirId(0), Ok(()))]);
         }
     });
-    assert!(files.iter().all(|(name, _)| dir.0.join(FOLDER).join(name).exists()));
+    assert!(files.iter().all(|(name, _)| dir.path().join(FOLDER).join(name).exists()));
 }
 
 /// Like NFS, it refuses to unlink the name that a deleted file has while it is open.
@@ -142,9 +142,9 @@ impl Fs for Nfs {
 
 #[test]
 fn on_nfs_the_folder_of_a_deleted_log_is_removed_when_its_files_are_closed() {
-    let temp = TempDir::new("nfs");
+    let temp = tempfile::tempdir().unwrap();
     block_on(async {
-        let (fs, dir, log) = (AnyFs::new(Nfs(Disk::new(&temp.0).unwrap())), DirId(0), LogId(0));
+        let (fs, dir, log) = (AnyFs::new(Nfs(Disk::new(temp.path()).unwrap())), DirId(0), LogId(0));
         format(&fs, &MetaProperties { owner: owner(), directory: Uuid([1; 16]) }).await.unwrap();
         let mut store = open(vec![(dir, fs)], &owner(), Options::default()).await.store;
         let mut run = async |op| {
@@ -152,9 +152,9 @@ fn on_nfs_the_folder_of_a_deleted_log_is_removed_when_its_files_are_closed() {
             store.completion().await.1.expect("the directory is online");
         };
         run(StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) }).await;
-        std::fs::write(temp.0.join("t-0/.nfs0001"), "").unwrap();
+        std::fs::write(temp.path().join("t-0/.nfs0001"), "").unwrap();
         run(StoreOp::Delete { log, aside: false }).await;
-        let deleted = temp.0.join(format!("t-0.{:032x}-delete", 0));
+        let deleted = temp.path().join(format!("t-0.{:032x}-delete", 0));
         while deleted.join("partition.metadata").exists() {
             run(StoreOp::Space { dir }).await;
         }

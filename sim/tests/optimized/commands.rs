@@ -65,9 +65,8 @@ fn a_flipped_bit_in_any_file_or_batch_field_loses_no_record_and_exposes_no_abort
 
 #[test]
 fn shards_merge_into_the_report_of_the_whole_sweep() {
-    let files = [0, 1].map(|shard| {
-        std::env::temp_dir().join(format!("klamm-shard-{}-{shard}.json", std::process::id()))
-    });
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let files = [0, 1].map(|shard| folder.path().join(format!("{shard}.json")));
     let [one, other] = [0, 1].map(|shard| files[shard].to_str().expect("the path is valid"));
     let sweep = |more: &[&str]| {
         sim(&[&["sweep", "--nodes", "1", "--traffic", "light", "--seeds", "1..4"], more].concat())
@@ -90,12 +89,12 @@ fn shards_merge_into_the_report_of_the_whole_sweep() {
         sweep(&["--shard", "1/2", "--resume", other, "--minutes", "0"]).0.contains("swept 0 seeds")
     );
     assert!(!sim(&["merge", one, other]).1, "an empty shard is not complete");
-    files.iter().for_each(|file| std::fs::remove_file(file).expect("it was written"));
 }
 
 #[test]
 fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
-    let file = std::env::temp_dir().join(format!("klamm-bad-tape-{}.json", std::process::id()));
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("bad-tape.json");
     let mut tape = Tape::of(Plan::plain(0, 3), None);
     tape.plan.replication = 7;
     std::fs::write(&file, format!("\u{feff}{}", tape.encode())).expect("a temporary file");
@@ -116,7 +115,6 @@ fn a_bad_tape_or_option_is_an_error_and_not_a_violation() {
             "{words:?}: {output:?}"
         );
     }
-    std::fs::remove_file(&file).expect("it was written");
 }
 
 #[test]
@@ -132,7 +130,8 @@ fn a_cluster_with_racks_survives_the_loss_of_one_and_of_its_controller() {
 
 #[test]
 fn a_sweep_resumes_only_with_the_same_options() {
-    let file = std::env::temp_dir().join(format!("klamm-sweep-{}.json", std::process::id()));
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("sweep.json");
     let sweep = |seeds, more: &[&str]| {
         sim(&[&["sweep", "--traffic", "light", "--seeds", seeds], more].concat())
     };
@@ -144,7 +143,6 @@ fn a_sweep_resumes_only_with_the_same_options() {
     assert_eq!(counts(sweep("1..4", &resume)), counts(sweep("0..4", &[])), "each seed counts once");
     let (output, is_taken) = sweep("0..4", &[&resume[..], &["--nodes", "3"]].concat());
     assert!(!is_taken && output.contains("pass a different file"), "{output}");
-    std::fs::remove_file(&file).expect("it was written");
 }
 
 #[test]
@@ -197,7 +195,8 @@ fn stored_tapes_fail_only_with_their_mutants() {
 
 #[test]
 fn a_shrunk_tape_violates_the_same_rule() {
-    let file = std::env::temp_dir().join(format!("klamm-shrink-{}.json", std::process::id()));
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("shrink.json");
     let name = file.to_str().expect("the path is valid");
     let read =
         || Tape::decode(&std::fs::read_to_string(&file).expect("it was written")).expect("a tape");
@@ -230,26 +229,23 @@ fn a_shrunk_tape_violates_the_same_rule() {
         "{output}"
     );
     assert!(sim(&["replay", "--clean", name]).1, "without the bug it is clean");
-    std::fs::remove_file(&file).expect("it was written");
 }
 
 /// Inspects a failing run as a user would.
 #[test]
 fn a_report_shows_the_violation_of_a_mutant() {
-    let folder = std::env::temp_dir().join(format!("klamm-report-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).expect("a folder for the reports");
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let words = ["run", "--nodes", "3", "--seed", "2", "--mutant", "ack-before-hw"];
     let (plain, _) = sim(&words);
     let (mut verdicts, mut texts) = (vec![line(&plain).to_owned()], Vec::new());
     for name in ["report.html", "report.txt"] {
-        let path = folder.join(name);
+        let path = folder.path().join(name);
         let (output, clean) =
             sim(&[&words[..], &["--report", path.to_str().expect("the path is valid")]].concat());
         assert!(!clean, "{output}");
         verdicts.push(line(&output).to_owned());
         texts.push(std::fs::read_to_string(&path).expect("a report"));
     }
-    std::fs::remove_dir_all(&folder).expect("it was made above");
     verdicts.dedup();
     assert_eq!(verdicts.len(), 1, "with a report the run is the same: {verdicts:?}");
     let violation =

@@ -302,12 +302,10 @@ mod tests {
 
     #[test]
     fn the_option_beats_the_environment_beats_the_file() {
-        let path =
-            std::env::temp_dir().join(format!("klamm-given-{}.properties", std::process::id()));
+        let path = tempfile::NamedTempFile::new().expect("a temporary file").into_temp_path();
         std::fs::write(&path, "a.b=file\nc=file\nd=file\n").expect("a temporary file");
         let mut given = Given::default();
         given.file(&path).expect("a good file");
-        std::fs::remove_file(&path).expect("just written");
         let variables =
             [("KLAMM_A_B", "env"), ("KLAMM_C", "env"), ("KLAMM_NOPE", "1"), ("HOME", "/")]
                 .map(|(k, v)| (k.to_owned(), v.to_owned()));

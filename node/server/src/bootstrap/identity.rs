@@ -311,11 +311,11 @@ mod tests {
     use klamm_protocol::collections::SortedSet;
     use klamm_sys::fs::Disk;
 
-    struct Temp(PathBuf);
+    struct Temp(tempfile::TempDir);
 
     impl Temp {
-        fn new(name: &str) -> Self {
-            Self(std::env::temp_dir().join(format!("klamm-identity-{name}-{}", std::process::id())))
+        fn new() -> Self {
+            Self(tempfile::tempdir().expect("a temporary folder"))
         }
 
         fn disks(&self, names: &[&str]) -> Vec<NamedDisk> {
@@ -323,17 +323,13 @@ mod tests {
                 .iter()
                 .map(|name| {
                     (
-                        self.0.join(name),
-                        AnyFs::new(Disk::new(self.0.join(name)).expect("a temporary folder")),
+                        self.0.path().join(name),
+                        AnyFs::new(
+                            Disk::new(self.0.path().join(name)).expect("a temporary folder"),
+                        ),
                     )
                 })
                 .collect()
-        }
-    }
-
-    impl Drop for Temp {
-        fn drop(&mut self) {
-            drop(std::fs::remove_dir_all(&self.0));
         }
     }
 
@@ -350,7 +346,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_formatted_directory_reads_back_and_is_not_formatted_again() {
-        let temp = Temp::new("twice");
+        let temp = Temp::new();
         let disks = temp.disks(&["a", "b"]);
         assert!(matches!(read(&disks, DirId(0)).await, Ok(Found::Empty)));
         let made = format(&plan(3, false), &disks).await.expect("empty folders");
@@ -369,7 +365,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lost_directory_is_noticed_and_comes_back_with_a_new_id() {
-        let temp = Temp::new("lost");
+        let temp = Temp::new();
         let disks = temp.disks(&["a", "b"]);
         let first = format(&plan(3, false), &disks).await.expect("empty folders");
         disks[1].1.remove_file(MetaProperties::FILE).await.expect("just made");
@@ -384,7 +380,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_snapshot_goes_where_the_metadata_log_will_be_and_nowhere_over_another() {
-        let temp = Temp::new("snapshot");
+        let temp = Temp::new();
         let disks = temp.disks(&["a", "b"]);
         let plan = || Plan {
             metadata_dir: DirId(1),
@@ -393,9 +389,10 @@ mod tests {
         };
         let made = format(&plan(), &disks).await.expect("empty folders");
         assert_eq!(Some(made[0].1), plan().metadata_id, "it is the first one");
-        let path = temp.0.join("b/__cluster_metadata-0/00000000000000000000-0000000000.checkpoint");
+        let path =
+            temp.0.path().join("b/__cluster_metadata-0/00000000000000000000-0000000000.checkpoint");
         assert_eq!(std::fs::read(&path).expect("written"), b"voters");
-        assert!(!temp.0.join("a/__cluster_metadata-0").exists());
+        assert!(!temp.0.path().join("a/__cluster_metadata-0").exists());
         let other = Plan { metadata_id: Some(new_uuid()), ..plan() };
         assert!(
             format!("{:#}", format(&other, &disks).await.expect_err("another id"))
@@ -416,19 +413,20 @@ mod tests {
 
     #[tokio::test]
     async fn only_empty_directories_are_formatted() {
-        let temp = Temp::new("occupied");
+        let temp = Temp::new();
         let disks = temp.disks(&["a", "b", "a/nested"]);
-        std::fs::create_dir(temp.0.join("a/lost+found")).expect("a folder");
+        std::fs::create_dir(temp.0.path().join("a/lost+found")).expect("a folder");
         for name in ["report.tmp", ".profile", "durable-bounds.tmp"] {
-            std::fs::write(temp.0.join("b").join(name), "").expect("a file");
+            std::fs::write(temp.0.path().join("b").join(name), "").expect("a file");
             assert!(
                 format!("{:#}", format(&plan(3, true), &disks).await.expect_err(name))
                     .contains(name)
             );
-            std::fs::remove_file(temp.0.join("b").join(name)).expect("it is still there");
+            std::fs::remove_file(temp.0.path().join("b").join(name)).expect("it is still there");
             assert_eq!(
-                ["a", "b"]
-                    .map(|dir| std::fs::read_dir(temp.0.join(dir)).expect("a folder").count()),
+                ["a", "b"].map(|dir| std::fs::read_dir(temp.0.path().join(dir))
+                    .expect("a folder")
+                    .count()),
                 [2, 0],
                 "nothing is written"
             );
@@ -438,25 +436,28 @@ mod tests {
 
     #[tokio::test]
     async fn an_interrupted_format_is_repeated_without_its_voters_and_users() {
-        let temp = Temp::new("interrupted");
+        let temp = Temp::new();
         let (disks, content) = (temp.disks(&["a"]), Some(Bytes::from_static(b"old")));
         format(&Plan { checkpoint: content.clone(), bootstrap: content, ..plan(3, false) }, &disks)
             .await
             .expect("an empty folder");
-        std::fs::rename(temp.0.join("a/meta.properties"), temp.0.join("a/meta.properties.tmp"))
-            .expect("just made");
+        std::fs::rename(
+            temp.0.path().join("a/meta.properties"),
+            temp.0.path().join("a/meta.properties.tmp"),
+        )
+        .expect("just made");
         format(&Plan { metadata_id: None, ..plan(3, false) }, &disks)
             .await
             .expect("it holds no data");
         assert!(
-            !temp.0.join("a/bootstrap.checkpoint").exists()
-                && !temp.0.join("a/__cluster_metadata-0").exists()
+            !temp.0.path().join("a/bootstrap.checkpoint").exists()
+                && !temp.0.path().join("a/__cluster_metadata-0").exists()
         );
     }
 
     #[tokio::test]
     async fn directories_of_two_nodes_do_not_mix() {
-        let temp = Temp::new("mixed");
+        let temp = Temp::new();
         let disks = temp.disks(&["a", "b"]);
         format(&plan(3, false), &disks[..1]).await.expect("an empty folder");
         format(&Plan { metadata_id: None, ..plan(4, false) }, &disks[1..])

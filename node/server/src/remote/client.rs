@@ -166,10 +166,11 @@ mod tests {
     use super::*;
     use klamm_log::remote::RemoteReply;
     use std::path::PathBuf;
+    use tempfile::TempDir;
 
     /// The folder does not exist yet.
-    fn in_folder(name: &str) -> (Client, PathBuf) {
-        let root = std::env::temp_dir().join(format!("klamm bucket {name} {}", std::process::id()));
+    fn in_folder(parent: &TempDir) -> (Client, PathBuf) {
+        let root = parent.path().join("a bucket");
         (Client::new(&format!("file://{}/", root.display()), &[]).expect("the URL is valid"), root)
     }
 
@@ -191,7 +192,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_folder_keeps_the_contract() {
-        let (client, root) = in_folder("contract");
+        let parent = TempDir::new().unwrap();
+        let (client, root) = in_folder(&parent);
         std::fs::create_dir_all(root.join("a/b")).unwrap();
         std::fs::write(root.join("a/b/unfinished#1"), "").unwrap();
         let abandoned = std::fs::File::create(root.join("a/b/abandoned#1")).unwrap();
@@ -232,12 +234,12 @@ mod tests {
             );
         }
         assert_eq!(client.perform(list("")).await, names(&[MARKER]));
-        std::fs::remove_dir_all(root).unwrap();
     }
 
     #[tokio::test]
     async fn a_missing_folder_is_not_an_empty_bucket() {
-        let (client, root) = in_folder("missing");
+        let parent = TempDir::new().unwrap();
+        let (client, root) = in_folder(&parent);
         for op in [
             list("a"),
             get("a/b"),
@@ -255,7 +257,8 @@ mod tests {
 
     #[tokio::test]
     async fn operations_fail_at_once_until_stuck_ones_end() {
-        let (client, _) = in_folder("stuck");
+        let parent = TempDir::new().unwrap();
+        let (client, _) = in_folder(&parent);
         let mount = Arc::new(tokio::sync::Semaphore::new(0));
         for _ in 0..STUCK_MAX {
             let mount = Arc::clone(&mount);

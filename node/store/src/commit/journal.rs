@@ -483,8 +483,8 @@ mod tests {
 
     #[tokio::test]
     async fn both_files_are_emptied_when_the_directory_is_below_its_reserve() {
-        let root = std::env::temp_dir().join(format!("klamm-journal-{}", std::process::id()));
-        let (disk, dir, log) = (Disk::new(&root).unwrap(), DirId(0), LogId(0));
+        let root = tempfile::tempdir().unwrap();
+        let (disk, dir, log) = (Disk::new(root.path()).unwrap(), DirId(0), LogId(0));
         let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
         format(
             &AnyFs::new(disk.clone()),
@@ -512,7 +512,7 @@ mod tests {
             run(&mut store, StoreOp::Space { dir }).await;
         }
         let lengths =
-            || JOURNAL_FILES.map(|name| std::fs::metadata(root.join(name)).unwrap().len());
+            || JOURNAL_FILES.map(|name| std::fs::metadata(root.path().join(name)).unwrap().len());
         assert!(!lengths().contains(&0), "{:?}", lengths());
         let (_, counters) = store.journal_counters().remove(0);
         let (commits, entries, bytes) =
@@ -532,6 +532,5 @@ mod tests {
         }
         assert_eq!(lengths(), [0, 0]);
         assert!(counters.checkpoints.get() > 0);
-        std::fs::remove_dir_all(&root).unwrap();
     }
 }

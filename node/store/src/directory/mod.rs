@@ -140,10 +140,10 @@ impl Dir {
 
 #[cfg(test)]
 impl Dir {
-    /// An empty directory, and its path.
-    pub(crate) async fn temporary(name: &str) -> (Self, std::path::PathBuf) {
-        let root = std::env::temp_dir().join(format!("klamm-{name}-{}", std::process::id()));
-        let fs = AnyFs::new(klamm_sys::fs::Disk::new(&root).unwrap());
+    /// An empty directory, and the guard that deletes it.
+    pub(crate) async fn temporary() -> (Self, tempfile::TempDir) {
+        let root = tempfile::tempdir().unwrap();
+        let fs = AnyFs::new(klamm_sys::fs::Disk::new(root.path()).unwrap());
         (
             Self::new(DirId(0), fs.clone(), None, BTreeMap::new(), Bounds::read(fs).await.unwrap()),
             root,
@@ -157,7 +157,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_disk_stays_online_and_any_other_error_is_final() {
-        let (dir, root) = Dir::temporary("offline").await;
+        let (dir, _root) = Dir::temporary().await;
         assert_eq!(dir.fault("writing", "a", &io::ErrorKind::StorageFull.into()), StoreFault::Full);
         assert_eq!(dir.check_online(), Ok(()));
         let first = dir.fault("writing", "a", &io::Error::other("bad sector"));
@@ -166,6 +166,5 @@ mod tests {
             StoreFault::Offline { dir: dir.id, why: "writing a: bad sector".to_owned() }
         );
         assert_eq!(dir.take_offline("a later error".to_owned()), first);
-        std::fs::remove_dir_all(root).unwrap();
     }
 }

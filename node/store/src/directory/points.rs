@@ -135,9 +135,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_point_of_a_deleted_log_leaves_the_checkpoint_before_its_folder_is_reused() {
-        let (dir, root) = Dir::temporary("points").await;
+        let (dir, root) = Dir::temporary().await;
         let on_disk = || {
-            checkpoint::decode(&std::fs::read_to_string(root.join(POINTS_FILE)).unwrap())
+            checkpoint::decode(&std::fs::read_to_string(root.path().join(POINTS_FILE)).unwrap())
                 .unwrap()
                 .get("t-0")
                 .copied()
@@ -149,6 +149,5 @@ mod tests {
         assert_eq!(on_disk(), Some(Offset(9)));
         dir.free_point("t-0").await.unwrap();
         assert_eq!(on_disk(), None);
-        std::fs::remove_dir_all(&root).unwrap();
     }
 }

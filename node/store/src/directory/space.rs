@@ -67,7 +67,7 @@ mod tests {
 
     /// How many checks it takes until a deleted segment is closed.
     async fn checks_until_closed(policy: SpacePolicy, is_awaited: bool) -> u32 {
-        let (dir, root) = Dir::temporary("retired").await;
+        let (dir, _root) = Dir::temporary().await;
         let (files, region) = (
             Files::new(8, policy),
             Region {
@@ -94,7 +94,6 @@ mod tests {
             check(&files, &dir, || false).await.unwrap();
             checks += 1;
         }
-        std::fs::remove_dir_all(&root).unwrap();
         checks
     }
 
@@ -102,7 +101,7 @@ mod tests {
     async fn a_close_that_delays_commits_leaves_the_other_segments_to_later_checks_unless_space_is_short()
      {
         for (reserve, is_slow, expected) in [(0, false, 1), (0, true, 4), (u64::MAX, true, 1)] {
-            let (dir, root) = Dir::temporary("paced").await;
+            let (dir, _root) = Dir::temporary().await;
             let (files, log) = (Files::new(8, SpacePolicy::new(reserve, 0)), LogId(0));
             dir.fs.create_dir("t-0").await.unwrap();
 
@@ -117,7 +116,6 @@ mod tests {
                 checks += 1;
             }
             assert_eq!(checks, expected);
-            std::fs::remove_dir_all(&root).unwrap();
         }
     }
 

@@ -207,8 +207,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_interrupted_first_catch_up_checkpoint_does_not_look_lost() {
-        let root = std::env::temp_dir().join(format!("klamm-checksum-{}", std::process::id()));
-        let disk = AnyFs::new(Disk::new(&root).unwrap());
+        let root = tempfile::tempdir().unwrap();
+        let disk = AnyFs::new(Disk::new(root.path()).unwrap());
         let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
         assert_eq!(disk.list("").await.unwrap().len(), 0);
         earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
@@ -216,6 +216,5 @@ mod tests {
             Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"),
             Verdict::Valid
         );
-        std::fs::remove_dir_all(root).unwrap();
     }
 }

@@ -65,10 +65,8 @@ impl DirContext {
 #[cfg(test)]
 impl DirContext {
     /// Of an empty directory, with its executor and path.
-    pub(crate) async fn temporary(
-        name: &str,
-    ) -> (Arc<Self>, crate::tasks::Tasks, std::path::PathBuf) {
-        let ((dir, root), tasks) = (Dir::temporary(name).await, crate::tasks::Tasks::default());
+    pub(crate) async fn temporary() -> (Arc<Self>, crate::tasks::Tasks, tempfile::TempDir) {
+        let ((dir, root), tasks) = (Dir::temporary().await, crate::tasks::Tasks::default());
         (
             Self::new(
                 Arc::new(dir),

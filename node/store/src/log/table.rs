@@ -93,7 +93,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_reused_while_its_former_log_is_being_deleted() {
-        let (cx, _, root) = DirContext::temporary("table").await;
+        let (cx, _, _root) = DirContext::temporary().await;
         let (table, [old, new]) = (
             LogTable::default(),
             [0, 1].map(|id| Log::new(LogId(id), "t-0".to_owned(), &cx, LogState::creating())),
@@ -107,6 +107,5 @@ mod tests {
             (table.get_by_name("t-0").map(|log| log.id), table.take_removed()),
             (Some(new.id), vec![old.id])
         );
-        std::fs::remove_dir_all(root).unwrap();
     }
 }

@@ -91,7 +91,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_run_ends_at_its_size_limit_and_before_any_other_job() {
-        let (cx, mut tasks, root) = DirContext::temporary("writer").await;
+        let (cx, mut tasks, _root) = DirContext::temporary().await;
         let log = Log::new(LogId(0), "t-0".to_owned(), &cx, LogState::creating());
         let append = |bytes| {
             log.enqueue_append(Append {
@@ -107,6 +107,5 @@ mod tests {
             .map(|job| if let Job::Append(first) = job { log.take_run(first).len() } else { 0 });
         assert_eq!(runs.collect::<Vec<_>>(), [2, 2, 0, 1]);
         tasks.clear();
-        std::fs::remove_dir_all(root).unwrap();
     }
 }

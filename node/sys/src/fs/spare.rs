@@ -154,10 +154,9 @@ mod tests {
 
     #[test]
     fn a_full_disk_releases_spare_space_by_the_importance_of_the_file() {
-        let root = std::env::temp_dir().join(format!("klamm-spare-{}", std::process::id()));
-        fs::create_dir_all(&root).unwrap();
-        let spare = Spare::new(&root);
-        let len = || fs::metadata(root.join(SPARE_FILE)).unwrap().len();
+        let root = tempfile::tempdir().unwrap();
+        let spare = Spare::new(root.path());
+        let len = || fs::metadata(root.path().join(SPARE_FILE)).unwrap().len();
         // The disk has no other free space than what the spare file has released.
         let write = |path: &str, bytes: u64| {
             let fits = || {
@@ -186,14 +185,12 @@ mod tests {
         assert_eq!((spare.is_complete(), len()), (false, 0), "the disk is still nearly full");
         spare.replenish(u64::MAX).unwrap();
         assert_eq!((spare.is_complete(), len()), (true, SPARE_BYTES));
-        fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]
     fn a_disk_without_inodes_releases_spare_ones_by_the_importance_of_the_file() {
-        let root = std::env::temp_dir().join(format!("klamm-spare-inodes-{}", std::process::id()));
-        fs::create_dir_all(&root).unwrap();
-        let spare = Spare::new(&root);
+        let root = tempfile::tempdir().unwrap();
+        let spare = Spare::new(root.path());
         let free = || SPARE_INODES + 1 - fs::read_dir(&root).unwrap().count() as u64;
         let create = |path: &str, inodes: u64| {
             let fits =
@@ -205,6 +202,5 @@ mod tests {
         assert_eq!(create("__cluster_metadata-0/quorum-state.tmp", 10), (true, 10));
         spare.replenish(u64::MAX).unwrap();
         assert_eq!(free(), 0);
-        fs::remove_dir_all(&root).unwrap();
     }
 }
