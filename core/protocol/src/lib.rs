@@ -23,7 +23,7 @@ pub mod time;
 pub mod topic;
 pub mod wire;
 
-pub use wire::apis::{ApiKey, Request, Response};
+pub use wire::apis::{ApiKey, Call, Request, Response};
 pub use wire::message::{
     RequestError, RequestHeader, decode_request, decode_response, encode_request, encode_response,
 };

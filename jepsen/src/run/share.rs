@@ -3,8 +3,7 @@
 
 use anyhow::{Result, bail};
 use klamm_checker::history::{Acknowledged, Action, Key, Mop, Offset, Op, Process, Stage, Value};
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::wire::api::incremental_alter_configs::{
@@ -70,11 +69,8 @@ pub(super) async fn configure(bootstrap: Vec<Address>, isolation: &str) -> Resul
         configs,
     }];
     let response = Admin::new(bootstrap)
-        .send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1)
+        .call(IncrementalAlterConfigsRequest { resources, validate_only: false }, 1)
         .await?;
-    let Response::IncrementalAlterConfigs(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     if let Some(it) = response.responses.iter().find(|it| !it.error_code.is_none()) {
         bail!(
             "cannot configure the share group: {}",

@@ -3,8 +3,7 @@
 
 use super::world::World;
 use anyhow::Result;
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -94,12 +93,8 @@ async fn enable(admin: &mut Admin, tiered: &mut BTreeSet<String>) -> Result<()> 
     if resources.is_empty() {
         return Ok(());
     }
-    let response = admin
-        .send(IncrementalAlterConfigsRequest { resources, validate_only: false }.into(), 1)
-        .await?;
-    let Response::IncrementalAlterConfigs(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response =
+        admin.call(IncrementalAlterConfigsRequest { resources, validate_only: false }, 1).await?;
     tiered.extend(
         response
             .responses

@@ -7,8 +7,7 @@ use super::output::{Output, Table, outln};
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use klamm_metadata::security::acl::{self, Operation, PatternType, Permission, ResourceType};
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_protocol::wire::api::delete_acls::{
@@ -92,9 +91,6 @@ async fn add(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<()> {
         CreateAclsRequest { creations: acls.iter().cloned().map(creation).collect() },
     )
     .await?;
-    let Response::CreateAcls(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     let added =
         acls.into_iter().zip(&response.results).filter(|(_, result)| result.error_code.is_none());
     print("added:", added.map(|(acl, _)| acl).collect());
@@ -116,9 +112,6 @@ async fn remove(admin: &mut Admin, acls: Vec<acl::Acl>) -> Result<()> {
     let response =
         ask_any(admin, DeleteAclsRequest { filters: acls.into_iter().map(filter).collect() })
             .await?;
-    let Response::DeleteAcls(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     let matching = || response.filter_results.iter().flat_map(|result| &result.matching_acls);
     let acl = |it: &DeleteAclsMatchingAcl| {
         from_wire(
@@ -154,9 +147,6 @@ async fn list(
         permission_type: Permission::ANY.0,
     };
     let response = ask_any(admin, request).await?;
-    let Response::DescribeAcls(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept("cannot list ACLs", response.error_code, response.error_message.as_deref())?;
     let acls = response.resources.iter().flat_map(|resource| {
         let pattern =

@@ -8,11 +8,11 @@ use klamm_net::client::Connector;
 use klamm_net::client::admin::{Admin, NoResponse};
 use klamm_net::config::client;
 use klamm_net::config::given::Given;
+use klamm_protocol::Call;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use std::ffi::OsString;
@@ -136,8 +136,8 @@ pub(super) fn user(text: &str) -> Result<String, &'static str> {
 }
 
 /// Sends a request to any broker, in the newest version that both support.
-pub(super) async fn ask_any(admin: &mut Admin, request: impl Into<Request>) -> Result<Response> {
-    admin.send(request.into(), i16::MAX).await
+pub(super) async fn ask_any<C: Call>(admin: &mut Admin, request: C) -> Result<C::Response> {
+    admin.call(request, i16::MAX).await
 }
 
 /// Parses a group id, which may be empty. The protocol limits the length of a string.

@@ -2,7 +2,8 @@
 
 use super::ask::accept;
 use anyhow::{Context as _, Result, bail};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Call;
 use klamm_protocol::address::Address;
 use klamm_protocol::wire::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -10,7 +11,6 @@ use klamm_protocol::wire::api::describe_configs::{
 use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
-use klamm_protocol::{Request, Response};
 
 /// Topics in one request.
 const BATCH: usize = 1000;
@@ -41,15 +41,15 @@ pub(super) fn changes(set: &[String], unset: &[String]) -> Result<Vec<AlterableC
 }
 
 /// The configs of one broker must be sent `at` that broker.
-async fn send(
+async fn send<C: Call>(
     admin: &mut Admin,
     at: Option<&Address>,
-    request: Request,
+    request: C,
     version: i16,
-) -> Result<Response> {
+) -> Result<C::Response> {
     match at {
-        Some(at) => admin.send_to(at, request, version).await,
-        None => admin.send(request, version).await,
+        Some(at) => admin.call_at(at, request, version).await,
+        None => admin.call(request, version).await,
     }
 }
 
@@ -69,10 +69,7 @@ pub(super) async fn describe(
         include_synonyms: true,
         ..DescribeConfigsRequest::default()
     };
-    let response = send(admin, at, Request::DescribeConfigs(request), 4).await?;
-    let Response::DescribeConfigs(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = send(admin, at, request, 4).await?;
     let mut configs = Vec::new();
     for result in response.results {
         let what =
@@ -102,10 +99,7 @@ pub(super) async fn describe_topics(
             include_synonyms: true,
             ..Default::default()
         };
-        let response = admin.send(Request::DescribeConfigs(request), 4).await?;
-        let Response::DescribeConfigs(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call(request, 4).await?;
         for result in response.results {
             let what = format!("cannot describe the configuration of `{}`", result.resource_name);
             all.push((
@@ -194,10 +188,7 @@ async fn submit(
     at: Option<&Address>,
     request: IncrementalAlterConfigsRequest,
 ) -> Result<()> {
-    let response = send(admin, at, Request::IncrementalAlterConfigs(request), 1).await?;
-    let Response::IncrementalAlterConfigs(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = send(admin, at, request, 1).await?;
     response.responses.iter().try_for_each(|result| {
         let what = format!(
             "cannot configure {}",

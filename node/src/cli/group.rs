@@ -13,12 +13,11 @@ use super::output::{Output, Table, outln, printable};
 use crate::cli::failure::fail_if_any;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListedGroup};
-use klamm_protocol::{Request, Response};
 use serde_json::json;
 
 /// List, describe, configure and delete groups, and reset their offsets
@@ -149,10 +148,7 @@ async fn list(admin: &mut Admin, has_lag: bool, output: Output) -> Result<()> {
 /// A long list may take its time, once the broker has responded at all.
 async fn groups_at(admin: &mut Admin, at: &Address) -> Result<Vec<ListedGroup>> {
     briefly(super::program::Program::at(admin, at)).await?;
-    let response = admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-    let Response::ListGroups(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, ListGroupsRequest::default(), 5).await?;
     accept("refused", response.error_code, None).map(|()| response.groups)
 }
 
@@ -181,15 +177,8 @@ async fn delete(admin: &mut Admin, groups: &[String], confirm: Confirm) -> Resul
     for group in groups {
         let at = admin.coordinator(group).await?;
         let response = admin
-            .send_to(
-                &at,
-                Request::DeleteGroups(DeleteGroupsRequest { groups_names: vec![group.clone()] }),
-                2,
-            )
+            .call_at(&at, DeleteGroupsRequest { groups_names: vec![group.clone()] }, 2)
             .await?;
-        let Response::DeleteGroups(response) = response else {
-            return Err(unexpected_response(&response));
-        };
         match response.results.iter().try_for_each(|result| {
             accept(&format!("cannot delete `{group}`"), result.error_code, None)
         }) {

@@ -67,7 +67,7 @@ async fn problems(
         };
         match metadata.brokers.iter().find(|broker| broker.node_id == leader).map(address) {
             None => problems.push(format!("{names}: no leader")),
-            Some(at) if admin.send_to(&at, super::program::request(), 3).await.is_err() => {
+            Some(at) if admin.call_at(&at, super::program::request(), 3).await.is_err() => {
                 problems.push(format!(
                     "{names}: cannot reach leader broker {leader} at {at}; check it and its \
                      `advertised.listeners`"

@@ -3,7 +3,7 @@
 
 use super::ask::{accept, address};
 use anyhow::Result;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
@@ -13,7 +13,6 @@ use klamm_protocol::wire::api::describe_log_dirs::{
 use klamm_protocol::wire::api::metadata::{
     MetadataResponse, MetadataResponseBroker, MetadataResponseTopic,
 };
-use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
 pub(super) struct LogDirs {
@@ -46,11 +45,7 @@ impl LogDirs {
                 metadata.topics.iter().map(topic).filter(|it| !it.partitions.is_empty()).collect(),
             ),
         };
-        let response =
-            admin.send_to(&address(broker), Request::DescribeLogDirs(request), 5).await?;
-        let Response::DescribeLogDirs(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call_at(&address(broker), request, 5).await?;
         accept(
             &format!("cannot describe the log directories of broker {}", broker.node_id),
             response.error_code,

@@ -4,7 +4,7 @@ use super::ask::{accept, briefly, leader};
 use super::position::{Base, Position};
 use super::time;
 use anyhow::{Context as _, Result, anyhow, bail};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use klamm_protocol::id::{BrokerId, Offset};
@@ -13,7 +13,6 @@ use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
-use klamm_protocol::{Request, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Offsets = BTreeMap<TopicPartition, Offset>;
@@ -123,10 +122,7 @@ async fn ask_leader(
             topics: topics.collect(),
             ..Default::default()
         };
-        let response = admin.send_to(at, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call_at(at, request, 7).await?;
         for (topic, result) in response
             .topics
             .iter()

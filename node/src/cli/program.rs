@@ -3,10 +3,9 @@
 use anyhow::Result;
 use klamm_metadata::controller::bootstrap::METADATA_VERSION;
 use klamm_metadata::controller::features::METADATA_FEATURE;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use klamm_protocol::{Request, Response};
 use std::fmt;
 
 /// `CreateDelegationToken` and `DescribeDelegationToken`. Every listener of Kafka has one of them,
@@ -24,12 +23,7 @@ pub(super) enum Program {
 
 impl Program {
     pub(super) async fn at(admin: &mut Admin, address: &Address) -> Result<Self> {
-        let response = admin.send_to(address, request(), i16::MAX).await?;
-        if let Response::ApiVersions(versions) = response {
-            Ok(Self::of(&versions))
-        } else {
-            Err(unexpected_response(&response))
-        }
+        Ok(Self::of(&admin.call_at(address, request(), i16::MAX).await?))
     }
 
     fn of(versions: &ApiVersionsResponse) -> Self {
@@ -53,12 +47,11 @@ impl Program {
     }
 }
 
-pub(super) fn request() -> Request {
+pub(super) fn request() -> ApiVersionsRequest {
     ApiVersionsRequest {
         client_software_name: "klamm".into(),
         client_software_version: env!("CARGO_PKG_VERSION").into(),
     }
-    .into()
 }
 
 impl fmt::Display for Program {

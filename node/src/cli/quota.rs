@@ -9,8 +9,7 @@ use klamm_metadata::security::quota::{
     CLIENT_ID, CONNECTION_CREATION_RATE, CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, IP,
     PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE, USER,
 };
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::wire::api::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
@@ -161,9 +160,6 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
     let (who, entries) = (describe_entity(&entity), vec![EntryData { entity, ops: ops.clone() }]);
     let response =
         ask_any(admin, AlterClientQuotasRequest { entries, validate_only: false }).await?;
-    let Response::AlterClientQuotas(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     let what = format!("cannot change the quotas of {who}");
     response
         .entries
@@ -182,9 +178,6 @@ async fn alter(admin: &mut Admin, entity: Vec<EntityData>, ops: Vec<OpData>) -> 
 /// All quotas, with the parts of each entity sorted by type.
 async fn describe(admin: &mut Admin) -> Result<Vec<describe_client_quotas::EntryData>> {
     let response = ask_any(admin, DescribeClientQuotasRequest::default()).await?;
-    let Response::DescribeClientQuotas(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept("cannot list quotas", response.error_code, response.error_message.as_deref())?;
     let mut entries = response.entries.unwrap_or_default();
     entries

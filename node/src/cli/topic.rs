@@ -13,7 +13,7 @@ use crate::cli::failure::fail_if_any;
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use klamm_config::remote::ENABLE;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
@@ -26,7 +26,6 @@ use klamm_protocol::wire::api::create_topics::{
 };
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
-use klamm_protocol::{Request, Response};
 use serde_json::{Value, json};
 
 /// `ConfigSource` of a value that the topic itself has.
@@ -194,10 +193,7 @@ async fn create(
         timeout_ms: TIMEOUT_MS,
         validate_only: false,
     };
-    let response = admin.send(Request::CreateTopics(request), 7).await?;
-    let Response::CreateTopics(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(request, 7).await?;
     let mut refused = Vec::new();
     for topic in response.topics {
         match accept(
@@ -361,10 +357,7 @@ async fn grow(admin: &mut Admin, name: String, count: i32, allows_internal: bool
         timeout_ms: TIMEOUT_MS,
         validate_only: false,
     };
-    let response = admin.send(Request::CreatePartitions(request), 3).await?;
-    let Response::CreatePartitions(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(request, 3).await?;
     for result in response.results {
         accept(
             &format!("cannot add partitions to `{}`", result.name),
@@ -412,10 +405,7 @@ async fn delete(
         .collect();
     // Each version reads one of the two lists.
     let request = DeleteTopicsRequest { topics, topic_names: names, timeout_ms: TIMEOUT_MS };
-    let response = admin.send(Request::DeleteTopics(request), 6).await?;
-    let Response::DeleteTopics(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(request, 6).await?;
     let mut refused = Vec::new();
     for result in response.responses {
         let name = result.name.unwrap_or_default();

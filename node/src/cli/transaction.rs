@@ -13,9 +13,8 @@ use clap::{Args, Subcommand};
 use klamm_client::io::Common;
 use klamm_client::producer;
 use klamm_client::producer::transactional::{Config, Event, TransactionalProducer};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_net::client::driver::Client;
-use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::Offset;
@@ -152,10 +151,7 @@ async fn transactions_at(
     request: ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse> {
     briefly(super::program::Program::at(admin, at)).await?;
-    let response = admin.send_to(at, request.into(), 0).await?;
-    let Response::ListTransactions(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 0).await?;
     accept("refused", response.error_code, None).map(|()| response)
 }
 
@@ -180,10 +176,7 @@ async fn list(admin: &mut Admin, state_filters: Vec<String>, output: Output) -> 
 
 async fn state(admin: &mut Admin, coordinator: &Address, id: &str) -> Result<TransactionState> {
     let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
-    let response = admin.send_to(coordinator, request.into(), 0).await?;
-    let Response::DescribeTransactions(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(coordinator, request, 0).await?;
     let name = printable(id);
     let state = response
         .transaction_states

@@ -4,14 +4,13 @@
 use super::ask::{accept, leader};
 use super::time::PLAUSIBLE_MIN;
 use anyhow::{Result, anyhow};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::{Record, Records};
-use klamm_protocol::{Request, Response};
 use std::ops::Range;
 
 const FETCH_BYTES: i32 = 8 << 20;
@@ -81,10 +80,7 @@ async fn fetch(
     };
     let what = format!("cannot check the timestamps in {part}");
     for _ in 0..EMPTY_FETCHES_MAX {
-        let response = admin.send_to(at, Request::Fetch(request.clone()), 12).await?;
-        let Response::Fetch(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call_at(at, request.clone(), 12).await?;
         accept(&what, response.error_code, None)?;
         for data in response.responses.iter().flat_map(|topic| &topic.partitions) {
             accept(&what, data.error_code, None)?;

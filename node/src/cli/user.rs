@@ -9,8 +9,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::scram::Scram;
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::alter_user_scram_credentials::{
@@ -201,9 +200,6 @@ async fn alter(
     request: AlterUserScramCredentialsRequest,
 ) -> Result<()> {
     let response = ask_any(admin, request).await?;
-    let Response::AlterUserScramCredentials(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     let what = format!("cannot change the user `{}`", printable(name));
     response
         .results
@@ -215,9 +211,6 @@ async fn alter(
 async fn describe(admin: &mut Admin, name: Option<&str>) -> Result<Vec<(String, Scram, i32)>> {
     let users = name.map(|name| vec![UserName { name: name.to_owned() }]);
     let response = ask_any(admin, DescribeUserScramCredentialsRequest { users }).await?;
-    let Response::DescribeUserScramCredentials(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept("cannot list users", response.error_code, response.error_message.as_deref())?;
     let mut found = Vec::new();
     for user in

@@ -7,6 +7,16 @@ use super::frame::Writer;
 use super::primitive::{Encoding, Malformed, Reader};
 use super::value::Wire;
 
+/// The body of a request, with the type of its response.
+pub trait Call: Into<Request> {
+    /// The body of the response.
+    type Response;
+
+    /// # Panics
+    /// The response was decoded as another API.
+    fn response(response: Response) -> Self::Response;
+}
+
 /// The type of a variant. A large, rare request is boxed, so that it does not enlarge all others.
 macro_rules! variant {
     ($body:ty) => { $body };
@@ -126,6 +136,17 @@ macro_rules! apis {
                 }
             }
         }
+
+        $(impl Call for api::$module::$request {
+            type Response = api::$module::$response;
+
+            fn response(response: Response) -> Self::Response {
+                let Response::$api(body) = response else {
+                    unreachable!("a response is decoded as the API of its request")
+                };
+                body
+            }
+        })*
 
         $(impl From<api::$module::$request> for Request {
             fn from(body: api::$module::$request) -> Self {

@@ -3,13 +3,12 @@
 use super::choose::Known;
 use crate::run::cluster::Cluster;
 use anyhow::{Context as _, Result};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::wire::api::describe_quorum::{
     DescribeQuorumRequest, PartitionData, PartitionResult, TopicData,
 };
 use klamm_protocol::wire::api::metadata::MetadataResponse;
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use std::collections::BTreeMap;
@@ -49,8 +48,7 @@ async fn controller(admin: &mut Admin) -> Option<u32> {
 pub(super) async fn quorum(admin: &mut Admin) -> Result<PartitionResult> {
     let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
     let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-    let answer = admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics }), 2).await?;
-    let Response::DescribeQuorum(answer) = answer else { return Err(unexpected_response(&answer)) };
+    let answer = admin.call(DescribeQuorumRequest { topics }, 2).await?;
     let part = answer.topics.into_iter().flat_map(|topic| topic.partitions).next();
     part.with_context(|| format!("DescribeQuorum returned no quorum: {}", answer.error_code.name()))
 }

@@ -3,7 +3,8 @@
 
 use super::look::quorum;
 use anyhow::{Result, anyhow};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::Request;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
@@ -15,7 +16,6 @@ use klamm_protocol::wire::api::describe_quorum::PartitionResult;
 use klamm_protocol::wire::api::metadata::MetadataResponsePartition;
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use std::collections::BTreeMap;
@@ -47,10 +47,7 @@ pub(super) async fn join(admin: &mut Admin, node: BrokerId, controller: Address)
         listeners: vec![listener],
         ..AddRaftVoterRequest::default()
     };
-    let answer = admin.send(Request::AddRaftVoter(request), 1).await?;
-    let Response::AddRaftVoter(response) = &answer else {
-        return Err(unexpected_response(&answer));
-    };
+    let response = admin.call(request, 1).await?;
     done("AddRaftVoter", response.error_code)
 }
 
@@ -74,12 +71,7 @@ pub(super) async fn is_missed(admin: &mut Admin, node: BrokerId) -> Result<bool>
 
 /// Strikes a node that has ended from the list of brokers.
 pub(super) async fn unregister(admin: &mut Admin, node: BrokerId) -> Result<()> {
-    let answer = admin
-        .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: node }), 0)
-        .await?;
-    let Response::UnregisterBroker(response) = &answer else {
-        return Err(unexpected_response(&answer));
-    };
+    let response = admin.call(UnregisterBrokerRequest { broker_id: node }, 0).await?;
     done("UnregisterBroker", response.error_code)
 }
 
@@ -136,10 +128,7 @@ async fn leave_quorum(admin: &mut Admin, node: BrokerId) -> Result<()> {
     for voter_directory_id in votes {
         let request =
             RemoveRaftVoterRequest { cluster_id: None, voter_id: node, voter_directory_id };
-        let answer = admin.send(Request::RemoveRaftVoter(request), 0).await?;
-        let Response::RemoveRaftVoter(response) = &answer else {
-            return Err(unexpected_response(&answer));
-        };
+        let response = admin.call(request, 0).await?;
         done("RemoveRaftVoter", response.error_code)?;
     }
     Ok(())

@@ -21,7 +21,9 @@ use klamm_protocol::wire::api::find_coordinator::{
 use klamm_protocol::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse,
 };
-use klamm_protocol::{ApiKey, Request, RequestHeader, Response, decode_response, encode_request};
+use klamm_protocol::{
+    ApiKey, Call, Request, RequestHeader, Response, decode_response, encode_request,
+};
 use klamm_sys::net::write_memory;
 use klamm_sys::net::{self, Reader, Writer};
 use klamm_sys::poll_until;
@@ -135,6 +137,21 @@ impl Admin {
         Self { patience, ..self }
     }
 
+    /// Like [`send`](Self::send), with the response of this request's type.
+    pub async fn call<C: Call>(&mut self, request: C, most: i16) -> Result<C::Response> {
+        self.send(request.into(), most).await.map(C::response)
+    }
+
+    /// Like [`send_to`](Self::send_to), with the response of this request's type.
+    pub async fn call_at<C: Call>(
+        &mut self,
+        address: &Address,
+        request: C,
+        most: i16,
+    ) -> Result<C::Response> {
+        self.send_to(address, request.into(), most).await.map(C::response)
+    }
+
     /// Asks any broker, in version `most` at most.
     ///
     /// # Errors
@@ -232,12 +249,7 @@ impl Admin {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let response = self.send(Request::Metadata(request), 12).await?;
-        if let Response::Metadata(response) = response {
-            Ok(response)
-        } else {
-            Err(unexpected_response(&response))
-        }
+        self.call(request, 12).await
     }
 
     /// Where the group's coordinator listens.
@@ -258,10 +270,11 @@ impl Admin {
 
     async fn find_coordinator(&mut self, key_type: i8, kind: &str, key: &str) -> Result<Address> {
         let name = key.escape_debug();
+        let request =
+            FindCoordinatorRequest { key: key.to_owned(), key_type, ..Default::default() };
         let wait = Wait::every(PAUSE).attempts(COORDINATOR_TRIES);
-        let found = poll_until!(wait, self.ask_for_coordinator(key_type, key).await?, |it| !it
-            .error_code
-            .is_retriable());
+        let is_final = |it: &FindCoordinatorResponse| !it.error_code.is_retriable();
+        let found = poll_until!(wait, self.call(request.clone(), 3).await?, |it| is_final(&it));
         match found.error_code {
             ErrorCode::NONE => {
                 Ok(Address { host: found.host, port: u16::try_from(found.port).unwrap_or(0) })
@@ -271,23 +284,6 @@ impl Admin {
             }
             code => bail!(NoCoordinator { subject: format!("{kind} `{name}`"), code }),
         }
-    }
-
-    async fn ask_for_coordinator(
-        &mut self,
-        key_type: i8,
-        key: &str,
-    ) -> Result<FindCoordinatorResponse> {
-        let request = FindCoordinatorRequest {
-            key: key.to_owned(),
-            key_type,
-            ..FindCoordinatorRequest::default()
-        };
-        let response = self.send(Request::FindCoordinator(request), 3).await?;
-        let Response::FindCoordinator(found) = response else {
-            return Err(unexpected_response(&response));
-        };
-        Ok(found)
     }
 }
 
@@ -303,12 +299,6 @@ fn unsupported(address: &Address, api: &str, is_controller: bool) -> anyhow::Err
 
 fn no_answer(patience: Duration) -> anyhow::Error {
     anyhow!("no response within {} s; check the broker's log", patience.as_secs())
-}
-
-/// The error for a response of another API than the request's.
-#[must_use]
-pub fn unexpected_response(response: &Response) -> anyhow::Error {
-    anyhow!("received an unexpected {} response", response.api().name())
 }
 
 impl Line {
@@ -343,9 +333,7 @@ impl Line {
             client_software_version: env!("CARGO_PKG_VERSION").into(),
         };
         let (mut line, response) = self.ask(3, Request::ApiVersions(hello)).await?;
-        let Response::ApiVersions(versions) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let versions = ApiVersionsRequest::response(response);
         line.versions = versions
             .api_keys
             .iter()

@@ -6,11 +6,10 @@ use crate::cli::program::Program;
 use anyhow::{Result, bail};
 use klamm_metadata::security::MISSING_AUTHORIZER;
 use klamm_metadata::security::acl::{Operation, PatternType, Permission, ResourceType};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::describe_acls::DescribeAclsRequest;
-use klamm_protocol::{Request, Response};
 
 impl Report {
     pub(super) async fn add_live(&mut self, admin: &mut Admin) -> Result<()> {
@@ -70,10 +69,7 @@ async fn may_have_acls(admin: &mut Admin, at: &Address) -> Result<bool> {
         operation: Operation::ANY.0,
         permission_type: Permission::ANY.0,
     };
-    let response = admin.send_to(at, Request::DescribeAcls(request), 2).await?;
-    let Response::DescribeAcls(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 2).await?;
     Ok(!response.resources.is_empty()
         || response.error_code == ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
 }

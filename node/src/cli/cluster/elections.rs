@@ -7,12 +7,11 @@ use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
 use anyhow::{Result, anyhow};
 use clap::Args;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
 /// Partitions in one request.
@@ -125,10 +124,7 @@ pub(super) async fn elect(
             topic_partitions: Some(topics.collect()),
             timeout_ms: TIMEOUT_MS,
         };
-        let response = admin.send(Request::ElectLeaders(request), 2).await?;
-        let Response::ElectLeaders(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call(request, 2).await?;
         accept("cannot elect leaders", response.error_code, None)?;
         for (topic, result) in response
             .replica_election_results

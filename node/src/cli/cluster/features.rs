@@ -6,8 +6,7 @@ use crate::cli::output::{Output, Table, outln};
 use crate::cli::program;
 use anyhow::{Result, anyhow};
 use clap::Args;
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::wire::api::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
 use serde_json::json;
 
@@ -51,9 +50,6 @@ impl Features {
             },
         )
         .await?;
-        let Response::UpdateFeatures(response) = response else {
-            return Err(unexpected_response(&response));
-        };
         accept(
             "cannot change the features",
             response.error_code,
@@ -72,9 +68,6 @@ impl Features {
 
     async fn list(&self, admin: &mut Admin) -> Result<()> {
         let response = ask_any(admin, program::request()).await?;
-        let Response::ApiVersions(response) = response else {
-            return Err(unexpected_response(&response));
-        };
         let level = |name: &str| {
             response
                 .finalized_features

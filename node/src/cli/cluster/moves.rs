@@ -7,7 +7,7 @@ use crate::cli::output::{Output, Table, ids, outln};
 use anyhow::Result;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -18,7 +18,6 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
 use klamm_protocol::wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
 };
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use serde_json::json;
@@ -81,10 +80,7 @@ pub(super) async fn ongoing(
     admin: &mut Admin,
 ) -> Result<SortedMap<TopicPartition, OngoingPartitionReassignment>> {
     let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
-    let response = admin.send(Request::ListPartitionReassignments(request), 0).await?;
-    let Response::ListPartitionReassignments(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(request, 0).await?;
     accept("cannot list reassignments", response.error_code, response.error_message.as_deref())?;
     let all = response
         .topics
@@ -116,15 +112,11 @@ pub(super) async fn submit(
             allow_replication_factor_change: may_resize,
             topics,
         };
-        let mut response = admin.send(request.clone().into(), 1).await?;
+        let mut response = admin.call(request.clone(), 1).await?;
         // A controller before Kafka 4.1 cannot guard the replication factor.
-        if matches!(&response, Response::AlterPartitionReassignments(it) if it.error_code == ErrorCode::UNSUPPORTED_VERSION)
-        {
-            response = admin.send(request.into(), 0).await?;
+        if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
+            response = admin.call(request, 0).await?;
         }
-        let Response::AlterPartitionReassignments(response) = response else {
-            return Err(unexpected_response(&response));
-        };
         accept(
             "cannot reassign partitions",
             response.error_code,

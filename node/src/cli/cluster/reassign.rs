@@ -13,7 +13,7 @@ use crate::cli::log_dirs::LogDirs;
 use crate::cli::output::{Table, ids, outln};
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
@@ -22,7 +22,7 @@ use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::wire::api::unregister_broker::UnregisterBrokerRequest;
-use klamm_protocol::{ApiKey, Request, Response};
+use klamm_protocol::{ApiKey, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use serde_json::json;
@@ -472,12 +472,7 @@ async fn cordon(admin: &mut Admin, id: BrokerId, at: &Address) {
 }
 
 async fn unregister(admin: &mut Admin, broker: BrokerId) -> Result<()> {
-    let response = admin
-        .send(Request::UnregisterBroker(UnregisterBrokerRequest { broker_id: broker }), 0)
-        .await?;
-    let Response::UnregisterBroker(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(UnregisterBrokerRequest { broker_id: broker }, 0).await?;
     accept(
         &format!("cannot unregister broker {broker}"),
         response.error_code,

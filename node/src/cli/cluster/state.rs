@@ -5,7 +5,7 @@ use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::cli::program::Program;
 use anyhow::{Context as _, Result, anyhow};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
@@ -14,7 +14,6 @@ use klamm_protocol::wire::api::describe_quorum::{
     DescribeQuorumRequest, PartitionData, PartitionResult, ReplicaState, TopicData,
 };
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use klamm_protocol::{Request, Response};
 use serde_json::{Value, json};
 
 /// A voter is behind if it has not had the whole metadata log for this long.
@@ -55,12 +54,8 @@ async fn quorum_and_voters(
         topic_name: "__cluster_metadata".to_owned(),
         partitions: vec![PartitionData { partition_index: PartitionIndex(0) }],
     };
-    let asked =
-        admin.send(Request::DescribeQuorum(DescribeQuorumRequest { topics: vec![topic] }), 2);
+    let asked = admin.call(DescribeQuorumRequest { topics: vec![topic] }, 2);
     let response = from_controller(asked).await?;
-    let Response::DescribeQuorum(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept("cannot describe the quorum", response.error_code, response.error_message.as_deref())?;
     let quorum = response
         .topics

@@ -5,8 +5,7 @@ use crate::cli::ask::{accept, ask_any};
 use crate::cli::format::load;
 use crate::cli::output::outln;
 use anyhow::{Result, anyhow, bail};
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::wire::api::add_raft_voter::{
@@ -60,7 +59,7 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
     let wait = Wait::every(super::moves::POLL_INTERVAL).for_at_most(CATCH_UP);
     // The leader refuses at once, with this error, a node that has not caught up yet.
     let is_early = |it: &AddRaftVoterResponse| it.error_code == ErrorCode::REQUEST_TIMED_OUT;
-    let response = poll_until!(wait, send(admin, &request).await?, |it| !is_early(&it));
+    let response = poll_until!(wait, ask_any(admin, request.clone()).await?, |it| !is_early(&it));
     if is_early(&response) {
         let quorum = quorum(admin).await?;
         if quorum
@@ -82,14 +81,6 @@ pub(super) async fn add(admin: &mut Admin, file: &PathBuf, options: &[String]) -
     )?;
     outln!("added voter {id} with directory id {directory}");
     Ok(())
-}
-
-async fn send(admin: &mut Admin, request: &AddRaftVoterRequest) -> Result<AddRaftVoterResponse> {
-    let response = ask_any(admin, request.clone()).await?;
-    let Response::AddRaftVoter(response) = response else {
-        return Err(unexpected_response(&response));
-    };
-    Ok(response)
 }
 
 pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<()> {
@@ -121,9 +112,6 @@ pub(super) async fn remove(admin: &mut Admin, id: BrokerId) -> Result<()> {
         },
     )
     .await?;
-    let Response::RemoveRaftVoter(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept(
         &format!("cannot remove voter {id}"),
         response.error_code,

@@ -7,7 +7,8 @@ use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::monitoring::lag::owners;
 use anyhow::{Context as _, Result};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::ApiKey;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -17,7 +18,6 @@ use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeReq
 use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
-use klamm_protocol::{ApiKey, Request, Response};
 use klamm_sys::poll_until;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -29,10 +29,7 @@ pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> R
         topics: None,
         ..OffsetFetchRequest::default()
     };
-    let response = admin.send_to(at, Request::OffsetFetch(request), 7).await?;
-    let Response::OffsetFetch(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 7).await?;
     accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
     let all = response
         .topics
@@ -65,10 +62,7 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
             group_ids: vec![name.to_owned()],
             include_authorized_operations: false,
         };
-        let response = admin.send_to(at, Request::ConsumerGroupDescribe(request), 1).await?;
-        let Response::ConsumerGroupDescribe(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = admin.call_at(at, request, 1).await?;
         if let Some(group) =
             response.groups.into_iter().find(|group| !is_other_type(group.error_code))
         {
@@ -90,10 +84,7 @@ async fn ask_coordinator(admin: &mut Admin, at: &Address, name: &str) -> Result<
         groups: vec![name.to_owned()],
         include_authorized_operations: false,
     };
-    let response = admin.send_to(at, Request::DescribeGroups(request), 6).await?;
-    let Response::DescribeGroups(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 6).await?;
     let group = response
         .groups
         .into_iter()
@@ -130,10 +121,7 @@ async fn ask_for_streams_group(
         group_ids: vec![name.to_owned()],
         include_authorized_operations: false,
     };
-    let response = admin.send_to(at, request.into(), 0).await?;
-    let Response::StreamsGroupDescribe(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 0).await?;
     let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code))
     else {
         return Ok(None);

@@ -11,7 +11,7 @@ use crate::cli::position::{self, Position};
 use crate::cli::{time, undated};
 use anyhow::{Result, bail};
 use clap::{ArgGroup, Args};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -23,7 +23,6 @@ use klamm_protocol::wire::api::offset_commit::{
 use klamm_protocol::wire::api::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use klamm_protocol::{Request, Response};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -232,15 +231,12 @@ pub(super) async fn delete_offsets(
             .collect(),
     });
     let response = admin
-        .send_to(
+        .call_at(
             &at,
-            OffsetDeleteRequest { group_id: group.to_owned(), topics: topics.collect() }.into(),
+            OffsetDeleteRequest { group_id: group.to_owned(), topics: topics.collect() },
             0,
         )
         .await?;
-    let Response::OffsetDelete(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept(&format!("cannot delete offsets of `{group}`"), response.error_code, None)?;
     let mut refused = Vec::new();
     for (topic, result) in response
@@ -283,10 +279,7 @@ async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets)
         topics: topics.collect(),
         ..OffsetCommitRequest::default()
     };
-    let response = admin.send_to(at, Request::OffsetCommit(request), 8).await?;
-    let Response::OffsetCommit(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 8).await?;
     for answer in response
         .topics
         .iter()

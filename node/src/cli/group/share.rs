@@ -6,7 +6,8 @@ use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{outln, printable};
 use anyhow::Result;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::ApiKey;
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::alter_share_group_offsets::{
@@ -20,7 +21,6 @@ use klamm_protocol::wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
 };
 use klamm_protocol::wire::api::share_group_describe::ShareGroupDescribeRequest;
-use klamm_protocol::{ApiKey, Response};
 use std::collections::BTreeMap;
 
 pub(super) struct ShareGroup {
@@ -48,10 +48,7 @@ pub(super) async fn find(
         group_ids: vec![name.to_owned()],
         include_authorized_operations: false,
     };
-    let response = admin.send_to(at, request.into(), 1).await?;
-    let Response::ShareGroupDescribe(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, request, 1).await?;
     let Some(group) = response.groups.into_iter().find(|group| group.error_code.is_none()) else {
         return Ok(None);
     };
@@ -93,10 +90,7 @@ async fn start_offsets(
 ) -> Result<(Offsets, BTreeMap<TopicPartition, i64>)> {
     let groups =
         vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
-    let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 1).await?;
-    let Response::DescribeShareGroupOffsets(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, DescribeShareGroupOffsetsRequest { groups }, 1).await?;
     let mut starts = Offsets::new();
     let mut lags = BTreeMap::new();
     let what = format!("cannot fetch the offsets of `{name}`");
@@ -141,16 +135,12 @@ pub(super) async fn reset(
         }
     });
     let response = admin
-        .send_to(
+        .call_at(
             at,
-            AlterShareGroupOffsetsRequest { group_id: name.to_owned(), topics: topics.collect() }
-                .into(),
+            AlterShareGroupOffsetsRequest { group_id: name.to_owned(), topics: topics.collect() },
             0,
         )
         .await?;
-    let Response::AlterShareGroupOffsets(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     let what = format!("cannot reset `{name}`");
     accept(&what, response.error_code, response.error_message.as_deref())?;
     response
@@ -171,11 +161,8 @@ pub(super) async fn delete_offsets(
         .map(|topic| DeleteShareGroupOffsetsRequestTopic { topic_name: topic.clone() })
         .collect();
     let response = admin
-        .send_to(at, DeleteShareGroupOffsetsRequest { group_id: name.to_owned(), topics }.into(), 0)
+        .call_at(at, DeleteShareGroupOffsetsRequest { group_id: name.to_owned(), topics }, 0)
         .await?;
-    let Response::DeleteShareGroupOffsets(response) = response else {
-        return Err(unexpected_response(&response));
-    };
     accept(
         &format!("cannot delete offsets of `{name}`"),
         response.error_code,

@@ -8,13 +8,12 @@ use crate::cli::record_json::Input;
 use crate::cli::time;
 use anyhow::{Context as _, Result, bail};
 use klamm_client::partitioner::{by_crc32, by_key};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponseTopic,
 };
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 
 #[derive(Debug)]
@@ -121,10 +120,7 @@ async fn look_up(admin: &mut Admin, name: &str) -> Result<MetadataResponseTopic>
     let topics =
         Some(vec![MetadataRequestTopic { name: Some(name.to_owned()), ..Default::default() }]);
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
-    let response = admin.send(Request::Metadata(request), 12).await?;
-    let Response::Metadata(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call(request, 12).await?;
     let topic = response.topics.into_iter().next();
     topic.with_context(|| format!("the broker's response does not include `{name}`"))
 }

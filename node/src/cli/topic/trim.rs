@@ -11,14 +11,13 @@ use crate::cli::position::{self, Position};
 use crate::cli::{time, undated};
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
-use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
@@ -147,16 +146,8 @@ async fn delete_records(
         })
         .collect();
     let topics = vec![DeleteRecordsTopic { name: parts[0].topic.to_string(), partitions }];
-    let response = admin
-        .send_to(
-            at,
-            Request::DeleteRecords(DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }),
-            2,
-        )
-        .await?;
-    let Response::DeleteRecords(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response =
+        admin.call_at(at, DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS }, 2).await?;
     let results = response.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(results
         .map(|it| (TopicPartition::new(&*parts[0].topic, it.partition_index.0), it.error_code))

@@ -6,8 +6,7 @@ use crate::cli::offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use crate::cli::time;
 use anyhow::{Result, anyhow, bail};
-use klamm_net::client::admin::{Admin, unexpected_response};
-use klamm_protocol::Response;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId};
@@ -38,10 +37,7 @@ async fn producers(
         name: part.topic.to_string(),
         partition_indexes: vec![part.partition],
     }];
-    let response = admin.send_to(&at, DescribeProducersRequest { topics }.into(), 0).await?;
-    let Response::DescribeProducers(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(&at, DescribeProducersRequest { topics }, 0).await?;
     let mut producers = Vec::new();
     for answer in response.topics.into_iter().flat_map(|topic| topic.partitions) {
         accept(&part.to_string(), answer.error_code, answer.error_message.as_deref())?;
@@ -123,11 +119,7 @@ pub(super) async fn abort(
         coordinator_epoch: producer.coordinator_epoch.max(0),
         ..Default::default()
     };
-    let response =
-        admin.send_to(&at, WriteTxnMarkersRequest { markers: vec![marker] }.into(), 1).await?;
-    let Response::WriteTxnMarkers(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(&at, WriteTxnMarkersRequest { markers: vec![marker] }, 1).await?;
     for answer in response
         .markers
         .iter()

@@ -5,7 +5,7 @@ use super::look::{Offsets, committed};
 use super::owners;
 use anyhow::Result;
 use klamm_client::lag::Owner;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
@@ -67,7 +67,7 @@ pub(super) async fn owners(
         Response::ConsumerGroupDescribe(response) => each!(response, owners::consumer),
         Response::ShareGroupDescribe(response) => each!(response, owners::share),
         Response::StreamsGroupDescribe(response) => each!(response, owners::streams),
-        other => return Err(unexpected_response(&other)),
+        _ => unreachable!("a response is decoded as the API of its request"),
     })
 }
 
@@ -85,10 +85,7 @@ pub(super) async fn start_offsets(
             topics: None,
         })
         .collect();
-    let response = admin.send_to(at, DescribeShareGroupOffsetsRequest { groups }.into(), 0).await?;
-    let Response::DescribeShareGroupOffsets(response) = response else {
-        return Err(unexpected_response(&response));
-    };
+    let response = admin.call_at(at, DescribeShareGroupOffsetsRequest { groups }, 0).await?;
     let found = response.groups.iter().filter_map(|group| {
         let partitions = group
             .topics

@@ -10,7 +10,8 @@ use super::tails::Tails;
 use anyhow::{Result, bail};
 use klamm_client::lag::Observation;
 use klamm_net::client::Connector;
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
+use klamm_protocol::ApiKey;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
@@ -23,7 +24,6 @@ use klamm_protocol::wire::api::list_offsets::{
 };
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
 use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use klamm_protocol::{ApiKey, Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -156,10 +156,7 @@ impl Poller {
             topics,
             ..ListOffsetsRequest::default()
         };
-        let response = self.admin.send_to(leader, Request::ListOffsets(request), 7).await?;
-        let Response::ListOffsets(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = self.admin.call_at(leader, request, 7).await?;
         let mut ends = Vec::new();
         for topic in &response.topics {
             // What has an error has just moved, or is not for our eyes.
@@ -203,11 +200,7 @@ impl Poller {
     }
 
     async fn list(&mut self, at: &Address) -> Result<Vec<ListedGroup>> {
-        let response =
-            self.admin.send_to(at, Request::ListGroups(ListGroupsRequest::default()), 5).await?;
-        let Response::ListGroups(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = self.admin.call_at(at, ListGroupsRequest::default(), 5).await?;
         if !response.error_code.is_none() {
             bail!("{at}: cannot list groups: {}", response.error_code.name());
         }
@@ -235,10 +228,7 @@ impl Poller {
                 groups: groups.iter().map(of).collect(),
                 ..OffsetFetchRequest::default()
             };
-            let response = self.admin.send_to(at, Request::OffsetFetch(request), 9).await?;
-            let Response::OffsetFetch(response) = response else {
-                return Err(unexpected_response(&response));
-            };
+            let response = self.admin.call_at(at, request, 9).await?;
             for group in &response.groups {
                 let reported = group
                     .topics

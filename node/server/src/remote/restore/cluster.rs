@@ -5,7 +5,7 @@ use anyhow::{Result, anyhow};
 use klamm_config::Properties;
 use klamm_config::remote::{ID, ORIGIN, URL_CHECKSUM};
 use klamm_log::restore::{Existing, Positions};
-use klamm_net::client::admin::{Admin, NoCoordinator, unexpected_response};
+use klamm_net::client::admin::{Admin, NoCoordinator};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
@@ -65,16 +65,6 @@ macro_rules! retry {
     };
 }
 
-macro_rules! response {
-    ($api:ident, $sent:expr) => {{
-        let response = $sent.await?;
-        let Response::$api(response) = response else {
-            return Err(Problem::Final(unexpected_response(&response)));
-        };
-        response
-    }};
-}
-
 pub(super) struct Cluster<'a> {
     pub(super) admin: &'a mut Admin,
     pub(super) timeout: Duration,
@@ -117,10 +107,7 @@ impl Cluster<'_> {
         for batch in resources.chunks(BATCH) {
             let request =
                 DescribeConfigsRequest { resources: batch.to_vec(), ..Default::default() };
-            for result in
-                response!(DescribeConfigs, self.admin.send(Request::DescribeConfigs(request), 4))
-                    .results
-            {
+            for result in self.admin.call(request, 4).await?.results {
                 let name = result.resource_name;
                 let hidden = match accept(
                     &format!("cannot describe `{name}`"),
@@ -162,10 +149,7 @@ impl Cluster<'_> {
             Address { host: broker.host, port: u16::try_from(broker.port).unwrap_or(0) },
             DescribeConfigsRequest { resources, ..Default::default() },
         );
-        let response = response!(
-            DescribeConfigs,
-            self.admin.send_to(&at, Request::DescribeConfigs(request), 4)
-        );
+        let response = self.admin.call_at(&at, request, 4).await?;
         Ok(response
             .results
             .into_iter()
@@ -225,11 +209,7 @@ impl Cluster<'_> {
                 Err(transient) => Err(transient),
             }
         };
-        response!(CreateTopics, self.admin.send(Request::CreateTopics(request), 7))
-            .topics
-            .into_iter()
-            .map(outcome)
-            .collect()
+        self.admin.call(request, 7).await?.topics.into_iter().map(outcome).collect()
     }
 
     /// Commits the offsets of those partitions for which the group has none.
@@ -242,8 +222,7 @@ impl Cluster<'_> {
         let at = self.coordinator(&what, group).await?;
         let request =
             OffsetFetchRequest { group_id: group.to_owned(), topics: None, ..Default::default() };
-        let fetched =
-            response!(OffsetFetch, self.admin.send_to(&at, Request::OffsetFetch(request), 7));
+        let fetched = self.admin.call_at(&at, request, 7).await?;
         accept(&what, fetched.error_code, None)?;
         let mut missing = positions.clone();
         for topic in &fetched.topics {
@@ -275,8 +254,7 @@ impl Cluster<'_> {
                 topics: topics.collect(),
                 ..Default::default()
             };
-            let response =
-                response!(OffsetCommit, self.admin.send_to(&at, Request::OffsetCommit(request), 8));
+            let response = self.admin.call_at(&at, request, 8).await?;
             response
                 .topics
                 .iter()
@@ -331,8 +309,7 @@ impl Cluster<'_> {
                 group_id: group.to_owned(),
                 topics: topics.collect(),
             };
-            let response =
-                response!(AlterShareGroupOffsets, self.admin.send_to(&at, request.into(), 0));
+            let response = self.admin.call_at(&at, request, 0).await?;
             accept(&what, response.error_code, response.error_message.as_deref())?;
             response
                 .responses

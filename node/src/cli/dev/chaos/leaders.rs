@@ -4,7 +4,7 @@
 use super::ports::Ports;
 use crate::cli::ask::accept;
 use anyhow::{Result, bail};
-use klamm_net::client::admin::{Admin, unexpected_response};
+use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
@@ -13,7 +13,6 @@ use klamm_protocol::wire::api::alter_partition_reassignments::{
 };
 use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponsePartition};
-use klamm_protocol::{Request, Response};
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use std::time::Duration;
@@ -102,10 +101,7 @@ impl Leaders {
             allow_replication_factor_change: false,
             topics: topics.collect(),
         };
-        let response = self.0[0].send(Request::AlterPartitionReassignments(request), 1).await?;
-        let Response::AlterPartitionReassignments(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = self.0[0].call(request, 1).await?;
         accept("cannot reorder replicas", response.error_code, response.error_message.as_deref())?;
         let mut all = response
             .responses
@@ -130,10 +126,7 @@ impl Leaders {
             topic_partitions: Some(topics.collect()),
             timeout_ms: REQUEST_TIMEOUT_MS,
         };
-        let response = self.0[0].send(Request::ElectLeaders(request), 2).await?;
-        let Response::ElectLeaders(response) = response else {
-            return Err(unexpected_response(&response));
-        };
+        let response = self.0[0].call(request, 2).await?;
         accept("cannot elect the preferred leaders", response.error_code, None)?;
         self.wait_until("the new leaders", |metadata| {
             partitions(metadata).all(|(topic, it)| {
