@@ -54,8 +54,8 @@ pub(super) fn translate(
             let is_counter = points.is_monotonic && points.aggregation_temporality == CUMULATIVE;
             for point in points.data_points {
                 let value = match point.value {
-                    Some(Number::Double(value)) => format!("{value:?}"),
-                    Some(Number::Int(value)) => value.to_string(),
+                    Some(Number::Double(value)) => value,
+                    Some(Number::Int(value)) => value as f64,
                     None => continue,
                 };
                 let own = labels(point.attributes);
@@ -67,13 +67,13 @@ pub(super) fn translate(
                         .chain(identity.iter().copied())
                         .filter(|(_, value)| !value.is_empty()),
                 );
-                let mut text = String::new();
-                line(&mut text, &name, "", &merged.into_iter().collect::<Vec<_>>(), &value);
+                let text = line(&name, &merged.into_iter().collect::<Vec<_>>(), value);
                 *work += text.len();
                 if *work > limit {
                     return Err(Unusable::TooLarge);
                 }
-                if seen.insert(text[..text.len() - value.len() - 1].to_owned()) {
+                let (series, _value) = text.rsplit_once(' ').expect("the value comes last");
+                if seen.insert(series.to_owned()) {
                     all.push(Series { name: name.clone(), is_counter, line: text });
                 }
             }

@@ -1,26 +1,14 @@
-//! Writes metrics in the Prometheus text format.
-//!
-//! No client library is used: values are collected for each scrape, and many established metric
-//! names have suffixes that OpenMetrics, which those libraries write, does not allow.
+//! Collects the metrics of one scrape, and hides the series that its reader may not see.
 
 use super::{Access, Answer, StatusCode};
 use klamm_protocol::collections::SortedMap;
-use klamm_sys::latency::{BOUNDS_US, Counted};
-use std::fmt::{Display, Write as _};
+use klamm_protocol::id::Offset;
+use prometheus::core::Metric as _;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Histogram, TextEncoder};
 use std::time::Duration;
 
 pub(in crate::monitoring) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-/// How a number behaves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// It goes up and down.
-    Gauge,
-    /// It only grows, until the process ends.
-    Counter,
-    /// How long something took.
-    Histogram,
-}
 
 /// Numbers of one name.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +16,7 @@ pub struct Family {
     /// How they are called.
     pub name: &'static str,
     /// How they behave.
-    pub kind: Kind,
+    kind: MetricType,
     /// What they mean.
     pub help: &'static str,
     hidden: Hidden,
@@ -55,19 +43,19 @@ impl Family {
     /// Numbers that go up and down.
     #[must_use]
     pub const fn gauge(name: &'static str, help: &'static str) -> Self {
-        Self { name, kind: Kind::Gauge, help, hidden: Hidden::Sum }
+        Self { name, kind: MetricType::GAUGE, help, hidden: Hidden::Sum }
     }
 
     /// Numbers that only grow.
     #[must_use]
     pub const fn counter(name: &'static str, help: &'static str) -> Self {
-        Self { name, kind: Kind::Counter, help, hidden: Hidden::Sum }
+        Self { name, kind: MetricType::COUNTER, help, hidden: Hidden::Sum }
     }
 
     /// Times.
     #[must_use]
     pub const fn histogram(name: &'static str, help: &'static str) -> Self {
-        Self { name, kind: Kind::Histogram, help, hidden: Hidden::Sum }
+        Self { name, kind: MetricType::HISTOGRAM, help, hidden: Hidden::Sum }
     }
 
     /// Chooses what replaces hidden series.
@@ -80,103 +68,94 @@ impl Family {
 /// Names and values that tell the numbers of a family apart.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// A page of metrics, in the making. Families stand in the order of their names.
+/// The value of a series. Prometheus stores each as an `f64`.
+pub trait Number: Copy {
+    /// The nearest `f64`.
+    fn to_f64(self) -> f64;
+}
+
+macro_rules! numbers {
+    ($($number:ty),*) => {
+        $(impl Number for $number {
+            fn to_f64(self) -> f64 {
+                self as f64
+            }
+        })*
+    };
+}
+
+numbers!(u8, u32, u64, usize, i32, i64, f64);
+
+impl Number for Offset {
+    fn to_f64(self) -> f64 {
+        self.0.to_f64()
+    }
+}
+
+impl<T: Number> Number for &T {
+    fn to_f64(self) -> f64 {
+        (*self).to_f64()
+    }
+}
+
+/// The series of each family, in the order of their names.
 #[derive(Debug, Default)]
-pub struct Page(SortedMap<&'static str, Section>);
-
-/// The series of one family.
-#[derive(Debug)]
-struct Section {
-    family: Family,
-    /// The lines that every reader gets.
-    open: String,
-    named: Vec<Named>,
-}
-
-/// A series with one of the `NAME_LABELS`.
-#[derive(Debug)]
-struct Named {
-    labels: Vec<(&'static str, String)>,
-    value: String,
-}
+pub struct Page(SortedMap<&'static str, (Family, Vec<Metric>)>);
 
 impl Page {
     /// Adds a number.
-    pub fn add(&mut self, family: &Family, labels: &[(&'static str, &str)], value: impl Display) {
-        let section = self.section(family);
-        if labels.iter().any(|(label, _)| NAME_LABELS.contains(label)) {
-            let labels =
-                labels.iter().map(|(label, value)| (*label, (*value).to_owned())).collect();
-            section.named.push(Named { labels, value: value.to_string() });
-        } else {
-            line(&mut section.open, family.name, "", labels, value);
-        }
+    pub fn add(&mut self, family: &Family, labels: Labels<'_>, value: impl Number) {
+        self.push(family, series(labels, value.to_f64()));
     }
 
     /// Adds times.
-    pub fn times(&mut self, family: &Family, labels: Labels<'_>, counted: &Counted) {
-        let lines = &mut self.section(family).open;
-        let bounds =
-            BOUNDS_US.iter().map(|bound| seconds(Duration::from_micros(*bound)).to_string());
-        let counts = counted.below.iter().chain([&counted.count]);
-        for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {
-            let labels: Vec<_> = labels.iter().copied().chain([("le", bound.as_str())]).collect();
-            line(lines, family.name, "_bucket", &labels, count);
-        }
-        line(lines, family.name, "_sum", labels, seconds(counted.sum));
-        line(lines, family.name, "_count", labels, counted.count);
+    pub fn times(&mut self, family: &Family, labels: Labels<'_>, histogram: &Histogram) {
+        let mut series = histogram.metric();
+        series.set_label(label_pairs(labels));
+        self.push(family, series);
     }
 
     /// The page as this reader may see it.
     #[must_use]
     pub fn answer(&self, access: &Access) -> Answer {
         let mut body = String::new();
-        self.0.values().for_each(|section| section.write(&mut body, access));
+        for (family, all) in self.0.values() {
+            let shown = hide(all, family.hidden, access);
+            if !shown.is_empty() {
+                body += &encode(family.name, family.kind, family.help, shown);
+            }
+        }
         Answer { status: StatusCode::OK, content_type: PROMETHEUS, body }
     }
 
-    fn section(&mut self, family: &Family) -> &mut Section {
-        self.0.entry(family.name).or_insert_with(|| Section {
-            family: *family,
-            open: String::new(),
-            named: Vec::new(),
-        })
+    fn push(&mut self, family: &Family, series: Metric) {
+        self.0.entry(family.name).or_insert_with(|| (*family, Vec::new())).1.push(series);
     }
 }
 
-impl Section {
-    fn write(&self, to: &mut String, access: &Access) {
-        let Family { name, kind, help, hidden } = self.family;
-        let kind = match kind {
-            Kind::Gauge => "gauge",
-            Kind::Counter => "counter",
-            Kind::Histogram => "histogram",
-        };
-        write!(to, "# HELP {name} {help}\n# TYPE {name} {kind}\n{}", self.open)
-            .expect("a string takes all");
-        let mut combined = SortedMap::<Vec<(&str, &str)>, f64>::new();
-        for Named { labels, value } in &self.named {
-            let mut labels: Vec<(&str, &str)> =
-                labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
-            if labels.iter().all(|(label, value)| is_visible(label, value, access)) {
-                line(to, name, "", &labels, value);
-                continue;
-            }
-            let combine: fn(f64, f64) -> f64 = match hidden {
-                Hidden::Sum => |a, b| a + b,
-                Hidden::Max => f64::max,
-                Hidden::Min => f64::min,
-                Hidden::Omit => continue,
-            };
-            let value = value.parse().expect("every value is a number");
-            labels.retain(|(label, _)| !NAME_LABELS.contains(label) && *label != "partition");
-            combined
-                .entry(labels)
-                .and_modify(|known| *known = combine(*known, value))
-                .or_insert(value);
+/// Replaces the series that the reader may not see.
+fn hide(all: &[Metric], hidden: Hidden, access: &Access) -> Vec<Metric> {
+    let mut shown = Vec::new();
+    let mut combined = SortedMap::<Vec<(&str, &str)>, f64>::new();
+    for series in all {
+        let mut labels: Vec<_> =
+            series.get_label().iter().map(|it| (it.name(), it.value())).collect();
+        if labels.iter().all(|(label, value)| is_visible(label, value, access)) {
+            shown.push(series.clone());
+            continue;
         }
-        combined.iter().for_each(|(labels, value)| line(to, name, "", labels, value));
+        let combine: fn(f64, f64) -> f64 = match hidden {
+            Hidden::Sum => |a, b| a + b,
+            Hidden::Max => f64::max,
+            Hidden::Min => f64::min,
+            Hidden::Omit => continue,
+        };
+        let value = series.get_gauge().get_value();
+        labels.retain(|(label, _)| !NAME_LABELS.contains(label) && *label != "partition");
+        combined.entry(labels).and_modify(|known| *known = combine(*known, value)).or_insert(value);
     }
+    shown.extend(combined.iter().map(|(labels, value)| series(labels, *value)));
+    shown
 }
 
 fn is_visible(label: &str, value: &str, access: &Access) -> bool {
@@ -195,41 +174,47 @@ pub fn seconds(duration: Duration) -> f64 {
     duration.as_secs_f64()
 }
 
-pub(crate) fn line(
-    to: &mut String,
-    name: &str,
-    part: &str,
-    labels: Labels<'_>,
-    value: impl Display,
-) {
-    to.push_str(name);
-    to.push_str(part);
-    for (at, (label, value)) in labels.iter().enumerate() {
-        to.push(if at == 0 { '{' } else { ',' });
-        to.push_str(label);
-        to.push_str("=\"");
-        escape(to, value);
-        to.push('"');
-    }
-    let close = if labels.is_empty() { "" } else { "}" };
-    writeln!(to, "{close} {value}").expect("a string takes all");
+/// The text of one series, which takes much less memory than its `Metric`.
+pub(crate) fn line(name: &str, labels: Labels<'_>, value: f64) -> String {
+    let text = encode(name, MetricType::GAUGE, "", vec![series(labels, value)]);
+    let (_type, line) = text.split_once('\n').expect("the type comes first");
+    line.to_owned()
 }
 
-fn escape(to: &mut String, value: &str) {
-    for c in value.chars() {
-        match c {
-            '\\' => to.push_str("\\\\"),
-            '"' => to.push_str("\\\""),
-            '\n' => to.push_str("\\n"),
-            c => to.push(c),
-        }
-    }
+/// A series for a family of gauges or of counters.
+fn series(labels: Labels<'_>, value: f64) -> Metric {
+    let (mut gauge, mut counter) = (Gauge::default(), Counter::default());
+    gauge.set_value(value);
+    counter.set_value(value);
+    let mut series = Metric::from_label(label_pairs(labels));
+    series.set_gauge(gauge);
+    series.set_counter(counter);
+    series
+}
+
+fn label_pairs(labels: Labels<'_>) -> Vec<LabelPair> {
+    let pair = |&(name, value): &(&str, &str)| {
+        let mut pair = LabelPair::default();
+        pair.set_name(name.to_owned());
+        pair.set_value(value.to_owned());
+        pair
+    };
+    labels.iter().map(pair).collect()
+}
+
+fn encode(name: &str, kind: MetricType, help: &str, series: Vec<Metric>) -> String {
+    let mut family = MetricFamily::default();
+    family.set_name(name.to_owned());
+    family.set_field_type(kind);
+    family.set_help(help.to_owned());
+    family.set_metric(series);
+    TextEncoder.encode_to_string(&[family]).expect("the family has a name and a series")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_sys::latency::Histogram;
+    use klamm_sys::latency::histogram;
 
     const LAG: Family = Family::gauge("lag", "How far");
 
@@ -259,9 +244,12 @@ mod tests {
 
     #[test]
     fn times_are_buckets_sum_and_count() {
-        let (mut page, times) = (Page::default(), Histogram::default());
-        [200, 9_000_000].map(Duration::from_micros).iter().for_each(|took| times.add(*took));
-        page.times(&Family::histogram("took", "How long"), &[("api", "Fetch")], &times.counted());
+        let (mut page, times) = (Page::default(), histogram());
+        [200, 9_000_000]
+            .map(Duration::from_micros)
+            .iter()
+            .for_each(|took| times.observe(seconds(*took)));
+        page.times(&Family::histogram("took", "How long"), &[("api", "Fetch")], &times);
         let body = page.answer(&Access::Unrestricted).body;
         let lines: Vec<_> = body.lines().collect();
         assert_eq!(

@@ -7,7 +7,8 @@ use klamm_core::broker::{
     ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, Traffic,
     TransactionGauges,
 };
-use klamm_sys::latency::{Counted, Meter};
+use klamm_sys::latency::Meter;
+use prometheus::Histogram;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -337,8 +338,8 @@ pub(super) fn add_transactions(page: &mut Page, gauges: &TransactionGauges) {
 /// Adds what the connections have counted.
 pub(super) fn add_requests(page: &mut Page, meter: &Meter) {
     for (api, took, errors) in meter.counted_by_name() {
-        page.add(&REQUESTS, &[("request", api)], took.count);
-        page.times(&TOOK, &[("request", api)], &took);
+        page.add(&REQUESTS, &[("request", api)], took.get_sample_count());
+        page.times(&TOOK, &[("request", api)], took);
         for (code, count) in errors.iter() {
             page.add(&ERRORS, &[("request", api), ("error", code.name())], count);
         }
@@ -346,7 +347,7 @@ pub(super) fn add_requests(page: &mut Page, meter: &Meter) {
 }
 
 /// Adds how long a log directory's disk took for its syncs.
-pub(super) fn add_syncs(page: &mut Page, dir: &str, syncs: &Counted) {
+pub(super) fn add_syncs(page: &mut Page, dir: &str, syncs: &Histogram) {
     page.times(&SYNCS, &[("dir", dir)], syncs);
 }
 
@@ -408,7 +409,7 @@ mod tests {
         add(&mut page, &full());
         add_requests(&mut page, &meter);
         add_internal_topics(&mut page, &[("__consumer_offsets", 0)]);
-        add_syncs(&mut page, "/data", &Counted::default());
+        add_syncs(&mut page, "/data", &klamm_sys::latency::histogram());
         super::super::process::add(&mut page);
         page.answer(&crate::monitoring::http::Access::Unrestricted).body
     }

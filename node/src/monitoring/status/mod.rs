@@ -32,8 +32,8 @@ use klamm_protocol::address::Address;
 use klamm_server::Viewer;
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::Disk;
-use klamm_sys::latency::Histogram;
 use logins::Logins;
+use prometheus::Histogram;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -61,7 +61,7 @@ const HIDDEN_REASON: &str = "not safe to stop; the reason needs Describe on the 
 /// What a node shows.
 #[derive(Debug, Default)]
 pub struct Status {
-    syncs: Vec<(String, Arc<Histogram>)>,
+    syncs: Vec<(String, Histogram)>,
     running: OnceLock<Running>,
     protection: Protection,
     logins: Arc<Logins>,
@@ -150,9 +150,7 @@ impl Status {
     async fn gather(&self) -> Page {
         let mut page = Page::default();
         process::add(&mut page);
-        self.syncs
-            .iter()
-            .for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, &syncs.counted()));
+        self.syncs.iter().for_each(|(dir, syncs)| metrics::add_syncs(&mut page, dir, syncs));
         if let Some(running) = self.running.get() {
             metrics::add_requests(&mut page, running.viewer.meter());
             journal::add(&mut page, &running.viewer);

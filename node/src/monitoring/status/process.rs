@@ -19,7 +19,7 @@ const FDS_MAX: Family =
 /// Adds the process metrics that the system provides.
 pub(super) fn add(page: &mut Page) {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
-    page.add(&CPU, &[], format_args!("{}.{:09}", cpu.tv_sec, cpu.tv_nsec));
+    page.add(&CPU, &[], cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
     if let Ok(StatM { resident: pages, .. }) = StatM::from_file("/proc/self/statm") {
         page.add(&MEMORY, &[], pages.saturating_mul(rustix::param::page_size() as u64));
     }

@@ -5,11 +5,12 @@ use super::lock::Lock;
 use super::spare::{Claim, Spare, is_spare_file, spare_files};
 use super::threads::{Closer, Threads};
 use super::{Entry, File, Fs, Open, Space, preallocate, private, shortage};
-use crate::latency::Histogram;
+use crate::latency;
 use crate::syscalls;
 use bytes::Bytes;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::time::Timestamp;
+use prometheus::Histogram;
 use rustix::buffer::spare_capacity;
 use rustix::io::{pread, pwritev};
 use std::fs;
@@ -43,7 +44,7 @@ const PIECES_PER_WRITE: usize = 1024;
 pub struct Disk {
     root: PathBuf,
     from: Thread,
-    syncs: Arc<Histogram>,
+    syncs: Histogram,
     spare: Arc<Spare>,
     seems_full: Arc<AtomicBool>,
     lacks_inodes: Arc<AtomicBool>,
@@ -54,7 +55,7 @@ pub struct Disk {
 pub struct DiskFile {
     file: Arc<fs::File>,
     from: Thread,
-    syncs: Arc<Histogram>,
+    syncs: Histogram,
     spare: Arc<Spare>,
     claim: Claim,
     /// Declared after `file`, so that it is dropped last.
@@ -98,7 +99,7 @@ impl Disk {
         Self {
             root,
             from,
-            syncs: Arc::default(),
+            syncs: latency::histogram(),
             spare,
             seems_full: Arc::default(),
             lacks_inodes: Arc::default(),
@@ -107,8 +108,8 @@ impl Disk {
 
     /// How long the syncs of its files took.
     #[must_use]
-    pub fn syncs(&self) -> Arc<Histogram> {
-        Arc::clone(&self.syncs)
+    pub fn syncs(&self) -> Histogram {
+        self.syncs.clone()
     }
 
     /// For `klamm dev --chaos`: until the result is dropped, every operation that needs a
@@ -398,12 +399,12 @@ impl File for DiskFile {
         reason = "it is measured where it happens, and nothing is decided by it"
     )]
     async fn sync(&self) -> io::Result<()> {
-        let (file, syncs) = (Arc::clone(&self.file), Arc::clone(&self.syncs));
+        let (file, syncs) = (Arc::clone(&self.file), self.syncs.clone());
         self.from
             .wait_here(move || {
                 let began = Instant::now();
                 file.sync_data()?;
-                syncs.add(began.elapsed());
+                syncs.observe(began.elapsed().as_secs_f64());
                 Ok(())
             })
             .await
