@@ -5,6 +5,7 @@ use super::client::{self, Clients, Make, Transactions};
 use super::nemesis::Nemesis;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::ValueEnum;
+use jiff::SignedDuration;
 use klamm_checker::check;
 use klamm_checker::workload::{self, SubVia};
 use klamm_client::consumer;
@@ -397,22 +398,16 @@ fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// A number without a unit counts seconds.
 fn duration(text: &str) -> Result<Duration> {
-    let (number, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let seconds = match unit {
-        "s" | "" => 1,
-        "m" => 60,
-        "h" => 3600,
-        _ => bail!("expected a duration such as 90s or 10m"),
+    let duration = match text.parse() {
+        Ok(seconds) => SignedDuration::from_secs(seconds),
+        Err(_) => text.parse().map_err(|_| anyhow!("expected a duration such as 90s or 10m"))?,
     };
-    let number: u64 =
-        number.parse().map_err(|_| anyhow!("expected a duration such as 90s or 10m"))?;
-    if number == 0 {
-        Err(anyhow!("the duration must be at least 1s"))
-    } else {
-        Ok(Duration::from_secs(number * seconds))
+    if duration.as_secs() < 1 {
+        bail!("the duration must be at least 1s");
     }
+    Ok(duration.unsigned_abs())
 }
 
 #[cfg(test)]
@@ -424,6 +419,17 @@ mod tests {
     struct Arguments {
         #[command(flatten)]
         run: Run,
+    }
+
+    #[test]
+    fn a_duration_has_units_or_counts_seconds() {
+        for (text, seconds) in [("90", 90), ("90s", 90), ("10m", 600), ("1h", 3600), ("1m30s", 90)]
+        {
+            assert_eq!(duration(text).unwrap(), Duration::from_secs(seconds), "{text}");
+        }
+        for text in ["", "0", "0s", "-5", "500ms", "1d", "soon"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]
