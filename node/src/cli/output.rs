@@ -2,6 +2,7 @@
 
 use super::terminal;
 use clap::Args;
+use console::{Alignment, measure_text_width, pad_str};
 use serde_json::Value;
 use std::io;
 
@@ -104,27 +105,42 @@ fn cell(value: &Value) -> String {
 
 /// Prints rows of printable text in aligned columns.
 pub(super) fn columns(rows: &[Vec<String>]) {
+    for line in align(rows) {
+        outln!("{line}");
+    }
+}
+
+fn align(rows: &[Vec<String>]) -> Vec<String> {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         rows.iter()
             .filter_map(|row| row.get(column))
-            .map(|cell| cell.chars().count())
+            .map(|cell| measure_text_width(cell))
             .max()
             .unwrap_or(0)
     };
     let widths = (0..count).map(width).collect::<Vec<_>>();
-    for row in rows {
-        let line = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect::<Vec<_>>()
-            .join("  ");
-        outln!("{}", line.trim_end());
-    }
+    let line = |row: &Vec<String>| {
+        let pad = |(cell, width): (&String, &usize)| {
+            pad_str(cell, *width, Alignment::Left, None).into_owned()
+        };
+        row.iter().zip(&widths).map(pad).collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
 }
 
 /// Broker ids as a cell.
 pub(super) fn ids(ids: &[klamm_protocol::id::BrokerId]) -> Value {
     ids.iter().map(|id| id.0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_are_aligned_by_their_width_on_a_terminal() {
+        let rows = ["注文", "e\u{301}", "abc"].map(|name| vec![name.to_owned(), "1".to_owned()]);
+        assert_eq!(align(&rows), ["注文  1", "e\u{301}     1", "abc   1"]);
+    }
 }
