@@ -465,7 +465,10 @@ impl Trio {
                 self.member(node).is_up = false;
                 self.settle();
             }
-            Halt::Unregistered { .. } | Halt::DirsOffline { .. } | Halt::Metadata { .. } => {
+            Halt::Unregistered { .. }
+            | Halt::DirsOffline { .. }
+            | Halt::Metadata { .. }
+            | Halt::MetadataConflict { .. } => {
                 panic!("node {node} halts: {why:?}")
             }
         }
