@@ -280,6 +280,9 @@ fn take(given: &Given, problems: &mut Vec<String>) -> Config {
     check_values(given, problems);
     let mut t = ValueParser { given, problems };
     let roles = list(given.get(keys::PROCESS_ROLES.name).unwrap_or("broker,controller"));
+    if roles.is_empty() {
+        t.wrong(keys::PROCESS_ROLES.name, "expected broker, controller or both");
+    }
     let roles = Roles {
         broker: roles.iter().any(|r| r == "broker"),
         controller: roles.iter().any(|r| r == "controller"),
@@ -478,6 +481,15 @@ mod tests {
             problem(&["process.roles=leader"]),
             "`process.roles=leader` (option -o): String must be one of: broker, controller"
         );
+    }
+
+    #[test]
+    fn a_node_without_a_role_does_not_start() {
+        for roles in ["process.roles=", "process.roles= "] {
+            let options = [roles, "controller.quorum.bootstrap.servers=a:1"];
+            let problems = load(&options).expect_err("it has no role");
+            assert!(problems[0].ends_with("expected broker, controller or both"), "{problems:?}");
+        }
     }
 
     #[test]
