@@ -316,7 +316,7 @@ mod tests {
             given.iter().collect::<Vec<_>>(),
             [("a.b", "env"), ("c", "option"), ("d", "file")]
         );
-        assert!(given.cite("d").ends_with(".properties:3)"), "{}", given.cite("d"));
+        assert_eq!(given.cite("d"), format!("`d=[hidden]` ({}:3)", path.display()));
         assert!(given.option("x").is_err());
     }
 }
