@@ -891,8 +891,8 @@ fn a_replica_reassigned_back_while_its_directory_is_offline_has_one_log() {
         if is_done {
             assert_eq!(
                 pair.bench.dirs_with("t-0"),
-                [1, 0],
-                "the one that could not be deleted, and a new one"
+                [0, 1],
+                "a new one, and the one that could not be deleted"
             );
         }
         pair.bench.fail_second_dir(false);
