@@ -69,6 +69,21 @@ impl Folder {
         Ok(())
     }
 
+    /// Repeats the check after an operation. An object that was written while the volume went away
+    /// may lie in the mount point, which must not come to look like the bucket.
+    pub(super) fn confirm(&self, written: Option<&Path>) -> io::Result<()> {
+        let checked = self.check();
+        if let Some(key) = written
+            && checked.is_err()
+            && self.root.join(MARKER).try_exists().is_ok_and(|exists| !exists)
+        {
+            let path = self.root.join(key.as_ref());
+            drop(std::fs::remove_file(&path));
+            self.remove_empty_parents(&path);
+        }
+        checked
+    }
+
     /// Closes the top folder of an object to other users, and with it all that an older release has
     /// written there. The root may be shared.
     pub(super) fn make_private(&self, key: &str) -> io::Result<()> {
@@ -109,17 +124,43 @@ impl Folder {
         std::fs::remove_dir_all(&dir).or_else(|error| {
             if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) }
         })?;
-        // Stops at the first parent that is not empty.
-        drop(
-            dir.ancestors()
-                .skip(1)
-                .take_while(|parent| *parent != self.root)
-                .try_for_each(std::fs::remove_dir),
-        );
+        self.remove_empty_parents(&dir);
         Ok(())
+    }
+
+    /// Stops at the first parent that is not empty, and below the root.
+    fn remove_empty_parents(&self, path: &std::path::Path) {
+        let mut parents = path.ancestors().skip(1).take_while(|parent| *parent != self.root);
+        drop(parents.try_for_each(std::fs::remove_dir));
     }
 }
 
 fn age(entry: &std::fs::DirEntry) -> Option<Duration> {
     entry.metadata().ok()?.modified().ok()?.elapsed().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_the_unmount_overtakes_leaves_the_mount_point_empty() {
+        let parent = tempfile::TempDir::new().unwrap();
+        let (root, key) = (parent.path().join("bucket"), Path::from("owner/catalog/1"));
+        let write = || {
+            std::fs::create_dir_all(root.join("owner/catalog")).unwrap();
+            std::fs::write(root.join(key.as_ref()), "x").unwrap();
+        };
+        let folder = Folder::new(root.clone()).unwrap();
+        write();
+        std::fs::write(root.join(MARKER), "").unwrap();
+        folder.confirm(Some(&key)).unwrap();
+
+        let volume = parent.path().join("volume");
+        std::fs::rename(&root, &volume).unwrap();
+        write();
+        assert!(folder.confirm(Some(&key)).is_err());
+        assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
+        assert!(volume.join(key.as_ref()).exists());
+    }
 }

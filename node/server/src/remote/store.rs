@@ -120,8 +120,14 @@ impl Store {
     async fn checked(&self, op: RemoteOp) -> Result<RemoteReply, Error> {
         let Some(folder) = &self.folder else { return self.request(op).await };
         folder.run(Folder::check).await?;
+        let written = if let RemoteOp::Put { key, .. } | RemoteOp::Copy { to: key, .. } = &op {
+            Some(Path::parse(key)?)
+        } else {
+            None
+        };
         let result = self.request(op).await;
-        folder.run(Folder::check).await?;
+        let written = written.filter(|_| result.is_ok());
+        folder.run(move |folder| folder.confirm(written.as_ref())).await?;
         result
     }
 
