@@ -1,4 +1,4 @@
-"""Upgrades three secured nodes from the latest release, while Java and librdkafka commit and abort transactions.
+"""Upgrades three secured nodes from ad398ea and from 1a180d84, while Java and librdkafka commit and abort transactions.
 
 The nodes use mutual TLS, SCRAM and ACLs, and have two log directories each. Each upgraded node moves its replicas to the other directory,
 throttled, while compaction runs. A second rolling restart creates a topic with three replicas while each node is down.
@@ -147,8 +147,9 @@ def roll(cluster: Cluster, run_load: Callable[[], None]) -> None:
 
 @pytest.mark.full
 @pytest.mark.limit(1500)
-def test_secure_upgrade(new_cluster, klamm, folder, pytestconfig):
-    old = pytestconfig.option.old or releases.binary()
+@pytest.mark.parametrize("release", ["ad398ea", "1a180d84"])
+def test_secure_upgrade(new_cluster, klamm, folder, pytestconfig, release):
+    old = pytestconfig.option.old or releases.binary(release)
     authority = Authority(folder, "authority")
     identity = authority.issue("node", "/CN=node")
     cluster = new_cluster(
