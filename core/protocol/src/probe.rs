@@ -782,6 +782,8 @@ mutants! {
     OldCopyElected = "old-copy-elected",
     /// Voters with empty logs count like any other, so a majority of them founds a new cluster.
     EmptyVotersElect = "empty-voters-elect",
+    /// A node sends klamm's own requests to a peer that has not announced them.
+    OwnApisAssumed = "own-apis-assumed",
 }
 
 #[cfg(feature = "sim")]

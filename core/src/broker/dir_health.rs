@@ -10,6 +10,7 @@ use super::config::ms;
 use super::context::{CallOutcome, Calls, Context, Deadline, Phase, Verdict};
 use super::health_reports;
 use super::io::Lane;
+use super::legacy;
 use super::metadata::MetadataManager;
 use super::replica::ReplicaManager;
 use klamm_config::keys;
@@ -179,12 +180,8 @@ impl DirHealthMonitor {
         let is_empty = report.dirs.is_empty() && report.unreachable.is_empty();
         if self.calls.is_empty() && (self.has_reported || !is_empty) {
             self.has_reported = !is_empty;
-            self.calls.send_to_controller(
-                cx,
-                Lane::Control,
-                health_reports::encode(&cx.config().cluster, report),
-                (),
-            );
+            let request = legacy::for_controller(cx, image, health_reports::encode(report));
+            self.calls.send_to_controller(cx, Lane::Control, request, ());
         }
     }
 
@@ -201,13 +198,14 @@ impl DirHealthMonitor {
         outcome: CallOutcome,
     ) {
         self.calls.take(call);
-        let Ok(Response::Vote(response)) = outcome else { return };
+        let outcome = outcome.map(|response| legacy::upgrade_response(image, response));
+        let Ok(Response::ReportHealth(response)) = outcome else { return };
         if response.error_code != ErrorCode::NONE {
             self.unsupported = cx.controller().map(|(id, _)| (*id, cx.now()));
             return;
         }
         mutant!(DemotedLeaderStays, return);
-        for (id, current) in health_reports::decode_leaders(&response) {
+        for (id, current) in response.leaders.iter().map(health_reports::decode_leader) {
             replicas.on_leader_ahead_of_metadata(cx, image, id, current);
         }
     }

@@ -156,7 +156,8 @@ pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
     match lane {
         Lane::Quorum | Lane::Metadata => true,
         Lane::Replica => false,
-        // Brokers get the requests of transactions and share groups, and the controller's probes.
+        // Brokers get the requests of transactions, share groups and cleaners, and the
+        // controller's probes.
         Lane::Control | Lane::Forward => {
             !api.is_share_state()
                 && !matches!(
@@ -164,6 +165,7 @@ pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
                     ApiKey::AddPartitionsToTxn
                         | ApiKey::WriteTxnMarkers
                         | ApiKey::ListOffsets
+                        | ApiKey::DescribeCompaction
                         | ApiKey::ApiVersions
                 )
         }

@@ -27,7 +27,8 @@ use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::metadata::{
-    BrokerEndpoint, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+    BrokerEndpoint, ConfigRecord, ControllerFeature, PartitionRecord, RegisterBrokerRecord,
+    RegisterControllerRecord, TopicRecord,
 };
 use klamm_protocol::{Request, Response};
 use klamm_testkit::produce;
@@ -128,6 +129,15 @@ pub(crate) fn registration(broker_id: BrokerId, incarnation_id: Uuid) -> Record 
         }],
         fenced: false,
         log_dirs: vec![dir_id(0)],
+        ..Default::default()
+    })
+}
+
+/// The registration of `CONTROLLER`, with one feature.
+pub(crate) fn controller_registration(feature: &str) -> Record {
+    Record::RegisterController(RegisterControllerRecord {
+        controller_id: CONTROLLER,
+        features: vec![ControllerFeature { name: feature.to_owned(), ..Default::default() }],
         ..Default::default()
     })
 }

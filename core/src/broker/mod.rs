@@ -11,7 +11,7 @@
 //!      dir_health, tiering                        stalled, slow and full log directories; uploads to the bucket
 //!   3  metadata, fetcher, alter_partition, maintenance
 //!   2  replica                                    roles, appends, high watermarks, the storage lifecycle of each replica
-//!   1  storage                                    log directories, checkpoints, folder names
+//!   1  storage, legacy                            log directories, checkpoints, folder names; old encodings
 //!   0  context, config, io, effect, log_ends,     time, randomness, the outbox
 //!      health_reports, record_check
 //! ```
@@ -34,6 +34,8 @@ mod health_reports;
 mod input;
 mod inputs;
 pub mod io;
+#[doc(hidden)]
+pub mod legacy;
 mod lifecycle;
 mod log_ends;
 mod maintenance;
@@ -50,7 +52,6 @@ pub use api::client_metrics::PushedMetrics;
 pub use config::{Config, RESERVE_BYTES_DEFAULT, RecoveredNode, SaslConfig, TAIL_BYTES_DEFAULT};
 pub use context::{Alert, SecurityCounts};
 pub use effect::{Effect, SecurityEvent, is_for_controller};
-pub use health_reports::HEALTH_TOPIC;
 pub use input::{Input, Report, batches_of, fetched_of};
 pub use maintenance::ScrubGauges;
 pub use metrics::{

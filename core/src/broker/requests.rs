@@ -15,10 +15,11 @@ use super::api::transactions::markers::MarkerTargets;
 use super::api::transactions::{inspect, offsets};
 use super::controller::PlannedChange;
 use super::coordination::caller;
-use super::{Broker, health_reports, log_ends};
+use super::{Broker, legacy, log_ends};
 use crate::broker::api::{
-    describe_cluster, describe_configs, describe_topic_partitions, find_coordinator, list_offsets,
-    log_dirs, log_level, producer_snapshots, security, topic_metadata, versions,
+    describe_cluster, describe_compaction, describe_configs, describe_topic_partitions,
+    find_coordinator, list_offsets, log_dirs, log_level, producer_snapshots, security,
+    topic_metadata, versions,
 };
 use klamm_metadata::controller::security::{Planned, credentials, quotas};
 use klamm_metadata::controller::{Plan, Planner, features, lists};
@@ -28,6 +29,7 @@ use klamm_protocol::mutant;
 use klamm_protocol::request::Token;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
+use klamm_protocol::wire::api::klamm::ReportLogEndsResponse;
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::wire::api::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
 use klamm_protocol::wire::api::update_features::UpdateFeaturesRequest;
@@ -101,7 +103,23 @@ impl Broker {
     ) {
         let Self { cx, replicas, metadata, controller, api, .. } = self;
         let Origin { token, version, listener } = origin;
+        let is_controller_listener = || origin.is_controller_listener(cx);
+        if let Some(request) =
+            legacy::upgrade_request(metadata.image(), &body, is_controller_listener)
+        {
+            let response = self.respond_at_once(&request);
+            return self.cx.reply(token, legacy::downgrade_response(&body, response));
+        }
         match body {
+            Request::ReportHealth(_)
+            | Request::ReportLogEnds(_)
+            | Request::DescribeCompaction(_)
+            | Request::FetchProducerState(_)
+            | Request::DescribeLogDirs(_) => {
+                let response = self.respond_at_once(&body);
+                self.cx.reply(token, response);
+            }
+
             // Records and offsets.
             Request::Produce(body) => {
                 let (image, verifier) = (metadata.image(), &mut api.verifier);
@@ -119,9 +137,6 @@ impl Broker {
                 token,
                 list_offsets::offset_for_leader_epoch(metadata.image(), replicas, &body),
             ),
-            Request::FetchSnapshot(body) if !origin.is_controller_listener(cx) => {
-                cx.reply(token, producer_snapshots::fetch(metadata.image(), replicas, &body))
-            }
             Request::DeleteRecords(body) => {
                 api.delete_records.handle(cx, metadata.image(), replicas, token, &body)
             }
@@ -129,10 +144,6 @@ impl Broker {
                 self.coordinate(origin, CoordinatorRequest::Init(body))
             }
             Request::InitProducerId(body) => api.producer_ids.handle(cx, token, &body),
-            Request::DescribeLogDirs(body) => cx.reply(
-                token,
-                log_dirs::describe(cx, metadata.image(), replicas, &self.dir_health, &body),
-            ),
             Request::AlterReplicaLogDirs(body) => {
                 let response = log_dirs::alter(cx, metadata.image(), replicas, body);
                 cx.reply(token, response);
@@ -334,12 +345,6 @@ impl Broker {
             Request::AssignReplicasToDirs(body) => {
                 self.plan(token, |planner| planner.assign_replicas_to_dirs(&body))
             }
-            Request::Vote(ref body) if let Some(report) = health_reports::decode(body) => {
-                controller.handle_health_report(cx, metadata, replicas, token, report)
-            }
-            Request::Vote(body) if log_ends::is_report(metadata.image(), &body) => {
-                controller.handle_log_ends(cx, metadata, replicas, token, &log_ends::decode(&body))
-            }
 
             // The metadata quorum. A vote that cannot be saved would hold up the winner's
             // announcement, which follows on the same connection.
@@ -383,6 +388,31 @@ impl Broker {
             Request::FetchSnapshot(body) => {
                 metadata.handle_fetch_snapshot(cx, replicas, token, &body)
             }
+        }
+    }
+
+    /// Handles a request that may have arrived in a legacy encoding.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`dispatch` handles the others")]
+    fn respond_at_once(&mut self, request: &Request) -> Response {
+        let Self { cx, replicas, metadata, controller, dir_health, .. } = self;
+        match request {
+            Request::ReportHealth(body) => {
+                controller.handle_health_report(cx, metadata, replicas, body).into()
+            }
+            Request::ReportLogEnds(body) => {
+                controller.handle_log_ends(cx, metadata, replicas, &log_ends::decode(body));
+                ReportLogEndsResponse::default().into()
+            }
+            Request::DescribeCompaction(body) => {
+                describe_compaction::describe(replicas, body).into()
+            }
+            Request::FetchProducerState(body) => {
+                producer_snapshots::fetch(metadata.image(), replicas, body).into()
+            }
+            Request::DescribeLogDirs(body) => {
+                log_dirs::describe(cx, metadata.image(), replicas, dir_health, body).into()
+            }
+            other => unreachable!("{:?} has no legacy encoding", other.api()),
         }
     }
 

@@ -1,17 +1,21 @@
 //! Tests of the components wired together. Each component has its own tests, which build no
 //! `Broker`.
 
-use super::context::Phase;
+use super::api::connections::QueuedRequest;
+use super::context::{Completion, LOCAL, Phase};
 use super::fixture::{at_ms, config, corrupt_at, found_metadata_log, recovered};
 use super::io::Halt;
-use super::{Broker, RecoveredNode};
+use super::{Broker, RecoveredNode, legacy};
 use crate::broker::{Effect, Input};
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::log::Recovered;
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::passes;
+use klamm_protocol::id::{BrokerId, CorrelationId};
+use klamm_protocol::request::Token;
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Now;
+use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
+use klamm_protocol::{ApiKey, Request, RequestHeader, Response, passes};
 
 fn start(recovered: RecoveredNode) -> Broker {
     Broker::new(config(&[]), 7, recovered)
@@ -90,4 +94,47 @@ fn periodic_tasks_are_checked_once_the_broker_runs() {
     panics("retention check", || broker.check_timers());
     broker.maintenance.start(&broker.cx, broker.metadata.image());
     broker.check_timers();
+}
+
+fn respond(broker: &mut Broker, body: Request) -> Response {
+    let header =
+        RequestHeader::new(body.api(), *body.api().versions().end(), CorrelationId(0), None);
+    let request = QueuedRequest::new(&broker.cx, header, body, Vec::new());
+    broker.handle_request(Token { conn: LOCAL, seq: 0 }, request);
+    let Some(Completion::Response(_, response)) = broker.cx.poll_completion() else {
+        panic!("there is no response")
+    };
+    response
+}
+
+#[test]
+fn own_requests_get_the_same_response_in_either_encoding() {
+    let mut broker = start(RecoveredNode::default());
+    for request in
+        [Request::ReportHealth(Default::default()), Request::FetchProducerState(Default::default())]
+    {
+        let old =
+            legacy::for_broker(&broker.cx, broker.metadata.image(), BrokerId(2), request.clone());
+        let (old_api, old_response) = (old.api(), respond(&mut broker, old));
+        assert!(!old_api.is_own() && old_response.api() == old_api);
+        let upgraded = legacy::upgrade_response(broker.metadata.image(), old_response);
+        assert_eq!(upgraded, respond(&mut broker, request));
+    }
+}
+
+#[test]
+fn api_versions_does_not_list_own_apis() {
+    let request = ApiVersionsRequest {
+        client_software_name: "test".to_owned(),
+        client_software_version: "1".to_owned(),
+    };
+    let Response::ApiVersions(response) =
+        respond(&mut start(RecoveredNode::default()), request.into())
+    else {
+        panic!("the API has changed")
+    };
+    let listed = |api: ApiKey| response.api_keys.iter().any(|it| it.api_key == api.number());
+    assert!(listed(ApiKey::Fetch));
+    assert!(!ApiKey::ALL.iter().any(|api| api.is_own() && listed(*api)));
+    assert!(!response.supported_features.iter().any(|it| it.name.starts_with("klamm.")));
 }

@@ -292,6 +292,19 @@ impl Generator {
                 r.max_bytes = g.number();
                 g.list(&mut r.topics, |g, t| { t.name = g.name(METADATA); g.list(&mut t.partitions, |g, p| p.position = g.number().into()) });
             }
+            Request::ReportHealth(r) => {
+                (r.broker_id, r.wants_leaders) = (BrokerId(1), g.rng.random());
+                g.list(&mut r.dirs, |g, dir| (dir.condition, dir.wait_ms) = (g.pick(&[-1, 4, i8::MAX]), g.number().into()));
+                g.brokers(&mut r.unreachable_brokers);
+            }
+            Request::ReportLogEnds(r) => g.list(&mut r.logs, |g, log| {
+                (log.topic_id, log.partition_index, log.end_offset) = (g.topic_id(), g.index(), Offset(g.number().into()));
+            }),
+            Request::DescribeCompaction(r) => (r.topic_id, r.partition_index) = (g.topic_id(), g.index()),
+            Request::FetchProducerState(r) => {
+                r.max_bytes = g.number();
+                g.list(&mut r.partitions, |g, p| (p.topic_id, p.partition_index, p.log_start_offset) = (g.topic_id(), g.index(), Offset(g.number().into())));
+            }
             Request::AlterPartition(r) => {
                 (r.broker_id, r.broker_epoch) = (BrokerId(1), g.rng.random_range(0..8));
                 g.list(&mut r.topics, |g, t| {
@@ -485,5 +498,6 @@ fn empty(api: ApiKey) -> Request {
         StreamsGroupHeartbeat StreamsGroupDescribe
         ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge InitializeShareGroupState ReadShareGroupState WriteShareGroupState
         DeleteShareGroupState ReadShareGroupStateSummary DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets
+        ReportHealth ReportLogEnds DescribeCompaction FetchProducerState
     }
 }

@@ -602,7 +602,10 @@ fn the_cluster_and_its_log_directories_are_described() {
         bench.ask(2, DescribeClusterRequest { endpoint_type: 2, ..Default::default() })
     );
     assert_eq!(wrong.error_code, E::MISMATCHED_ENDPOINT_TYPE);
-    let dirs = answer!(DescribeLogDirs, bench.ask(4, DescribeLogDirsRequest { topics: None }));
+    let dirs = answer!(
+        DescribeLogDirs,
+        bench.ask(4, DescribeLogDirsRequest { topics: None, ..Default::default() })
+    );
     assert_eq!(dirs.results[0].log_dir, "/data");
     assert_eq!(
         dirs.results[0]

@@ -485,8 +485,11 @@ fn a_broker_reports_the_directory_of_a_replica() {
 #[test]
 fn describe_log_dirs_reports_total_and_usable_bytes() {
     let mut pair = Pair::new(&[]);
-    let dirs = answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None }))
-        .results;
+    let dirs = answer!(
+        DescribeLogDirs,
+        pair.bench.ask(4, DescribeLogDirsRequest { topics: None, ..Default::default() })
+    )
+    .results;
     assert!(
         !dirs.is_empty()
             && dirs.iter().all(|dir| (dir.total_bytes, dir.usable_bytes) == (1 << 41, 1 << 40)),
@@ -522,9 +525,11 @@ fn the_size_of_a_replica_is_reported_in_every_role() {
     pair.bench.advance(SESSION);
     assert_eq!(pair.bench.produce("t", 0, 3), E::NONE);
     let size = |pair: &mut Pair| {
-        let dirs =
-            answer!(DescribeLogDirs, pair.bench.ask(4, DescribeLogDirsRequest { topics: None }))
-                .results;
+        let dirs = answer!(
+            DescribeLogDirs,
+            pair.bench.ask(4, DescribeLogDirsRequest { topics: None, ..Default::default() })
+        )
+        .results;
         dirs.iter()
             .flat_map(|dir| &dir.topics)
             .flat_map(|t| &t.partitions)
@@ -736,7 +741,8 @@ fn an_incomplete_future_log_is_described_as_such() {
     let (from, to) = replica_dirs(&pair.bench);
     pair.bench.send(CLIENT, 2, move_to(to));
     (0..6).for_each(|_| assert!(pair.bench.step()));
-    let id = pair.bench.send(CLIENT, 4, DescribeLogDirsRequest { topics: None });
+    let id =
+        pair.bench.send(CLIENT, 4, DescribeLogDirsRequest { topics: None, ..Default::default() });
     let dirs = answer!(DescribeLogDirs, pair.bench.answer(id).expect("reported at once")).results;
     let shown = |dir: u16| {
         let partition = &dirs[usize::from(dir)]

@@ -2,7 +2,6 @@
 
 use crate::answer;
 use crate::trio::Trio;
-use klamm_core::broker::HEALTH_TOPIC;
 use klamm_metadata::security::acl::{Operation, Permission, ResourceType};
 use klamm_metadata::security::{
     ALLOW_EVERYONE, AUTHORIZER, MISSING_AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS,
@@ -14,9 +13,7 @@ use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
-use klamm_protocol::wire::api::describe_log_dirs::{
-    DescribableLogDirTopic, DescribeLogDirsRequest,
-};
+use klamm_protocol::wire::api::describe_log_dirs::DescribeLogDirsRequest;
 use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
@@ -64,11 +61,8 @@ fn described(trio: &mut Trio, node: i32, request: DescribeConfigsRequest) -> Str
 
 /// What `klamm cluster health` prints as warnings.
 fn warnings(trio: &mut Trio, node: i32) -> String {
-    let topics = Some(vec![DescribableLogDirTopic {
-        topic: HEALTH_TOPIC.to_owned(),
-        partitions: Vec::new(),
-    }]);
-    let response = answer!(DescribeLogDirs, trio.ask(node, 4, DescribeLogDirsRequest { topics }));
+    let request = DescribeLogDirsRequest { klamm_wants_health: true, ..Default::default() };
+    let response = answer!(DescribeLogDirs, trio.ask(node, 4, request));
     assert_eq!(response.error_code, E::NONE);
     response
         .klamm_alerts

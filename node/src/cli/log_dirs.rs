@@ -44,6 +44,7 @@ impl LogDirs {
             topics: Some(
                 metadata.topics.iter().map(topic).filter(|it| !it.partitions.is_empty()).collect(),
             ),
+            ..Default::default()
         };
         let response = admin.call_at(&address(broker), request, 5).await?;
         accept(

@@ -94,8 +94,13 @@ impl Oracle {
                     self.report(node, verdict);
                 }
             }
-            Effect::Reply { body: Response::FetchSnapshot(response), .. } => {
-                self.on_producer_state_sent(view, response)
+            Effect::Reply {
+                body: body @ (Response::FetchProducerState(_) | Response::FetchSnapshot(_)),
+                ..
+            } => self.on_producer_state_sent(view, body),
+            Effect::Call { to, body, .. } if body.api().is_own() => {
+                let verdict = self.announced.check_call(view.image(), to.id, body);
+                self.report(node, verdict);
             }
             Effect::Reply { body: Response::DeleteRecords(response), .. } => {
                 self.on_records_deleted(node, view, response)

@@ -5,10 +5,14 @@ use crate::world::disk::Disk;
 use klamm_core::broker::View;
 use klamm_log::log::Log;
 use klamm_log::log::aborted::{ENTRY_BYTES, index_path};
+use klamm_metadata::controller::Image;
+use klamm_metadata::controller::features::{LOG_CONFLICTS, OWN_APIS};
 use klamm_metadata::invariant::Verdict;
+use klamm_protocol::Request;
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{DirId, Offset, Ticket};
+use klamm_protocol::id::{BrokerId, DirId, Offset, Ticket};
 use klamm_protocol::wire::api::fetch::FetchRequest;
+use klamm_protocol::wire::api::klamm::ReportedLog;
 
 /// Where an entry of a transaction index has the offset of its marker.
 const MARKER_AT: usize = 18;
@@ -24,6 +28,43 @@ pub(super) fn check_fetch(fetch: &FetchRequest) -> Verdict {
         added.map(|it| it.partition).find(|index| forgotten.partitions.contains(index))
     });
     both.map_or(Ok(()), |index| Err(format!("forgets and adds partition {index} in one fetch")))
+}
+
+/// The nodes that have ever announced klamm's own APIs, or conflict reports. A sender may rely on a
+/// registration that has just been replaced.
+#[derive(Debug, Default)]
+pub(super) struct Announced(SortedSet<(BrokerId, &'static str)>);
+
+impl Announced {
+    pub(super) fn on_metadata(&mut self, image: &Image) {
+        let brokers = image.brokers().iter().map(|(id, it)| (id, &it.features));
+        let controllers = image.controllers().iter().map(|(id, it)| (id, &it.features));
+        for (id, features) in brokers.chain(controllers) {
+            for name in [OWN_APIS.0, LOG_CONFLICTS.0] {
+                if features.contains_key(name) {
+                    self.0.insert((*id, name));
+                }
+            }
+        }
+    }
+
+    /// Kafka and release 1a180d84 close the connection on an unknown API. `image` is the sender's.
+    pub(super) fn check_call(&mut self, image: &Image, to: BrokerId, request: &Request) -> Verdict {
+        let has_conflict = |log: &ReportedLog| log.conflict != ReportedLog::NONE;
+        let is_conflict =
+            matches!(request, Request::ReportLogEnds(it) if it.logs.iter().any(has_conflict));
+        let feature = if is_conflict { LOG_CONFLICTS.0 } else { OWN_APIS.0 };
+        if !self.0.contains(&(to, feature)) {
+            self.on_metadata(image);
+        }
+        if self.0.contains(&(to, feature)) {
+            return Ok(());
+        }
+        Err(format!(
+            "sends {} to a node that has not announced {feature} [node {to}]",
+            request.api().name()
+        ))
+    }
 }
 
 /// The files of logs that a node saves while it shuts down. The store withholds the marker from a

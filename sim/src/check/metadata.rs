@@ -43,6 +43,7 @@ impl Oracle {
             rules.on_metadata(&before, image);
         }
         self.features.on_metadata(&before, image);
+        self.announced.on_metadata(image);
         let mut changed: Vec<_> = image.changed_topics(&before).collect();
         if before.counts().0
             + changed.iter().filter(|topic| before.topic_by_id(topic.id).is_none()).count()

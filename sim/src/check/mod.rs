@@ -195,6 +195,7 @@ pub struct Oracle {
     /// By partition, epoch and first offset, the checksum of a batch that is durable.
     batches: SortedMap<(PartitionId, LeaderEpoch), ByOffset<u32>>,
     registrations: Monotonic<i32, i64>,
+    announced: kafka_compat::Announced,
     /// The hash of the metadata image at each offset.
     images: Assignments<Offset, u64>,
     /// The newest metadata that any node has applied, and the offset up to which it was applied.
@@ -238,6 +239,7 @@ impl Oracle {
             coordinators: None,
             batches: SortedMap::new(),
             registrations: Monotonic::new("broker epoch"),
+            announced: kafka_compat::Announced::default(),
             images: Assignments::new("metadata of offset"),
             image: Image::default(),
             applied: Offset(-1),

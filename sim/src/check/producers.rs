@@ -7,9 +7,10 @@ use klamm_log::log::Log;
 use klamm_log::log::producers::Producer;
 use klamm_log::partition::{Owner, Partition};
 use klamm_metadata::invariant::Verdict;
+use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::id::{Offset, PartitionId};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::fetch_snapshot::FetchSnapshotResponse;
 use klamm_protocol::wire::batch::BatchHeader;
 
 /// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes'
@@ -25,27 +26,12 @@ impl Oracle {
     /// A leader sends its producer state to an empty replica. A producer with a new epoch, or five
     /// batches after the deleted ones, has had its responses to those, even if the later batches
     /// are never committed.
-    pub(super) fn on_producer_state_sent(
-        &mut self,
-        view: View<'_>,
-        response: &FetchSnapshotResponse,
-    ) {
-        for (name, sent) in response
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|sent| (&topic.name, sent)))
-        {
-            let is_sent = |partition: &&Partition| {
-                *partition.topic == **name && partition.id.index == sent.index
-            };
-            let Some((id, leader)) =
-                view.partitions().find(is_sent).and_then(|it| Some((it.id, it.leader()?)))
-            else {
-                continue;
-            };
+    pub(super) fn on_producer_state_sent(&mut self, view: View<'_>, response: &Response) {
+        for (id, start) in sent_states(view, response) {
+            let Some(leader) = view.partition(id).and_then(Partition::leader) else { continue };
             // With tiered storage, the replica may start above the leader's local log.
             let known = leader.log.producers();
-            let start = sent.snapshot_id.end_offset.max(leader.log.start());
+            let start = start.max(leader.log.start());
             let has_moved_on = |producer: &Producer| {
                 producer.batches.front().is_some_and(|oldest| oldest.last_offset >= start)
             };
@@ -108,4 +94,26 @@ impl Oracle {
             ))
         })
     }
+}
+
+/// The partitions in a response of either encoding, each with the follower's log start offset.
+fn sent_states(view: View<'_>, response: &Response) -> Vec<(PartitionId, Offset)> {
+    let mut sent = Vec::new();
+    if let Response::FetchProducerState(response) = response {
+        for it in &response.partitions {
+            let id = PartitionId { topic: it.topic_id, index: it.partition_index };
+            sent.push((id, it.log_start_offset));
+        }
+    } else if let Response::FetchSnapshot(response) = response {
+        for topic in &response.topics {
+            for it in &topic.partitions {
+                let is_sent = |partition: &&Partition| {
+                    *partition.topic == topic.name && partition.id.index == it.index
+                };
+                let partition = view.partitions().find(is_sent);
+                sent.extend(partition.map(|partition| (partition.id, it.snapshot_id.end_offset)));
+            }
+        }
+    }
+    sent
 }

@@ -21,6 +21,7 @@ use klamm_metadata::controller::image::ResourceKind;
 use klamm_metadata::controller::{Image, Record, record};
 use klamm_metadata::invariant::Verdict;
 use klamm_metadata::quorum::ElectionState;
+use klamm_protocol::Request;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{
     BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId,
@@ -32,7 +33,7 @@ use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::records::control::{self, QuorumOf};
 use klamm_protocol::wire::records::metadata::{
-    ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+    BrokerFeature, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -610,6 +611,21 @@ fn only_an_existing_topic_has_config_overrides() {
         "has configuration overrides, but does not exist",
         oracle().check_image(1, Offset(2), &image(&[setting])),
     );
+}
+
+#[test]
+fn own_apis_go_only_to_a_node_that_has_announced_them() {
+    let mut oracle = oracle();
+    let (to, request) = (BrokerId(1), Request::DescribeCompaction(Default::default()));
+    let Record::RegisterBroker(mut record) = registered(1, 0, false) else { unreachable!() };
+    let old = image(&[Record::RegisterBroker(record.clone())]);
+    assert_violation(
+        "has not announced klamm.apis",
+        oracle.announced.check_call(&old, to, &request),
+    );
+    record.features.push(BrokerFeature { name: "klamm.apis".to_owned(), ..Default::default() });
+    oracle.check_image(1, Offset(1), &image(&[Record::RegisterBroker(record)])).unwrap();
+    oracle.announced.check_call(&old, to, &request).unwrap();
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl Delays {
 
     /// The time until which the message is delayed, if it is.
     pub(crate) fn hold(&mut self, now: u64, sent: Sent, oracle: &mut Oracle) -> Option<u64> {
-        let kind = (sent.api.number(), sent.is_response, sent.caller.is_some());
+        let kind = (delayed_as(sent.api).number(), sent.is_response, sent.caller.is_some());
         let (at, by) = self.armed.iter().enumerate().find_map(|(at, fault)| {
             let Fault::DelayMessage { api, is_response, between_nodes, by } = *fault else {
                 return None;
@@ -51,5 +51,17 @@ impl Delays {
             oracle.health().affect(node, until);
         }
         Some(until)
+    }
+}
+
+/// A fault that names one of Kafka's APIs also delays the requests of klamm's own that it carries
+/// in the legacy encoding. So it has the same effect with either.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others have one encoding")]
+fn delayed_as(api: ApiKey) -> ApiKey {
+    match api {
+        ApiKey::ReportHealth | ApiKey::ReportLogEnds => ApiKey::Vote,
+        ApiKey::DescribeCompaction => ApiKey::ListOffsets,
+        ApiKey::FetchProducerState => ApiKey::FetchSnapshot,
+        other => other,
     }
 }

@@ -184,7 +184,7 @@ pub enum Fault {
     Garble {
         /// The number of responses.
         answers: u32,
-        /// Whether only FetchSnapshot responses are corrupted.
+        /// Whether only snapshots are corrupted: of the metadata, or of producer state.
         of_snapshots: bool,
     },
     /// The next node to start gets a new address. Nothing listens on the old one.

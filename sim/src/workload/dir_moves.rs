@@ -122,7 +122,10 @@ impl Task for DirMoves {
             return connection.send_request(
                 now,
                 4,
-                Request::DescribeLogDirs(DescribeLogDirsRequest { topics: None }),
+                Request::DescribeLogDirs(DescribeLogDirsRequest {
+                    topics: None,
+                    ..Default::default()
+                }),
             );
         }
         let name = self.topics[self.rng.random_range(0..self.topics.len())].clone();

@@ -108,7 +108,7 @@ const BROKER_LAYERS: [&[&str]; 8] = [
     &["config", "io", "health_reports", "log_ends", "record_check"],
     &["effect"],
     &["context"],
-    &["storage"],
+    &["storage", "legacy"],
     &["replica"],
     &["metadata", "fetcher", "alter_partition", "maintenance"],
     &["coordination", "controller", "lifecycle", "dir_health", "tiering"],

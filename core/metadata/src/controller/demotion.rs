@@ -46,6 +46,12 @@ impl DirCondition {
     pub const ALL: &[Self] =
         &[Self::Healthy, Self::Probation, Self::Full, Self::Slow, Self::Stalled];
 
+    /// The condition with this code, if there is one.
+    #[must_use]
+    pub fn from_code(code: i8) -> Option<Self> {
+        Self::ALL.get(usize::try_from(code).ok()?).copied()
+    }
+
     /// Its name in metrics and messages.
     #[must_use]
     pub fn name(self) -> &'static str {

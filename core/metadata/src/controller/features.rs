@@ -45,6 +45,7 @@ pub fn announced() -> impl Iterator<Item = &'static (&'static str, i16, i16)> {
         TIERED_STORAGE,
         LOG_CONFLICTS,
         TIERED_START,
+        OWN_APIS,
     ])
 }
 
@@ -75,8 +76,11 @@ pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 /// of replicas (docs/internals/adr/0027).
 pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
 
-/// Announced in a broker's registration, and never finalized: as leader, the broker answers
-/// FetchSnapshot with a partition's producer state.
+/// Announced like `SECURITY_RECORDS`: the node serves klamm's own APIs (docs/internals/adr/0038).
+pub const OWN_APIS: (&str, i16, i16) = ("klamm.apis", 0, 1);
+
+/// Announced in a broker's registration, and never finalized: as leader, the broker sends a
+/// partition's producer state to a follower that asks for it.
 pub const PRODUCER_SNAPSHOTS: (&str, i16, i16) = ("klamm.producer.snapshots", 0, 1);
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker confirms the

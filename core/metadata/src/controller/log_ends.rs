@@ -24,7 +24,7 @@ use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, Uuid};
 
 /// The end of a replica's log. It cannot change while its partition has no leader, or while it has
 /// a conflict with the leader's.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
     /// The partition.
     pub partition: PartitionId,
@@ -49,9 +49,9 @@ pub struct LogEnd {
 pub enum Conflict {
     /// The follower has all that the leader had when it was elected, and the leader has committed
     /// nothing since.
-    LeaderIsBehind = 1,
+    LeaderIsBehind,
     /// The leader has other records at those offsets, which may be committed too.
-    Forked = 2,
+    Forked,
 }
 
 /// Why a log lacks records before its end.

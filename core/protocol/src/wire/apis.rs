@@ -25,7 +25,7 @@ macro_rules! variant {
 
 macro_rules! apis {
     ($($key:literal $api:ident: $versions:expr, flexible $flexible:expr, $module:ident::{$request:ident $(in $pointer:ident)?, $response:ident};)*) => {
-        /// An API of Kafka's protocol.
+        /// An API of Kafka's protocol, or one of klamm's own.
         // Each is explained in its file.
         #[allow(missing_docs)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -251,9 +251,20 @@ apis! {
     90 DescribeShareGroupOffsets: 0..=1, flexible 0, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
     91 AlterShareGroupOffsets: 0..=0, flexible 0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
     92 DeleteShareGroupOffsets: 0..=0, flexible 0, delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+
+    32000 ReportHealth: 0..=0, flexible 0, klamm::{ReportHealthRequest, ReportHealthResponse};
+    32001 ReportLogEnds: 0..=0, flexible 0, klamm::{ReportLogEndsRequest, ReportLogEndsResponse};
+    32002 DescribeCompaction: 0..=0, flexible 0, klamm::{DescribeCompactionRequest, DescribeCompactionResponse};
+    32003 FetchProducerState: 0..=0, flexible 0, klamm::{FetchProducerStateRequest, FetchProducerStateResponse};
 }
 
 impl ApiKey {
+    /// Whether it is one of klamm's own APIs between nodes. Their keys are far above Kafka's.
+    #[must_use]
+    pub const fn is_own(self) -> bool {
+        self as i16 >= Self::ReportHealth as i16
+    }
+
     /// Whether it is part of a SASL exchange.
     #[must_use]
     pub fn is_sasl(self) -> bool {

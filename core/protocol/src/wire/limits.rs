@@ -71,7 +71,8 @@ impl Limits {
                 | K::AddRaftVoter
                 | K::UpdateRaftVoter
         );
-        if has_short_lists {
+        // Nodes split their own requests to fit.
+        if has_short_lists || api.is_own() {
             return Self::new(1_000, 2_000, 256 << 10);
         }
         // Transactions and security. An entry may become a write, so there are fewer.

@@ -16,6 +16,7 @@ use super::security_configs::SecurityConfigs;
 use super::throttling::Throttling;
 use super::versions::is_served_on_listener;
 use crate::broker::context::{Context, LOCAL};
+use crate::broker::legacy;
 use crate::broker::metadata::MetadataManager;
 use klamm_config::Properties;
 use klamm_metadata::controller::Image;
@@ -140,9 +141,7 @@ impl Admission {
         sender: &Sender,
         api: ApiKey,
     ) -> Option<&'static str> {
-        // Followers fetch producer snapshots on a broker listener, although `ApiVersions` does not
-        // list the API there.
-        let is_served = api == ApiKey::FetchSnapshot
+        let is_served = legacy::is_served_on_broker_listener(api)
             || is_served_on_listener(api, origin.is_controller_listener(cx));
         if origin.token.conn != LOCAL && !is_served {
             return Some("the API is not served on this listener");

@@ -483,6 +483,7 @@ fn is_between_nodes(request: &Request) -> bool {
         return !body.transactions.is_empty();
     }
     is_internal_controller_api(request.api())
+        || request.api().is_own()
         || matches!(
             request.api(),
             ApiKey::Envelope

@@ -389,5 +389,9 @@ fn is_served_while_joining(body: &Request) -> bool {
                 | ApiKey::UpdateRaftVoter
                 | ApiKey::Envelope
                 | ApiKey::ApiVersions
+                // They share their connections with heartbeats and fetches.
+                | ApiKey::ReportHealth
+                | ApiKey::ReportLogEnds
+                | ApiKey::FetchProducerState
         )
 }

@@ -5,9 +5,7 @@ use super::Origin;
 use super::delayed::tokens_of;
 use super::max_timestamp::MaxTimestamp;
 use crate::broker::context::{Context, Operations, StoreOutcome};
-use crate::broker::replica::{
-    CLEANED_TIMESTAMP, ReplicaManager, check_leader_epoch, search_deadline,
-};
+use crate::broker::replica::{ReplicaManager, check_leader_epoch, search_deadline};
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreFault;
 use klamm_log::store::Stored;
@@ -87,19 +85,6 @@ fn readable_end(leader: &Leader, body: &ListOffsetsRequest) -> Offset {
     if body.isolation_level == 1 { leader.last_stable_offset() } else { leader.high_watermark() }
 }
 
-/// How far the log is compacted. Only a replica may ask, and it may ask any other replica.
-fn cleaned_offset(
-    image: &Image,
-    replicas: &ReplicaManager,
-    body: &ListOffsetsRequest,
-    (topic, index): (&str, PartitionIndex),
-) -> Option<Offset> {
-    if body.replica_id.0 < 0 {
-        return None;
-    }
-    Some(replicas.log(replicas.resolve(image, topic, index)?)?.cleaned())
-}
-
 fn list_offset(
     image: &Image,
     replicas: &ReplicaManager,
@@ -176,14 +161,6 @@ impl ListOffsetsHandler {
                     partition_index: request.partition_index,
                     ..Default::default()
                 };
-                if time == CLEANED_TIMESTAMP
-                    && !duplicates.contains(&key)
-                    && let Some(cleaned) = cleaned_offset(image, replicas, body, key)
-                {
-                    response.offset = cleaned;
-                    pending.partitions.push(response);
-                    continue;
-                }
                 match leader.and_then(|(id, leader)| Ok((id, leader, list(id, leader)?))) {
                     Ok((.., Listed::Offset(epoch, offset))) => {
                         (response.leader_epoch, response.timestamp, response.offset) =

@@ -2,7 +2,6 @@
 
 use crate::broker::context::Context;
 use crate::broker::dir_health::DirHealthMonitor;
-use crate::broker::health_reports::HEALTH_TOPIC;
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
@@ -37,22 +36,11 @@ pub(crate) fn describe(
                 .as_ref()
                 .is_none_or(|requested| requested.contains(&(&*p.topic, p.id.index)))
     };
-    let wants_health = body.topics.iter().flatten().any(|topic| topic.topic == HEALTH_TOPIC);
-    let result = |(dir, _)| {
-        let mut result = DescribeLogDirsResult {
-            is_cordoned: image.is_cordoned(cx.me()),
-            ..describe_dir(cx, replicas, dir, is_requested)
-        };
-        let partitions = vec![DescribeLogDirsPartition {
-            partition_index: PartitionIndex(health.report_of(dir).condition as i32),
-            ..Default::default()
-        }];
-        result.topics.extend(wants_health.then(|| DescribeLogDirsTopic {
-            name: HEALTH_TOPIC.to_owned(),
-            partitions,
-            ..Default::default()
-        }));
-        result
+    let wants_health = body.klamm_wants_health;
+    let result = |(dir, _)| DescribeLogDirsResult {
+        is_cordoned: image.is_cordoned(cx.me()),
+        klamm_condition: if wants_health { health.report_of(dir).condition as i8 } else { 0 },
+        ..describe_dir(cx, replicas, dir, is_requested)
     };
     let results = cx.config().data_dirs().map(result).collect();
     let alerts = cx.alerts().map(|(alert, message)| KlammAlert {

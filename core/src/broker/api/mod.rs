@@ -15,6 +15,7 @@ pub(crate) mod connections;
 mod delayed;
 pub(crate) mod delete_records;
 pub(crate) mod describe_cluster;
+pub(crate) mod describe_compaction;
 pub(crate) mod describe_configs;
 pub(crate) mod describe_topic_partitions;
 pub(crate) mod errors;

@@ -58,10 +58,11 @@ pub(crate) fn describe(
         may_have_subscriptions
             || !matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
     };
+    // Kafka's tools would list klamm's own APIs as unknown.
     let api_keys = ApiKey::ALL
         .iter()
         .copied()
-        .filter(|key| is_served_on_listener(*key, is_controller) && is_used(key))
+        .filter(|key| is_served_on_listener(*key, is_controller) && is_used(key) && !key.is_own())
         .map(range)
         .collect();
     ApiVersionsResponse {
@@ -94,6 +95,8 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::ControllerRegistration
             | K::AssignReplicasToDirs
             | K::UpdateRaftVoter
+            | K::ReportHealth
+            | K::ReportLogEnds
     );
     let is_on_both = matches!(
         key,
@@ -167,6 +170,12 @@ mod tests {
         for key in
             [K::Produce, K::Metadata, K::JoinGroup, K::DescribeLogDirs, K::AlterReplicaLogDirs]
         {
+            assert_eq!(served(key), (true, false), "{key:?}");
+        }
+        for key in [K::ReportHealth, K::ReportLogEnds] {
+            assert_eq!(served(key), (false, true), "{key:?}");
+        }
+        for key in [K::DescribeCompaction, K::FetchProducerState] {
             assert_eq!(served(key), (true, false), "{key:?}");
         }
         for key in

@@ -137,6 +137,12 @@ impl Context {
         self.controller().is_some_and(|(id, _)| image.is_kafka_controller(*id))
     }
 
+    /// Whether the active controller is known, and has registered this feature.
+    pub(crate) fn controller_announces(&self, image: &Image, feature: &str) -> bool {
+        let registration = self.controller().and_then(|(id, _)| image.controllers().get(id));
+        registration.is_some_and(|it| it.features.contains_key(feature))
+    }
+
     pub(crate) fn set_controller(&mut self, controller: Option<(BrokerId, Address)>) {
         self.network.controller = controller;
     }

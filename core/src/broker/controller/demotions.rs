@@ -9,7 +9,7 @@ use crate::broker::replica::ReplicaManager;
 use klamm_metadata::controller::{Demoted, HealthReport, Plan};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::alter_partition::AlterPartitionRequest;
-use klamm_protocol::wire::api::vote::VoteResponse;
+use klamm_protocol::wire::api::klamm::{ReportHealthRequest, ReportHealthResponse};
 use klamm_protocol::{guard, probe};
 
 impl QuorumController {
@@ -19,23 +19,28 @@ impl QuorumController {
         cx: &mut Context,
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
-        token: Token,
+        body: &ReportHealthRequest,
+    ) -> ReportHealthResponse {
+        let mut response = ReportHealthResponse::default();
+        if body.wants_leaders {
+            response.leaders = health_reports::encode_leaders(metadata.image(), body.broker_id);
+        }
+        // The records would be committed only after the stall, which the other disks may share.
+        if self.sessions.is_some() && !cx.is_metadata_stalled() {
+            self.demote(cx, metadata, replicas, health_reports::decode(body));
+        }
+        response
+    }
+
+    fn demote(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
         report: HealthReport,
     ) {
         let broker = report.broker;
         let worst = report.dirs.iter().max_by_key(|(_, dir)| dir.condition).copied();
-        cx.reply(
-            token,
-            if report.wants_leaders {
-                health_reports::encode_leaders(metadata.image(), broker)
-            } else {
-                VoteResponse::default()
-            },
-        );
-        // The records would be committed only after the stall, which the other disks may share.
-        if self.sessions.is_none() || cx.is_metadata_stalled() {
-            return;
-        }
         let unreachable: Vec<_> = metadata
             .planned()
             .brokers()

@@ -9,8 +9,6 @@ use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
 use klamm_config::keys;
 use klamm_metadata::controller::{LogEnd, Plan, Record};
-use klamm_protocol::request::Token;
-use klamm_protocol::wire::api::vote::VoteResponse;
 use klamm_protocol::{guard, probe};
 use std::time::Duration;
 
@@ -25,10 +23,8 @@ impl QuorumController {
         cx: &mut Context,
         metadata: &mut MetadataManager,
         replicas: &mut ReplicaManager,
-        token: Token,
         reports: &[LogEnd],
     ) {
-        cx.reply(token, VoteResponse::default());
         if self.sessions.is_none() {
             return;
         }

@@ -7,7 +7,7 @@
 use super::{Call, ReplicaFetchers};
 use crate::broker::context::{Alert, Context};
 use crate::broker::io::Lane;
-use crate::broker::log_ends::{self, REPORTS_MAX};
+use crate::broker::log_ends;
 use crate::broker::replica::ReplicaManager;
 use klamm_log::partition::follower::Follower;
 use klamm_metadata::controller::features::LOG_CONFLICTS;
@@ -114,17 +114,18 @@ impl ReplicaFetchers {
         cx.set_alert(Alert::LogConflict, (count > 0).then_some(message));
     }
 
+    /// A conflict has no legacy encoding. A controller with `LOG_CONFLICTS` serves `ReportLogEnds`.
     pub(super) fn report_conflicts(&mut self, cx: &mut Context, image: &Image) {
         if self.conflicts.reports.is_empty()
             || cx.now() < self.conflicts.next_report
             || self.calls.is_in_flight(&Call::ReportConflicts)
+            || !cx.controller_announces(image, LOG_CONFLICTS.0)
         {
             return;
         }
         self.conflicts.next_report = cx.now().after(REPORT_INTERVAL);
         let reports: Vec<LogEnd> = self.conflicts.reports.values().copied().collect();
-        for chunk in reports.chunks(REPORTS_MAX) {
-            let request = log_ends::encode(&cx.config().cluster, image, chunk);
+        for request in log_ends::encode(&reports) {
             self.calls.send_to_controller(cx, Lane::Control, request, Call::ReportConflicts);
         }
     }
@@ -150,4 +151,31 @@ fn describe(
         "{name}: broker {me} keeps the committed offsets {from} to {high}, which leader broker \
          {leader} has lost. {consequence}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::fixture::{Fixture, ME, PEER, T0, controller_registration};
+    use klamm_protocol::Request;
+
+    #[test]
+    fn a_conflict_is_reported_once_the_controller_has_announced_that_it_resolves_them() {
+        let mut f = Fixture::hosting(&[PEER, ME], &[PEER, ME]);
+        let mut fetchers = ReplicaFetchers::default();
+        fetchers.keep_committed(&mut f.cx, &f.replicas, T0, Offset::ZERO, Conflict::Forked);
+        let mut reported = |f: &mut Fixture| -> Vec<_> {
+            fetchers.report_conflicts(&mut f.cx, &f.image);
+            let conflict = |(_, request)| {
+                let Request::ReportLogEnds(report) = request else { panic!("{request:?}") };
+                log_ends::decode(&report)[0].conflict
+            };
+            f.calls().into_iter().map(conflict).collect()
+        };
+        assert_eq!(reported(&mut f), []);
+        f.apply([controller_registration("kraft.version")]);
+        assert_eq!(reported(&mut f), []);
+        f.apply([controller_registration(LOG_CONFLICTS.0)]);
+        assert_eq!(reported(&mut f), [Some(Conflict::Forked)]);
+    }
 }

@@ -127,7 +127,7 @@ impl Fetcher {
 enum Call {
     Fetch(BrokerId),
     ListOffsets(BrokerId, LogBound),
-    FetchSnapshot(BrokerId),
+    FetchProducerState(BrokerId),
     Probe(BrokerId),
     ReportConflicts,
 }
@@ -203,7 +203,7 @@ impl ReplicaFetchers {
             self.fetchers.remove(&leader);
             let [start, end] =
                 [LogBound::Start, LogBound::End].map(|bound| Call::ListOffsets(leader, bound));
-            for call in [Call::Fetch(leader), Call::FetchSnapshot(leader), start, end] {
+            for call in [Call::Fetch(leader), Call::FetchProducerState(leader), start, end] {
                 self.calls.cancel(cx, &call);
             }
         } else {
@@ -341,7 +341,7 @@ impl ReplicaFetchers {
                 let ends = replicas.listed_offsets(&outcome);
                 self.on_log_ends(cx, image, replicas, leader, &ends);
             }
-            Some(Call::FetchSnapshot(leader)) => {
+            Some(Call::FetchProducerState(leader)) => {
                 self.on_producers(cx, image, replicas, leader, outcome)
             }
             Some(Call::ReportConflicts) | None => {}

@@ -7,6 +7,7 @@
 
 use super::{Fetcher, ReplicaFetchers};
 use crate::broker::context::{CallOutcome, Context};
+use crate::broker::legacy;
 use crate::broker::replica::ReplicaManager;
 use klamm_log::log::producers::{COPIED_BYTES_MAX, Producers};
 use klamm_metadata::controller::Image;
@@ -14,16 +15,13 @@ use klamm_metadata::controller::features::PRODUCER_SNAPSHOTS;
 use klamm_protocol::Response;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, LeaderEpoch};
+use klamm_protocol::id::{BrokerId, PartitionId};
 use klamm_protocol::probe;
-use klamm_protocol::wire::api::fetch_snapshot::{
-    FetchSnapshotRequest, FetchSnapshotResponse, PartitionSnapshot, PartitionSnapshotResult,
-    SnapshotId, TopicSnapshot,
+use klamm_protocol::wire::api::klamm::{
+    FetchProducerStateRequest, FetchProducerStateResponse, ProducerState, ProducerStateQuery,
 };
 
-/// The partitions in one request. With the longest topic names, it stays within the limits of
-/// `wire::limits`.
+/// The partitions in one request, which keeps it within `wire::limits`.
 const PARTITIONS_MAX: usize = 400;
 
 /// The partitions of one leader that wait for its producer state. They are not fetched meanwhile,
@@ -59,11 +57,10 @@ impl Fetcher {
     /// partitions are fetched without their producers.
     pub(super) fn producers_request(
         &mut self,
-        cx: &Context,
         image: &Image,
         replicas: &ReplicaManager,
         leader: BrokerId,
-    ) -> Option<FetchSnapshotRequest> {
+    ) -> Option<FetchProducerStateRequest> {
         let MissingProducers { all, requested } = &mut self.missing_producers;
         if !all.is_empty()
             && !image.brokers().get(&leader)?.features.contains_key(PRODUCER_SNAPSHOTS.0)
@@ -76,23 +73,18 @@ impl Fetcher {
             .take(PARTITIONS_MAX)
             .copied()
             .collect();
-        let topic = |id: &PartitionId| {
-            let (name, follower) = (replicas.get(*id)?.topic.to_string(), replicas.follower(*id)?);
-            let snapshot_id = SnapshotId { end_offset: follower.log.end(), epoch: LeaderEpoch(-1) };
-            let partition = PartitionSnapshot {
-                partition: id.index,
+        let query = |id: &PartitionId| {
+            let follower = replicas.follower(*id)?;
+            Some(ProducerStateQuery {
+                topic_id: id.topic,
+                partition_index: id.index,
                 current_leader_epoch: follower.epoch,
-                snapshot_id,
-                ..Default::default()
-            };
-            Some(TopicSnapshot { name, partitions: vec![partition] })
+                log_start_offset: follower.log.end(),
+            })
         };
-        let topics: Vec<_> = requested.iter().filter_map(topic).collect();
-        (!topics.is_empty()).then(|| FetchSnapshotRequest {
-            replica_id: cx.me(),
-            topics,
-            ..Default::default()
-        })
+        let partitions: Vec<_> = requested.iter().filter_map(query).collect();
+        (!partitions.is_empty())
+            .then(|| FetchProducerStateRequest { partitions, ..Default::default() })
     }
 }
 
@@ -107,27 +99,24 @@ impl ReplicaFetchers {
     ) {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
         let mut unanswered = std::mem::take(&mut fetcher.missing_producers.requested);
-        let response = if let Ok(Response::FetchSnapshot(response)) = outcome {
+        let outcome = outcome.map(|response| legacy::upgrade_response(image, response));
+        let response = if let Ok(Response::FetchProducerState(response)) = outcome {
             response
         } else {
-            FetchSnapshotResponse::default()
+            FetchProducerStateResponse::default()
         };
-        for (name, result) in response
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|result| (&topic.name, result)))
-        {
-            let Some(id) =
-                replicas.resolve(image, name, result.index).filter(|id| unanswered.remove(id))
-            else {
+        for state in &response.partitions {
+            let id = PartitionId { topic: state.topic_id, index: state.partition_index };
+            if !unanswered.remove(&id) {
                 continue;
-            };
-            match decode(result) {
+            }
+            match decode(state) {
                 Ok(producers) => replicas.adopt_producers(cx, id, &producers),
                 Err(ErrorCode::MESSAGE_TOO_LARGE) => cx.warn(format!(
-                    "{name}-{}: replicating without the producer state of deleted records: that \
-                     of leader broker {leader} is too large to copy. If this replica becomes \
-                     leader, a retry of a deleted batch can be written again",
+                    "{}-{}: replicating without the producer state of deleted records: that of \
+                     leader broker {leader} is too large to copy. If this replica becomes leader, \
+                     a retry of a deleted batch can be written again",
+                    replicas.get(id).map_or("", |partition| &partition.topic),
                     id.index
                 )),
                 Err(code) => {
@@ -151,17 +140,15 @@ impl ReplicaFetchers {
     }
 }
 
-fn decode(result: &PartitionSnapshotResult) -> Result<Producers, ErrorCode> {
-    if result.error_code != ErrorCode::NONE {
-        return Err(result.error_code);
+fn decode(state: &ProducerState) -> Result<Producers, ErrorCode> {
+    if state.error_code != ErrorCode::NONE {
+        return Err(state.error_code);
     }
-    if result.unaligned_records.len() > COPIED_BYTES_MAX {
+    if state.snapshot.len() > COPIED_BYTES_MAX {
         return Err(ErrorCode::MESSAGE_TOO_LARGE);
     }
-    result.unaligned_records.bytes().and_then(|bytes| Producers::decode(bytes).ok()).ok_or_else(
-        || {
-            probe!("a fetched producer snapshot is corrupt");
-            ErrorCode::CORRUPT_MESSAGE
-        },
-    )
+    state.snapshot.bytes().and_then(|bytes| Producers::decode(bytes).ok()).ok_or_else(|| {
+        probe!("a fetched producer snapshot is corrupt");
+        ErrorCode::CORRUPT_MESSAGE
+    })
 }

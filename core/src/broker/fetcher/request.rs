@@ -4,6 +4,7 @@ use super::source_check::SourceCheck;
 use super::{Call, Fetcher, Position, ReplicaFetchers, is_out_of_space, timeout};
 use crate::broker::context::{Context, Phase, broker_peer};
 use crate::broker::io::Lane;
+use crate::broker::legacy;
 use crate::broker::replica::{ReplicaManager, is_follower_throttled};
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
@@ -80,10 +81,17 @@ impl ReplicaFetchers {
             return self.back_off(cx, leader);
         };
         // Ahead of the fetch, which shares the connection.
-        if !self.calls.is_in_flight(&Call::FetchSnapshot(leader))
-            && let Some(request) = fetcher.producers_request(cx, image, replicas, leader)
+        if !self.calls.is_in_flight(&Call::FetchProducerState(leader))
+            && let Some(request) = fetcher.producers_request(image, replicas, leader)
         {
-            self.calls.send(cx, peer.clone(), request, timeout(cx), Call::FetchSnapshot(leader));
+            let request = legacy::for_broker(cx, image, leader, request);
+            self.calls.send(
+                cx,
+                peer.clone(),
+                request,
+                timeout(cx),
+                Call::FetchProducerState(leader),
+            );
         }
         let request = fetcher.request(cx, replicas, leader, broker_epoch);
         fetcher.is_in_flight = true;

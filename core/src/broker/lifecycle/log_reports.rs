@@ -5,8 +5,8 @@ use super::{Call, Lifecycle, Timer};
 use crate::broker::config::period;
 use crate::broker::context::{Context, Phase};
 use crate::broker::io::Lane;
-use crate::broker::log_ends::{self, REPORTS_MAX};
 use crate::broker::replica::ReplicaManager;
+use crate::broker::{legacy, log_ends};
 use klamm_config::keys;
 use klamm_log::partition::{Loss, Partition, Role};
 use klamm_metadata::controller::{Image, LogDefect, LogEnd};
@@ -74,8 +74,9 @@ impl Lifecycle {
                 conflict: None,
             })
         };
-        for reports in local.iter().filter_map(report).collect::<Vec<_>>().chunks(REPORTS_MAX) {
-            let request = log_ends::encode(&cx.config().cluster, image, reports);
+        let reports: Vec<LogEnd> = local.iter().filter_map(report).collect();
+        for request in log_ends::encode(&reports) {
+            let request = legacy::for_controller(cx, image, request);
             self.calls.send_to_controller(cx, Lane::Control, request, Call::ReportLogEnds);
         }
     }

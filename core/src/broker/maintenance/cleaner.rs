@@ -99,7 +99,7 @@ impl Cleaner {
         else {
             return;
         };
-        if self.peers.ask(cx, image, replicas, id) {
+        if self.peers.ask(cx, image, id) {
             self.state = State::Asking(id);
         } else {
             self.clean(cx, image, replicas, id, dirt);
@@ -121,7 +121,7 @@ impl Cleaner {
         let State::Asking(id) = self.state else {
             unreachable!("the cleaner has calls in flight only while it asks")
         };
-        if !self.peers.on_response(cx, replicas, id, call, &outcome) {
+        if !self.peers.on_response(cx, image, call, outcome) {
             return;
         }
         self.state = State::Idle;

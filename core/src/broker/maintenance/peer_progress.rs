@@ -5,12 +5,13 @@
 
 use crate::broker::context::{CONTROL_TIMEOUT, CallOutcome, Calls, Context, broker_peer};
 use crate::broker::io::Lane;
-use crate::broker::replica::ReplicaManager;
+use crate::broker::legacy;
 use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::guard;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, CallId, Offset};
+use klamm_protocol::wire::api::klamm::DescribeCompactionRequest;
+use klamm_protocol::{Response, guard};
 
 /// A broker is logged when it has left this many requests in a row unanswered. A restart explains
 /// fewer.
@@ -27,18 +28,14 @@ pub(super) struct PeerProgress {
 impl PeerProgress {
     /// Returns whether there are responses to wait for. A replica that is out of sync may be down,
     /// and keeps all tombstones anyway.
-    pub(super) fn ask(
-        &mut self,
-        cx: &mut Context,
-        image: &Image,
-        replicas: &ReplicaManager,
-        id: PartitionId,
-    ) -> bool {
+    pub(super) fn ask(&mut self, cx: &mut Context, image: &Image, id: PartitionId) -> bool {
         self.cleaned.clear();
         if image.partition(id).is_some_and(|state| state.isr.len() == state.replicas.len()) {
             for broker in peers(cx.me(), image, id) {
                 let Some(peer) = broker_peer(cx, image, broker, Lane::Control) else { continue };
-                let request = replicas.cleaned_offset_request(cx, id);
+                let request =
+                    DescribeCompactionRequest { topic_id: id.topic, partition_index: id.index };
+                let request = legacy::for_broker(cx, image, broker, request);
                 self.calls.send(cx, peer, request, CONTROL_TIMEOUT, broker);
             }
         }
@@ -53,14 +50,17 @@ impl PeerProgress {
     pub(super) fn on_response(
         &mut self,
         cx: &mut Context,
-        replicas: &ReplicaManager,
-        id: PartitionId,
+        image: &Image,
         call: CallId,
-        outcome: &CallOutcome,
+        outcome: CallOutcome,
     ) -> bool {
         let Some(broker) = self.calls.take(call) else { return false };
-        if let Some(offset) = replicas.listed_offsets(outcome).get(&id) {
-            self.cleaned.insert(broker, *offset);
+        let outcome = outcome.map(|response| legacy::upgrade_response(image, response));
+        if let Ok(Response::DescribeCompaction(response)) = outcome
+            && response.error_code.is_none()
+            && response.cleaned_offset >= Offset::ZERO
+        {
+            self.cleaned.insert(broker, response.cleaned_offset);
             self.failures.remove(&broker);
         } else {
             let failures = self.failures.entry(broker).or_default();

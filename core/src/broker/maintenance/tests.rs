@@ -17,9 +17,7 @@ use klamm_protocol::id::{LeaderEpoch, LogId, Offset, Ticket};
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
-};
+use klamm_protocol::wire::api::klamm::DescribeCompactionResponse;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 
@@ -80,17 +78,11 @@ impl Test {
             .filter(|(call, _)| maintenance.awaits_call(*call))
             .collect::<Vec<_>>()
         {
-            let partitions = vec![ListOffsetsPartitionResponse {
-                offset: self.peer_cleaned.unwrap_or_default(),
-                ..Default::default()
-            }];
-            let topics = vec![ListOffsetsTopicResponse {
-                name: f.replicas.table()[&T0].topic.to_string(),
-                partitions,
-            }];
             let outcome = self
                 .peer_cleaned
-                .map(|_| ListOffsetsResponse { topics, ..Default::default() }.into())
+                .map(|cleaned_offset| {
+                    DescribeCompactionResponse { cleaned_offset, ..Default::default() }.into()
+                })
                 .ok_or(Unreachable::TimedOut);
             maintenance.on_response(
                 &mut f.cx,

@@ -47,7 +47,7 @@ pub(crate) use at_risk::is_metadata_current;
 pub(crate) use events::{Leadership, MetadataLogEvent, ReplicaEvent};
 pub(crate) use handover::HANDOVER_DURATION;
 pub(crate) use isr::IsrResult;
-pub(crate) use offset_query::{CLEANED_TIMESTAMP, LogBound};
+pub(crate) use offset_query::LogBound;
 pub(crate) use quotas::is_follower_throttled;
 pub(crate) use remote::{CachedBlock, RemoteRead, search_deadline};
 pub(crate) use table::ReplicaTable;

@@ -11,10 +11,6 @@ use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
 };
 
-/// In a replica's request, asks any other replica up to where it has compacted its log. Only klamm
-/// knows this timestamp.
-pub(crate) const CLEANED_TIMESTAMP: Timestamp = Timestamp(-1000);
-
 /// Which end of the leader's log is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogBound {
@@ -34,24 +30,6 @@ impl ReplicaManager {
             LogBound::Start => Timestamp(-2),
             LogBound::End => Timestamp(-1),
         };
-        self.offsets_request(cx, partitions, timestamp)
-    }
-
-    /// Asks a leader or follower up to where it has compacted a partition.
-    pub(crate) fn cleaned_offset_request(
-        &self,
-        cx: &Context,
-        id: PartitionId,
-    ) -> ListOffsetsRequest {
-        self.offsets_request(cx, &[(id, LeaderEpoch(-1))], CLEANED_TIMESTAMP)
-    }
-
-    fn offsets_request(
-        &self,
-        cx: &Context,
-        partitions: &[(PartitionId, LeaderEpoch)],
-        timestamp: Timestamp,
-    ) -> ListOffsetsRequest {
         let mut topics: SortedMap<String, Vec<ListOffsetsPartition>> = SortedMap::new();
         for (id, epoch) in partitions {
             let Some(partition) = self.get(*id) else { continue };

@@ -7,10 +7,13 @@ use crate::cluster::reassigned;
 use crate::trio::{Trio, flip};
 use klamm_log::store::StoreOp;
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Uuid};
 use klamm_protocol::passes;
 use klamm_protocol::wire::api::fetch_snapshot::{
-    FetchSnapshotRequest, PartitionSnapshot, PartitionSnapshotResult, SnapshotId, TopicSnapshot,
+    FetchSnapshotRequest, PartitionSnapshot, SnapshotId, TopicSnapshot,
+};
+use klamm_protocol::wire::api::klamm::{
+    FetchProducerStateRequest, ProducerState, ProducerStateQuery,
 };
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::{ApiKey, Response};
@@ -91,13 +94,13 @@ fn is_snapshot(op: &StoreOp, at: i64) -> bool {
     matches!(op, StoreOp::Save { name, .. } if *name == format!("t-0/{at:020}.snapshot"))
 }
 
-fn snapshots(response: &mut Response) -> impl Iterator<Item = &mut PartitionSnapshotResult> {
-    let topics = if let Response::FetchSnapshot(response) = response {
-        &mut response.topics[..]
+fn snapshots(response: &mut Response) -> impl Iterator<Item = &mut ProducerState> {
+    let states = if let Response::FetchProducerState(response) = response {
+        &mut response.partitions[..]
     } else {
         &mut []
     };
-    topics.iter_mut().filter(|topic| topic.name == "t").flat_map(|topic| &mut topic.partitions)
+    states.iter_mut()
 }
 
 #[test]
@@ -109,7 +112,7 @@ fn a_restarted_replica_recognizes_the_retry_of_a_deleted_batch() {
         trio.start(late);
         trio.advance(WAIT);
         trio.kill(late);
-        trio.drop_requests(late, ApiKey::FetchSnapshot);
+        trio.drop_requests(late, ApiKey::FetchProducerState);
         trio.start(late);
         assert_eq!(retry_at(&mut trio, late), [4, 8], "log start offset {start}");
     }
@@ -133,7 +136,7 @@ fn a_follower_that_crashes_before_its_producers_are_durable_copies_them_again() 
 #[test]
 fn a_follower_that_shuts_down_without_its_producers_copies_them_later() {
     let (mut trio, late) = with_producers(12);
-    trio.drop_requests(late, ApiKey::FetchSnapshot);
+    trio.drop_requests(late, ApiKey::FetchProducerState);
     trio.start(late);
     trio.advance(WAIT);
     assert_eq!((trio.ends(late, "t"), trio.isr("t").contains(&late)), ([12; 4], false));
@@ -164,10 +167,7 @@ fn a_follower_stays_out_of_the_isr_until_its_disk_has_room_for_the_producers() {
 fn a_corrupt_producer_snapshot_is_fetched_again() {
     passes!("a fetched producer snapshot is corrupt");
     let (mut trio, late) = with_producers(12);
-    trio.tamper(
-        late,
-        Some(|response| snapshots(response).for_each(|it| flip(&mut it.unaligned_records))),
-    );
+    trio.tamper(late, Some(|response| snapshots(response).for_each(|it| flip(&mut it.snapshot))));
     trio.start(late);
     trio.advance(WAIT);
     assert!(!trio.isr("t").contains(&late));
@@ -189,27 +189,40 @@ fn a_follower_warns_and_continues_if_the_producer_state_is_too_large() {
 }
 
 #[test]
-fn only_the_current_leader_serves_a_producer_snapshot_and_only_whole() {
+fn only_the_current_leader_serves_its_producer_state_in_either_encoding() {
     let (mut trio, late) = with_producers(8);
     let leader = trio.leader("t");
     let follower =
         trio.followers("t").into_iter().find(|node| *node != late).expect("there are two");
-    let mut ask = |node, name: &str, epoch, position, max_bytes| {
-        let snapshot_id = SnapshotId { end_offset: Offset(8), epoch: LeaderEpoch(-1) };
-        let partition = PartitionSnapshot {
-            current_leader_epoch: LeaderEpoch(epoch),
-            snapshot_id,
-            position,
+    let mut ask = |node, name: &str, epoch, max_bytes| {
+        let (current_leader_epoch, log_start_offset) = (LeaderEpoch(epoch), Offset(8));
+        let (_, image) = trio.broker(node).committed_metadata();
+        let topic_id = image.topic(name).map_or(Uuid([7; 16]), |topic| topic.id);
+        let query = ProducerStateQuery {
+            topic_id,
+            current_leader_epoch,
+            log_start_offset,
             ..Default::default()
         };
+        let request = FetchProducerStateRequest { max_bytes, partitions: vec![query] };
+        let state = answer!(FetchProducerState, trio.ask(node, 0, request)).partitions.remove(0);
+
+        let snapshot_id = SnapshotId { end_offset: log_start_offset, epoch: LeaderEpoch(-1) };
+        let partition =
+            PartitionSnapshot { current_leader_epoch, snapshot_id, ..Default::default() };
         let topics = vec![TopicSnapshot { name: name.to_owned(), partitions: vec![partition] }];
         let request = FetchSnapshotRequest { max_bytes, topics, ..Default::default() };
-        answer!(FetchSnapshot, trio.ask(node, 1, request)).topics[0].partitions[0].error_code
+        let response = answer!(FetchSnapshot, trio.ask(node, 1, request));
+        let legacy = &response.topics[0].partitions[0];
+        assert_eq!(
+            (legacy.error_code, &legacy.unaligned_records),
+            (state.error_code, &state.snapshot)
+        );
+        state.error_code
     };
-    assert_eq!(ask(leader, "t", -1, 0, 100), E::NONE);
-    assert_eq!(ask(leader, "t", -1, 0, 20), E::MESSAGE_TOO_LARGE);
-    assert_eq!(ask(leader, "t", -1, 1, 100), E::POSITION_OUT_OF_RANGE);
-    assert_eq!(ask(leader, "t", 99, 0, 100), E::UNKNOWN_LEADER_EPOCH);
-    assert_eq!(ask(leader, "other", -1, 0, 100), E::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(ask(follower, "t", -1, 0, 100), E::NOT_LEADER_OR_FOLLOWER);
+    assert_eq!(ask(leader, "t", -1, 100), E::NONE);
+    assert_eq!(ask(leader, "t", -1, 20), E::MESSAGE_TOO_LARGE);
+    assert_eq!(ask(leader, "t", 99, 100), E::UNKNOWN_LEADER_EPOCH);
+    assert_eq!(ask(leader, "other", -1, 100), E::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(ask(follower, "t", -1, 100), E::NOT_LEADER_OR_FOLLOWER);
 }

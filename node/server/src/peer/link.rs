@@ -191,7 +191,8 @@ async fn read(
             receive(&mut frames, len, &room, &report).await?
         };
         let open = opens.next()?;
-        let has_records = matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot);
+        let has_records =
+            matches!(open.api, ApiKey::Fetch | ApiKey::FetchSnapshot | ApiKey::FetchProducerState);
         let frame = if has_records && frame.len() >= SMALL_BYTES {
             frame
         } else {

@@ -2,12 +2,10 @@
 //! stalled, slow or full.
 
 use crate::cli::ask::address;
-use klamm_core::broker::HEALTH_TOPIC;
+use klamm_core::broker::legacy;
 use klamm_metadata::controller::DirCondition;
 use klamm_net::client::admin::Admin;
-use klamm_protocol::wire::api::describe_log_dirs::{
-    DescribableLogDirTopic, DescribeLogDirsRequest, DescribeLogDirsResult,
-};
+use klamm_protocol::wire::api::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
 use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
@@ -25,12 +23,9 @@ pub(super) struct Findings {
 pub(super) async fn findings(admin: &mut Admin, metadata: &MetadataResponse) -> Findings {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
     for broker in &metadata.brokers {
-        let topics = Some(vec![DescribableLogDirTopic {
-            topic: HEALTH_TOPIC.to_owned(),
-            partitions: Vec::new(),
-        }]);
-        let (at, request) =
-            (address(broker), Request::DescribeLogDirs(DescribeLogDirsRequest { topics }));
+        let mut request = DescribeLogDirsRequest { klamm_wants_health: true, ..Default::default() };
+        legacy::ask_for_dir_conditions(&mut request);
+        let (at, request) = (address(broker), Request::DescribeLogDirs(request));
         let describe = |dir: &DescribeLogDirsResult| {
             Some(format!(
                 "log directory {} of broker {} is {}",
@@ -63,16 +58,7 @@ pub(super) async fn findings(admin: &mut Admin, metadata: &MetadataResponse) -> 
 }
 
 fn problem(dir: &DescribeLogDirsResult) -> Option<&'static str> {
-    let code = dir
-        .topics
-        .iter()
-        .find(|topic| topic.name == HEALTH_TOPIC)?
-        .partitions
-        .first()?
-        .partition_index
-        .0;
-    DirCondition::ALL
-        .get(usize::try_from(code).ok()?)
-        .filter(|condition| **condition != DirCondition::Healthy)
-        .map(|condition| condition.name())
+    let code = legacy::dir_condition(dir).unwrap_or(dir.klamm_condition);
+    let condition = DirCondition::from_code(code)?;
+    (condition != DirCondition::Healthy).then(|| condition.name())
 }

@@ -25,7 +25,7 @@ async fn reference_is_current() {
         if response.api_keys.iter().any(|listed| listed.api_key == key) { "yes" } else { "no" }
             .to_owned()
     };
-    let apis = ApiKey::ALL.iter().map(|api| {
+    let apis = ApiKey::ALL.iter().filter(|api| !api.is_own()).map(|api| {
         let (key, name, versions) = (api.number(), api.name(), api.versions());
         [
             key.to_string(),
@@ -47,8 +47,8 @@ async fn reference_is_current() {
 
 The Kafka APIs that klamm serves. A request for any other API, or on a listener that does not serve it, closes the connection.
 As in Kafka, ApiVersions also advertises Produce versions 0 to 2, which are not served: older librdkafka releases do not compress otherwise.
-Broker listeners also serve FetchSnapshot, for [producer snapshots](../reference/differences.md#producer-snapshots), but do not advertise it.
-They serve GetTelemetrySubscriptions and PushTelemetry too, and advertise them while a [client metrics](../guide/monitor.md#client-metrics) subscription exists.
+Listeners also serve klamm's own [requests between nodes](../internals/formats.md#requests-between-nodes), but do not advertise them.
+Broker listeners serve GetTelemetrySubscriptions and PushTelemetry too, and advertise them while a [client metrics](../guide/monitor.md#client-metrics) subscription exists.
 See also [the protocol](../reference/differences.md) and the [differences from Kafka](../reference/differences.md).
 
 {apis}

@@ -154,9 +154,11 @@ impl State {
                 ..Default::default()
             }
             .into(),
-            // A health report. `Choice::Shrink` and `Choice::Elect` are what a controller may do
-            // about it.
+            // A report, in either encoding. `Choice::Shrink` and `Choice::Elect` are what a
+            // controller may do about it.
             Request::Vote(_) => VoteResponse::default().into(),
+            Request::ReportHealth(_) => Response::ReportHealth(Default::default()),
+            Request::ReportLogEnds(_) => Response::ReportLogEnds(Default::default()),
             body @ Request::AlterPartition(_) => {
                 self.net.push(Rc::new(Message::new(
                     i,

@@ -185,6 +185,8 @@ const BETWEEN_NODES: &[ApiKey] = &[
 const fn key_set(apis: &[ApiKey]) -> u128 {
     match apis {
         [] => 0,
+        // Kafka has no behavior to specify for these.
+        [first, rest @ ..] if first.is_own() => key_set(rest),
         [first, rest @ ..] => 1 << *first as u32 | key_set(rest),
     }
 }

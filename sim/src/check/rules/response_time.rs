@@ -87,6 +87,7 @@ fn allowed(request: &Request) -> Option<Duration> {
         Request::Metadata(metadata) if !metadata.allow_auto_topic_creation => 0,
         Request::ApiVersions(_)
         | Request::ListOffsets(_)
+        | Request::DescribeCompaction(_)
         | Request::OffsetForLeaderEpoch(_)
         | Request::DescribeConfigs(_) => 0,
         _ => return None,

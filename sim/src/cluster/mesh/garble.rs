@@ -24,7 +24,8 @@ pub struct Garble {
 impl Garble {
     /// Flips a bit in the response. Returns whether it had data to corrupt.
     fn inject(self, response: &mut Response) -> bool {
-        let is_chunk = matches!(response, Response::FetchSnapshot(_));
+        let is_chunk =
+            matches!(response, Response::FetchSnapshot(_) | Response::FetchProducerState(_));
         if self.of_snapshots && !is_chunk {
             return false;
         }
@@ -47,6 +48,10 @@ fn records_of(response: &mut Response) -> Option<&mut Records> {
             .flat_map(|topic| &mut topic.partitions)
             .map(|it| &mut it.unaligned_records);
         return pieces.find(|piece| !piece.is_empty());
+    }
+    if let Response::FetchProducerState(fetch) = response {
+        let mut snapshots = fetch.partitions.iter_mut().map(|it| &mut it.snapshot);
+        return snapshots.find(|snapshot| !snapshot.is_empty());
     }
     let Response::Fetch(fetch) = response else { return None };
     let mut all = fetch

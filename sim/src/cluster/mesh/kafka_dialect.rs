@@ -5,6 +5,7 @@ use crate::plan::Plan;
 use klamm_core::broker::View;
 use klamm_log::partition::METADATA_TOPIC;
 use klamm_metadata::controller::Image;
+use klamm_metadata::controller::features::OWN_APIS;
 use klamm_protocol::id::CallId;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
 use klamm_protocol::wire::api::fetch::KlammClock;
@@ -30,7 +31,8 @@ pub(crate) struct KafkaDialect {
     /// One bit for each node id, modulo 3.
     nodes: u64,
     is_old: bool,
-    /// These nodes advertise none of klamm's extensions.
+    /// These nodes advertise none of klamm's extensions. Otherwise they lack only its own APIs, and
+    /// get the legacy encodings as release 1a180d84 does.
     lacks_extensions: bool,
 }
 
@@ -66,8 +68,8 @@ impl KafkaDialect {
         request: &Request,
         version: i16,
     ) -> Option<Result<i16, Box<Response>>> {
-        // Health and log end reports look like pre-votes. The controller is klamm's and waits for
-        // them, even when it imitates Kafka.
+        // Legacy health and log end reports look like pre-votes. The controller is klamm's and
+        // waits for them, even when it imitates Kafka.
         let is_report = matches!(request, Request::Vote(vote) if vote.topics.iter().any(|topic| topic.topic_name != METADATA_TOPIC));
         let newest =
             if self.is_old && self.is_kafka(node) && !is_report { &KAFKA_3_9[..] } else { &[] };
@@ -92,7 +94,7 @@ impl KafkaDialect {
         let is_announced = |name: &str| {
             let is_unknown = name.starts_with("klamm.")
                 || (name == TRANSACTION_FEATURE && self.is_old && is_off);
-            !(is_unknown && self.lacks_extensions && self.is_kafka(sender))
+            !self.is_kafka(sender) || !(name == OWN_APIS.0 || (is_unknown && self.lacks_extensions))
         };
         if let Request::BrokerRegistration(request) = request {
             request.features.retain(|feature| is_announced(&feature.name));

@@ -65,7 +65,10 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         topic: TOPIC.to_owned(),
         partitions: vec![PartitionIndex(0)],
     }]);
-    let dirs = cluster.call(cluster.entry, DescribeLogDirsRequest { topics }).await?.results;
+    let dirs = cluster
+        .call(cluster.entry, DescribeLogDirsRequest { topics, ..Default::default() })
+        .await?
+        .results;
     let sizes = dirs
         .iter()
         .flat_map(|dir| &dir.topics)

@@ -298,7 +298,6 @@ pub(super) fn vote_request(
     pre_vote: bool,
 ) -> vote::VoteRequest {
     let partition = vote::PartitionData {
-        klamm_conflict: 0,
         partition_index: PartitionIndex(0),
         replica_epoch: LeaderEpoch(epoch),
         replica_id,

@@ -5,9 +5,11 @@ use crate::id::{Offset, PartitionIndex};
 use crate::wire::macros::message;
 
 message! {
-    /// Which partitions; null means all (KIP-113).
+    /// Which partitions; null means all (KIP-113). `klamm_wants_health` asks for `klamm_alerts`
+    /// and each directory's `klamm_condition`, which has the values of `DirHealth::condition`.
     DescribeLogDirsRequest {
         topics: Option<Vec<DescribableLogDirTopic>> = ..; default Some(Vec::new()),
+        klamm_wants_health: bool = 2..; tag 10000,
     }
 
     DescribableLogDirTopic {
@@ -49,6 +51,7 @@ message! {
         total_bytes: i64 = 4..; default -1,
         usable_bytes: i64 = 4..; default -1,
         is_cordoned: bool = 5..,
+        klamm_condition: i8 = 2..; tag 10000,
     }
 
     DescribeLogDirsTopic {

@@ -1,5 +1,4 @@
-//! FetchSnapshot: a slice of a metadata snapshot (KIP-630), or between klamm brokers a partition's
-//! producer snapshot.
+//! FetchSnapshot: a slice of a metadata snapshot (KIP-630).
 
 use crate::error::ErrorCode;
 use crate::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};

@@ -2,7 +2,7 @@
 //! versions.
 //!
 //! The tables follow Kafka 4.3's schemas. The supported versions, and the first flexible one, are
-//! in the table in [`super`].
+//! in the table in [`super`]. [`klamm`] has the APIs that Kafka lacks.
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
@@ -57,6 +57,7 @@ pub mod incremental_alter_configs;
 pub mod init_producer_id;
 pub mod initialize_share_group_state;
 pub mod join_group;
+pub mod klamm;
 pub mod leave_group;
 pub mod list_config_resources;
 pub mod list_groups;

@@ -26,7 +26,6 @@ message! {
         last_offset_epoch: LeaderEpoch = ..,
         last_offset: Offset = ..,
         pre_vote: bool = 2..,
-        klamm_conflict: i8 = ..; tag 10000,
     }
 }
 

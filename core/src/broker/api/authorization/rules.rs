@@ -341,6 +341,10 @@ pub(crate) fn authorize(
         | Request::WriteShareGroupState(_)
         | Request::DeleteShareGroupState(_)
         | Request::ReadShareGroupStateSummary(_)
+        | Request::ReportHealth(_)
+        | Request::ReportLogEnds(_)
+        | Request::DescribeCompaction(_)
+        | Request::FetchProducerState(_)
         | Request::FetchSnapshot(_) => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
     }
     Ok(())

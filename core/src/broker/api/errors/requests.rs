@@ -361,6 +361,14 @@ fn fail_cluster(
         }
         ApiKey::FetchSnapshot => with!(fetch_snapshot::FetchSnapshotResponse { error_code }).into(),
         ApiKey::Envelope => with!(envelope::EnvelopeResponse { error_code }).into(),
+        ApiKey::ReportHealth => with!(klamm::ReportHealthResponse { error_code }).into(),
+        ApiKey::ReportLogEnds => with!(klamm::ReportLogEndsResponse { error_code }).into(),
+        ApiKey::DescribeCompaction => {
+            with!(klamm::DescribeCompactionResponse { error_code }).into()
+        }
+        ApiKey::FetchProducerState => {
+            with!(klamm::FetchProducerStateResponse { error_code }).into()
+        }
         _ => return None,
     })
 }

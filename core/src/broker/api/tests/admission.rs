@@ -1,16 +1,21 @@
+use crate::broker::RecoveredNode;
 use crate::broker::api::Origin;
 use crate::broker::api::admission::{Admission, Ruling};
 use crate::broker::api::authentication::Sender;
 use crate::broker::api::connections::QueuedRequest;
 use crate::broker::context::LOCAL;
-use crate::broker::fixture::{Fixture, token};
-use klamm_metadata::security::Identity;
+use crate::broker::fixture::{Fixture, config, token};
+use klamm_metadata::security::{AUTHORIZER, Identity, STANDARD_AUTHORIZER};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CorrelationId, ListenerId};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::broker_heartbeat::BrokerHeartbeatRequest;
 use klamm_protocol::wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use klamm_protocol::wire::api::klamm::{
+    DescribeCompactionResponse, FetchProducerStateResponse, ReportHealthResponse,
+    ReportLogEndsResponse,
 };
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::{Request, RequestHeader, Response};
@@ -24,7 +29,15 @@ fn this_node() -> Origin {
 }
 
 fn ruling(is_active_controller: bool, origin: Origin, request: impl Into<Request>) -> Ruling {
-    let mut f = Fixture::loading();
+    ruling_in(Fixture::loading(), is_active_controller, origin, request)
+}
+
+fn ruling_in(
+    mut f: Fixture,
+    is_active_controller: bool,
+    origin: Origin,
+    request: impl Into<Request>,
+) -> Ruling {
     let mut metadata = f.lead_metadata();
     if is_active_controller {
         metadata.activate(&mut f.cx, &mut f.replicas);
@@ -77,6 +90,41 @@ fn a_node_that_is_not_the_active_controller_forwards_clients_and_rejects_nodes()
     assert!(
         matches!(*response, Response::BrokerHeartbeat(body) if body.error_code == ErrorCode::NOT_CONTROLLER)
     );
+}
+
+#[test]
+fn own_apis_are_denied_to_a_client_without_cluster_action() {
+    let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
+    let cases: [(u16, Request, Response); 4] = [
+        (
+            1,
+            Request::ReportHealth(Default::default()),
+            ReportHealthResponse { error_code, ..Default::default() }.into(),
+        ),
+        (
+            1,
+            Request::ReportLogEnds(Default::default()),
+            ReportLogEndsResponse { error_code }.into(),
+        ),
+        (
+            0,
+            Request::DescribeCompaction(Default::default()),
+            DescribeCompactionResponse { error_code, ..Default::default() }.into(),
+        ),
+        (
+            0,
+            Request::FetchProducerState(Default::default()),
+            FetchProducerStateResponse { error_code, ..Default::default() }.into(),
+        ),
+    ];
+    for (listener, request, denial) in cases {
+        let mut config = config(&[(AUTHORIZER, STANDARD_AUTHORIZER)]);
+        config.broker.controllers = config.broker.endpoints.clone();
+        let f = Fixture::new(config, RecoveredNode::default());
+        let origin = Origin { listener: Some(ListenerId(listener)), ..client() };
+        let ruling = ruling_in(f, true, origin, request);
+        assert!(matches!(&ruling, Ruling::Reject(response) if **response == denial), "{ruling:?}");
+    }
 }
 
 #[test]

@@ -96,15 +96,17 @@ pub(super) async fn describe_dirs(client: &mut Client<'_>) -> Outcome {
         Some(entries(client, || describable(client.partition()))),
         &[None, None, Some(Vec::new())],
     );
-    client.send(To::Any, DescribeLogDirsRequest { topics }).await.map(drop)
+    client.send(To::Any, DescribeLogDirsRequest { topics, ..Default::default() }).await.map(drop)
 }
 
 pub(super) async fn move_to_dir(client: &mut Client<'_>) -> Outcome {
     let to = To::Broker(client.any_broker());
     let version = client.newest(ApiKey::DescribeLogDirs);
     let (name, index) = client.partition();
-    let describe =
-        DescribeLogDirsRequest { topics: Some(vec![describable((name.clone(), index))]) };
+    let describe = DescribeLogDirsRequest {
+        topics: Some(vec![describable((name.clone(), index))]),
+        ..Default::default()
+    };
     let dirs = client.call(to.clone(), version, describe.clone()).await?.results;
     let dir = client.draw.pick(&dirs).log_dir;
     let path = client.draw.mostly(dir.clone(), &[format!("{dir}/{}", client.name("missing"))]);

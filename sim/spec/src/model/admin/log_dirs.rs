@@ -45,6 +45,7 @@ impl Rule for DescribeLogDirsRequest {
                 total_bytes,
                 usable_bytes: shown.usable_bytes.clamp(0, total_bytes),
                 is_cordoned: *is_cordoned,
+                klamm_condition: 0,
             });
         }
         model.admin.log_dirs.insert(call.broker, dirs);

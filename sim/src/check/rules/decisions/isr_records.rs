@@ -3,7 +3,7 @@
 //! directory or is reported as unreachable, and never below `min.insync.replicas`.
 
 use super::Step;
-use klamm_core::broker::HEALTH_TOPIC;
+use klamm_core::broker::legacy::HEALTH_TOPIC;
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::controller::{DirCondition, Record};
 use klamm_metadata::invariant::Verdict;
@@ -98,21 +98,23 @@ fn is_reported(step: Step<'_>, broker: BrokerId) -> bool {
     let is_impaired = |code: i32| code > DirCondition::Probation as i32;
     let is_own = broker == step.view.id()
         && step.view.dir_health().iter().any(|(_, condition, _)| is_impaired(*condition as i32));
-    let votes = step
-        .events
-        .requests
-        .iter()
-        .filter_map(|(_, it)| if let Request::Vote(it) = it { Some(&it.topics) } else { None });
-    let mut entries = votes
-        .flatten()
-        .filter(|topic| topic.topic_name == HEALTH_TOPIC)
-        .flat_map(|topic| topic.partitions.iter().skip(1));
-    is_own
-        || step.view.unreachable_brokers().contains(&broker)
-        || entries.any(|entry| match entry.partition_index.0 {
+    let reports = |request: &Request| {
+        if let Request::ReportHealth(report) = request {
+            return report.unreachable_brokers.contains(&broker)
+                || (report.broker_id == broker
+                    && report.dirs.iter().any(|dir| is_impaired(dir.condition.into())));
+        }
+        let Request::Vote(vote) = request else { return false };
+        let topics = vote.topics.iter().filter(|topic| topic.topic_name == HEALTH_TOPIC);
+        let mut entries = topics.flat_map(|topic| topic.partitions.iter().skip(1));
+        entries.any(|entry| match entry.partition_index.0 {
             -1 => entry.last_offset.0 == i64::from(broker.0),
             code => entry.replica_id == broker && is_impaired(code),
         })
+    };
+    is_own
+        || step.view.unreachable_brokers().contains(&broker)
+        || step.events.requests.iter().any(|(_, request)| reports(request))
 }
 
 fn is_requested(step: Step<'_>, id: PartitionId, isr: &[BrokerId], may_omit: bool) -> bool {

@@ -101,6 +101,7 @@ impl Decisions {
                         | ApiKey::BrokerHeartbeat
                         | ApiKey::BrokerRegistration
                         | ApiKey::AlterPartition
+                        | ApiKey::ReportHealth
                         | ApiKey::Vote
                 );
             self.queues
