@@ -55,9 +55,13 @@ struct IndexFile {
     crc: u32,
 }
 
-/// Leads the list of files in a snapshot of format version 6. Earlier releases take it for the
-/// index of a deleted segment and drop it, so their own snapshots never have it.
-const VERSION_6: IndexFile = IndexFile { base: Offset(-1), end: Offset(-1), crc: 6 };
+/// The version of this part of a producer snapshot: 16 bytes of 0xff, and the number 6. Snapshots
+/// before format version 6 have none.
+///
+/// Followers of earlier releases fetch snapshots, so these bytes cannot change. They are counted
+/// among the files, where those before version 6 take them for the index of a deleted segment.
+const VERSION_TAG: &[u8; FILE_BYTES] =
+    b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x06";
 
 /// The aborted transactions of a log, in the order of their markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -247,9 +251,11 @@ impl Aborted {
 
     /// Writes its part of a producer snapshot.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let files = (!self.is_legacy).then_some(&VERSION_6).into_iter().chain(&self.files);
-        out.put_u64(files.clone().count() as u64);
-        for file in files {
+        out.put_u64(self.files.len() as u64 + u64::from(!self.is_legacy));
+        if !self.is_legacy {
+            out.put_slice(VERSION_TAG);
+        }
+        for file in &self.files {
             out.put_i64(file.base.0);
             out.put_i64(file.end.0);
             out.put_u32(file.crc);
@@ -268,12 +274,11 @@ impl Aborted {
             end: Offset(bytes.get_i64()),
             crc: bytes.get_u32(),
         };
-        let mut files =
-            files.as_chunks::<FILE_BYTES>().0.iter().map(|entry| file(entry)).peekable();
-        let is_legacy = files.next_if_eq(&VERSION_6).is_none();
+        let after_tag = files.strip_prefix(VERSION_TAG);
+        let (files, _) = after_tag.unwrap_or(files).as_chunks::<FILE_BYTES>();
         entries.len().is_multiple_of(ENTRY_BYTES).then(|| Self {
-            is_legacy,
-            files: files.collect(),
+            is_legacy: after_tag.is_none(),
+            files: files.iter().map(|entry| file(entry)).collect(),
             entries: entries
                 .as_chunks::<ENTRY_BYTES>()
                 .0
@@ -329,6 +334,17 @@ mod tests {
         let mut bytes = BytesMut::new();
         aborted.encode(&mut bytes);
         Aborted::decode(&bytes).unwrap()
+    }
+
+    #[test]
+    fn the_version_has_the_bytes_that_earlier_releases_read() {
+        let mut bytes = BytesMut::new();
+        Aborted::default().encode(&mut bytes);
+        let mut read = &bytes[..];
+        assert_eq!((read.get_u64(), read.get_i64(), read.get_i64()), (1, -1, -1));
+        assert_eq!(read, 6_u32.to_be_bytes());
+        assert!(!reopened(&Aborted::default()).is_legacy());
+        assert!(Aborted::decode(&[0; 8]).unwrap().is_legacy());
     }
 
     #[test]
